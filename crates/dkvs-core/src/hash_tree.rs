@@ -28,7 +28,7 @@
 //! of it. Checksums find values with flipped bits.
 
 use std::fmt;
-use std::ops::{BitXor, BitXorAssign};
+use std::ops::{BitXor, BitXorAssign, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -117,6 +117,17 @@ impl PartitionSet {
         Self((0..PARTITIONS / 64).map(word).collect())
     }
 
+    /// The set without partitions.
+    #[must_use]
+    pub fn empty() -> Self {
+        Self(vec![0; PARTITIONS / 64].into())
+    }
+
+    /// Adds a run of partitions.
+    pub fn add_run(&mut self, run: &RangeInclusive<u16>) {
+        words_of(run).for_each(|(word, bits)| self.0[word] |= bits);
+    }
+
     /// Whether it has the partition.
     #[must_use]
     pub fn contains(&self, partition: Partition) -> bool {
@@ -157,6 +168,16 @@ impl PartitionSet {
         let number = place * 64 + word.trailing_zeros() as usize;
         u16::try_from(number).ok().map(Partition::new)
     }
+}
+
+/// The words of a [`PartitionSet`] that a run of partitions touches, each with the bits of the run.
+fn words_of(run: &RangeInclusive<u16>) -> impl Iterator<Item = (usize, u64)> + use<> {
+    let (first, last) = (usize::from(*run.start()), usize::from(*run.end()));
+    (first / 64..last / 64 + 1).map(move |word| {
+        let from = u64::MAX << first.saturating_sub(word * 64);
+        let to = u64::MAX >> (word * 64 + 63).saturating_sub(last);
+        (word, from & to)
+    })
 }
 
 impl fmt::Debug for PartitionSet {
@@ -204,7 +225,7 @@ impl Node {
 
     /// Its partitions, from the first to the last.
     #[must_use]
-    pub fn partitions(self) -> std::ops::RangeInclusive<u16> {
+    pub fn partitions(self) -> RangeInclusive<u16> {
         let free = LEVEL_BITS * u32::from(LEAF_LEVEL - self.level);
         let first = u32::from(self.digits) << free;
         let last = first + (1 << free) - 1;
@@ -229,8 +250,8 @@ impl Leaves {
     pub fn empty() -> Self {
         Self {
             sums: vec![EntryHash::ZERO; PARTITIONS].into_boxed_slice(),
-            not_zero: PartitionSet::of(|_| false),
-            unknown: PartitionSet::of(|_| false),
+            not_zero: PartitionSet::empty(),
+            unknown: PartitionSet::empty(),
             unknown_len: 0,
         }
     }
@@ -281,14 +302,9 @@ impl Leaves {
     /// The hash of a node over the partitions that two servers share; `None` when one of the leaves is not known.
     #[must_use]
     pub fn sum(&self, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
-        let (first, last) = node.partitions().into_inner();
-        let (first, last) = (usize::from(first), usize::from(last));
         let mut sum = EntryHash::ZERO;
-        for word in first / 64..=last / 64 {
-            // The bits of this word that belong to the node.
-            let from = u64::MAX << first.saturating_sub(word * 64);
-            let to = u64::MAX >> (word * 64 + 63).saturating_sub(last);
-            let here = shared.0[word] & from & to;
+        for (word, bits) in words_of(&node.partitions()) {
+            let here = shared.0[word] & bits;
             if here & self.unknown.0[word] != 0 {
                 return None;
             }

@@ -52,12 +52,10 @@ pub fn quorums(
 /// For each server of the ring, the partitions that it owns together with `me`. The set of `me` itself is empty.
 #[must_use]
 pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
-    let mut shared = vec![PartitionSet::of(|_| false); ring.servers().len()];
+    let mut shared = vec![PartitionSet::empty(); ring.servers().len()];
     for (partitions, owners) in ring.runs().filter(|(_, owners)| owners.contains(&me)) {
         for owner in owners.iter().filter(|&&owner| owner != me) {
-            for partition in partitions.clone() {
-                shared[owner.as_usize()].set(Partition::new(partition), true);
-            }
+            shared[owner.as_usize()].add_run(&partitions);
         }
     }
     shared
@@ -66,11 +64,9 @@ pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
 /// The partitions that `me` does not own in any layout.
 #[must_use]
 pub fn partitions_of_others(ring: &Ring, me: ServerIndex) -> PartitionSet {
-    let mut others = PartitionSet::of(|_| true);
-    for (partitions, _) in ring.runs().filter(|(_, owners)| owners.contains(&me)) {
-        for partition in partitions {
-            others.set(Partition::new(partition), false);
-        }
+    let mut others = PartitionSet::empty();
+    for (partitions, _) in ring.runs().filter(|(_, owners)| !owners.contains(&me)) {
+        others.add_run(&partitions);
     }
     others
 }

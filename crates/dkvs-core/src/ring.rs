@@ -168,7 +168,7 @@ impl fmt::Debug for RingId {
 
 /// Servers on a circle, and for every partition the order in which they are preferred. Immutable; share it.
 ///
-/// Memory: 22 bytes a node, 128 KiB, and 2 bytes a server for each partition that holds a token. That is 5 MiB for
+/// Memory: 24 bytes a node, 128 KiB, and 2 bytes a server for each partition that holds a token. That is 5 MiB for
 /// 100 servers of 256 nodes.
 #[derive(Clone)]
 pub struct Ring {
@@ -372,10 +372,7 @@ impl Ring {
         let mut next = Some(0);
         std::iter::from_fn(move || {
             let first = next?;
-            let has_same_rows = |other: &u16| {
-                self.layouts.iter().all(|layout| layout.table.row(first) == layout.table.row(*other))
-            };
-            let last = (first..=u16::MAX).take_while(has_same_rows).last()?;
+            let last = self.layouts.iter().map(|layout| layout.table.run_end(first)).min()?;
             next = last.checked_add(1);
             Some((first..=last, self.all_owners(Partition::new(first))))
         })

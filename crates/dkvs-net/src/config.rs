@@ -12,8 +12,8 @@ pub struct EndpointConfig {
     /// The credential with which the port calls others, and the callers that it accepts. Without a secret,
     /// anybody who reaches a server's port can read and write everything.
     pub keys: Keys,
-    /// Whether all keys follow from the seed, so that a simulation can be repeated. Anybody who guesses the
-    /// seed can then read everything.
+    /// Whether all keys follow from the seed, so that a simulation can be repeated. Such a port hides nothing,
+    /// and can speak only with other simulated ports.
     pub is_simulated: bool,
     /// Longest datagram sent, in bytes. Longer messages take the stream lane. Datagrams of any length are
     /// received.

@@ -71,11 +71,15 @@ impl<S: Socket> Endpoint<S> {
     pub(crate) fn new(socket: S, config: EndpointConfig, seed: u64, clock: Option<ExpiryClock>) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let session = random.next_u64();
-        // A seed of 64 bits is too short for keys.
-        let for_keys =
-            if config.is_simulated { StdRng::seed_from_u64(random.next_u64()) } else { rand::make_rng() };
+        let channels = |random| Channels::new(config.keys.clone(), session, clock, random, Instant::now());
+        let channels = if config.is_simulated {
+            channels(StdRng::seed_from_u64(random.next_u64())).simulated()
+        } else {
+            // A seed of 64 bits is too short for keys.
+            channels(rand::make_rng())
+        };
         let datagrams = Datagrams {
-            channels: Channels::new(config.keys.clone(), session, clock, for_keys, Instant::now()),
+            channels,
             peers: Peers::new(random.next_u64() >> 2, &config, random.next_u64()),
             outbox: Outbox::new(config.datagram_len_max),
             idle: None,

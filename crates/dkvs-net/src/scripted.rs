@@ -57,6 +57,12 @@ impl Scripted {
         Self(Channels::new(keys, session, Some(clock), random, Instant::now()))
     }
 
+    /// The same process for [simulated](crate::EndpointConfig::is_simulated) ports.
+    #[must_use]
+    pub fn simulated(self) -> Self {
+        Self(self.0.simulated())
+    }
+
     /// The datagram that begins a handshake with the port at `to`.
     pub fn hello(&mut self, to: SocketAddr) -> Vec<u8> {
         self.0.hello(to, Instant::now())

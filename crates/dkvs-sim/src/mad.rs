@@ -374,7 +374,7 @@ impl Mad {
     async fn greet(&mut self, to: SocketAddr, sessions: impl IntoIterator<Item = u64>) {
         for session in sessions {
             // A session of 0 would not be one.
-            let mut process = Scripted::new(Keys::open(), session + 1);
+            let mut process = Scripted::new(Keys::open(), session + 1).simulated();
             let hello = process.hello(to);
             let _ = self.raw.send(to, &hello, hello.len());
             self.processes.insert((to, session), process);

@@ -13,6 +13,10 @@ use clap::Parser;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::{Report, run, tally};
 
+/// Each step of time allocates, and the system's allocator is slower.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs DKVS in a simulated world. The seed decides everything: requests, faults, network, disks and clocks.
 #[derive(Parser, Debug)]
 #[command(version)]

@@ -26,6 +26,10 @@ use crate::seed::{self, pick};
 const TICK_MIN: Duration = Duration::from_millis(1);
 const TICK_MAX: Duration = Duration::from_millis(10);
 
+/// Differences between the longest and the shortest latency. Few are small: a fast network needs short steps, so its
+/// run takes several times as long.
+const LATENCY_SPREADS_MS: [u64; 5] = [3, 25, 15, 50, 200];
+
 /// Mean pause of a worker in a crowded run.
 const CROWDED_THINK: Duration = Duration::from_millis(30);
 
@@ -248,7 +252,7 @@ impl Plan {
             _ => Durability::Memory,
         };
         let latency_min = Duration::from_millis(random.random_range(0..=2));
-        let latency_max = latency_min + Duration::from_millis(*pick(&[2, 5, 10, 50, 200], random));
+        let latency_max = latency_min + Duration::from_millis(*pick(&LATENCY_SPREADS_MS, random));
         let tick =
             Duration::from_millis(u64::from(latency_max.subsec_millis()) / 5).clamp(TICK_MIN, TICK_MAX);
         // Within a step, machines act one after the other, each at its own time. A message must not arrive in

@@ -11,6 +11,8 @@ use crate::servers::{ServerIndex, ServerList};
 pub(super) struct Table {
     /// For each partition, which row.
     rows: Box<[u16]>,
+    /// The partitions that hold tokens, in order. The row changes after each of them.
+    ends: Box<[u16]>,
     /// The rows one after the other, each naming all servers.
     pub(super) lists: Box<[ServerIndex]>,
     pub(super) servers: usize,
@@ -34,10 +36,16 @@ impl Table {
                 lists.extend(over_zones(&list, servers));
             }
         }
-        Self { rows: rows.into(), lists: lists.into(), servers: servers.len() }
+        let ends = nodes.iter().map(|node| node.token.partition().number()).collect();
+        Self { rows: rows.into(), ends, lists: lists.into(), servers: servers.len() }
     }
 
-    pub(super) fn row(&self, partition: u16) -> usize {
+    /// The last partition of the run with the same row that begins at `first`.
+    pub(super) fn run_end(&self, first: u16) -> u16 {
+        self.ends.get(self.ends.partition_point(|end| *end < first)).copied().unwrap_or(u16::MAX)
+    }
+
+    fn row(&self, partition: u16) -> usize {
         self.rows[usize::from(partition)].into()
     }
 

@@ -147,6 +147,7 @@ pub(crate) struct Channels {
     /// The clock by which requests expire. A port without one takes no requests.
     clock: Option<ExpiryClock>,
     random: StdRng,
+    is_simulated: bool,
     /// By the number that this port gave them.
     incoming: BTreeMap<u32, Box<Incoming>>,
     outgoing: BTreeMap<SocketAddr, Outgoing>,
@@ -174,6 +175,7 @@ impl Channels {
             session,
             clock,
             random,
+            is_simulated: false,
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -183,6 +185,11 @@ impl Channels {
             channels_gauge: Gauge::new(CHANNELS_MAX),
             half_open_gauge: Gauge::new(HALF_OPEN_MAX),
         }
+    }
+
+    /// The same for a port in a simulation; see [`super::simulated`].
+    pub(crate) fn simulated(self) -> Self {
+        Self { is_simulated: true, ..self }
     }
 
     /// A turn begins, in which some hellos may be answered.
@@ -238,7 +245,7 @@ impl Channels {
         }
         let me = self.introduction(now);
         let credential = self.keys.own();
-        let hello = Hello::new(&credential, me, ephemeral(&mut self.random));
+        let hello = Hello::new(&credential, me, self.ephemeral());
         let datagram = hello.datagram().to_vec();
         self.asked.insert(to, Asked { credential, hello, index: me.index, made: now });
         datagram
@@ -334,8 +341,7 @@ impl Channels {
         }
         let claim = Claim::read(hello).ok_or(Junk::Stranger)?;
         let credential = self.keys.accepted(claim.role, claim.name, claim.secret).ok_or(Junk::Stranger)?;
-        let heard =
-            TrustedHello::read(hello, &credential, ephemeral(&mut self.random)).ok_or(Junk::Stranger)?;
+        let heard = TrustedHello::read(hello, &credential, self.ephemeral()).ok_or(Junk::Stranger)?;
         if heard.peer.session == self.session {
             return Err(Junk::Reflected);
         }
@@ -346,7 +352,7 @@ impl Channels {
     /// The hello that opens a stream. No index belongs to its keys.
     pub(crate) fn hello_by_stream(&mut self) -> Hello {
         let me = Introduction { index: 0, session: self.session, clock: 0 };
-        Hello::new(&self.keys.own(), me, ephemeral(&mut self.random))
+        Hello::new(&self.keys.own(), me, self.ephemeral())
     }
 
     /// Answers the hello that opens a stream.
@@ -389,6 +395,12 @@ impl Channels {
         self.channels_gauge.set(self.incoming.len());
     }
 
+    fn ephemeral(&mut self) -> Ephemeral {
+        let mut bytes = Zeroizing::new([0; KEY_LEN]);
+        self.random.fill_bytes(&mut *bytes);
+        Ephemeral { bytes, is_simulated: self.is_simulated }
+    }
+
     /// Draws a number that nobody can guess, and that is free.
     fn introduction(&mut self, now: Instant) -> Introduction {
         let index = loop {
@@ -414,10 +426,4 @@ impl Channels {
         self.channels_gauge.set(self.incoming.len());
         self.half_open_gauge.set(self.half_open.len());
     }
-}
-
-fn ephemeral(random: &mut StdRng) -> Ephemeral {
-    let mut bytes = Zeroizing::new([0; KEY_LEN]);
-    random.fill_bytes(&mut *bytes);
-    bytes
 }

@@ -19,6 +19,7 @@ use snow::{Builder, HandshakeState};
 use zeroize::Zeroizing;
 
 use super::key::SealKey;
+use super::simulated::NoCurve;
 use crate::credential::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
@@ -45,7 +46,11 @@ const _: () = assert!(ANSWER_LEN <= HELLO_LEN_MIN, "an answer must not be longer
 const _: () = assert!(CLIENT_NAME_LEN_MAX <= u8::MAX as usize, "the length of a name must fit its field");
 
 /// Random bytes for the key that one side throws away after a handshake. They must never be used twice.
-pub(crate) type Ephemeral = Zeroizing<[u8; KEY_LEN]>;
+pub(crate) struct Ephemeral {
+    pub(crate) bytes: Zeroizing<[u8; KEY_LEN]>,
+    /// Whether the key is for [the exchange of simulations](super::simulated).
+    pub(crate) is_simulated: bool,
+}
 
 /// Each side tells this about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,11 +204,11 @@ struct Given(Ephemeral);
 
 impl CryptoResolver for Given {
     fn resolve_rng(&self) -> Option<Box<dyn Random>> {
-        Some(Box::new(Once(Some(self.0.clone()))))
+        Some(Box::new(Once(Some(self.0.bytes.clone()))))
     }
 
     fn resolve_dh(&self, choice: &DHChoice) -> Option<Box<dyn Dh>> {
-        DefaultResolver.resolve_dh(choice)
+        if self.0.is_simulated { Some(Box::<NoCurve>::default()) } else { DefaultResolver.resolve_dh(choice) }
     }
 
     fn resolve_hash(&self, choice: &HashChoice) -> Option<Box<dyn Hash>> {
@@ -216,7 +221,7 @@ impl CryptoResolver for Given {
 }
 
 /// Random bytes that are given once.
-struct Once(Option<Ephemeral>);
+struct Once(Option<Zeroizing<[u8; KEY_LEN]>>);
 
 impl Random for Once {
     fn try_fill_bytes(&mut self, into: &mut [u8]) -> Result<(), snow::Error> {

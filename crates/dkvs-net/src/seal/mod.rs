@@ -25,6 +25,8 @@ pub(crate) mod stream;
 
 pub(crate) mod handshake;
 
+mod simulated;
+
 mod direction;
 
 pub(crate) mod channels;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::channels::{Arrival, CHANNEL_LIFE, Channels, Greeted, Junk, Sender};
-use super::handshake::{ANSWER_LEN, Claim, HELLO_LEN_MIN, Hello, Introduction, TrustedHello};
+use super::handshake::{ANSWER_LEN, Claim, Ephemeral, HELLO_LEN_MIN, Hello, Introduction, TrustedHello};
 use super::stream::{self, SealedStream, read_hello};
 use crate::credential::{Credential, KEY_LEN, Keys, Role, Secrets};
 use crate::validity::ExpiryClock;
@@ -25,6 +25,10 @@ fn secrets() -> Secrets {
 
 fn shop() -> Credential {
     secrets().credential(Role::Write, "shop")
+}
+
+fn ephemeral(byte: u8) -> Ephemeral {
+    Ephemeral { bytes: Zeroizing::new([byte; KEY_LEN]), is_simulated: false }
 }
 
 fn address(port: u16) -> SocketAddr {
@@ -122,7 +126,6 @@ const GOLDEN_SEAL_BACK: &str = "413372100f0d7398f6eb49f282ed47363187b719";
 /// A second program made these bytes. It was written from the specifications of Noise and HKDF, without `snow`.
 #[test]
 fn a_handshake_has_the_documented_bytes() {
-    let ephemeral = |byte| Zeroizing::new([byte; KEY_LEN]);
     let caller = Introduction { index: 0x0102_0304, session: 0x1112_1314_1516_1718, clock: 0 };
     let server = Introduction { index: 0x0506_0708, session: 0x2122_2324_2526_2728, clock: 1_000 };
     let mut hello = Hello::new(&shop(), caller, ephemeral(0x40));
@@ -302,8 +305,8 @@ fn no_answer_is_longer_than_its_hello() {
     for name_len in 1..=32 {
         let credential = secrets().credential(Role::Read, &"n".repeat(name_len));
         let me = Introduction { index: 1, session: 2, clock: 3 };
-        let hello = Hello::new(&credential, me, Zeroizing::new([1; KEY_LEN]));
-        let heard = TrustedHello::read(hello.datagram(), &credential, Zeroizing::new([2; KEY_LEN])).unwrap();
+        let hello = Hello::new(&credential, me, ephemeral(1));
+        let heard = TrustedHello::read(hello.datagram(), &credential, ephemeral(2)).unwrap();
         let (answer, _) = heard.answer(me).unwrap();
         assert_eq!((hello.datagram().len(), answer.len()), (HELLO_LEN_MIN + name_len, ANSWER_LEN));
         assert!(answer.len() <= hello.datagram().len());
@@ -466,4 +469,16 @@ async fn the_clock_of_an_earlier_process_is_not_taken_for_the_present_one() {
     assert_eq!(reading(&client), known);
     client.channels.told(server.address, Sender { session: 8, role }, known + 1_000, Instant::now());
     assert_eq!(reading(&client), known + 1_000);
+}
+
+#[test]
+fn a_simulated_port_opens_no_channel_with_a_real_one() {
+    let me = Introduction { index: 1, session: 1, clock: 1 };
+    for (caller, server) in [(true, true), (true, false), (false, true)] {
+        let mut hello = Hello::new(&shop(), me, Ephemeral { is_simulated: caller, ..ephemeral(1) });
+        let heard =
+            TrustedHello::read(hello.datagram(), &shop(), Ephemeral { is_simulated: server, ..ephemeral(2) });
+        let (answer, _) = heard.unwrap().answer(me).unwrap();
+        assert_eq!(hello.answered(&answer).is_some(), caller == server);
+    }
 }
