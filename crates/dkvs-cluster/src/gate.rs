@@ -22,11 +22,9 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::RingId;
 use dkvs_core::servers::ServerIndex;
 use dkvs_net::{Arrived, Reply, Role, Socket, Validity};
-use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
+use dkvs_proto::limits::COPIES_LEN_MAX;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use dkvs_proto::message::client::{
-    ClientAnswer, ClientRequest, Failure, Found, List, OwnCopy, PutBody, Read, ReadMany, Token,
-};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, List, OwnCopy, Read, ReadMany};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
@@ -41,9 +39,6 @@ use crate::status::Status;
 use crate::upkeep::change::Changes;
 use crate::upkeep::compared::Comparisons;
 use crate::upkeep::forget::take_step;
-
-/// The bytes of copies in one answer. With its headers, the answer fits the shortest usual datagram.
-const COPIES_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 100;
 
 /// Where requests enter one server, while it is on one ring.
 pub(crate) struct Gate<S: Socket, T> {
@@ -205,7 +200,7 @@ impl<S: Socket, T: Store> Gate<S, T> {
             let stored = check_key(key).ok().and_then(|()| self.owners.replica.committed_at_hand(key));
             let stored = stored.filter(|stored| !stored.is_incomplete());
             let copy = stored.map(|stored| own_copy(key, &stored, *with_values, now, &contexts));
-            len += copy.as_ref().map_or(1, len_of);
+            len += copy.as_ref().map_or(1, OwnCopy::len_max);
             if len > COPIES_LEN_MAX {
                 break;
             }
@@ -374,17 +369,6 @@ impl<S: Socket, T: Store> Gate<S, T> {
         let gate = self.clone();
         self.spawn(async move { answer(reply, work(gate).await) });
     }
-}
-
-/// The bytes of a copy in an answer, at most.
-fn len_of(copy: &OwnCopy) -> usize {
-    const FIXED: usize = 24;
-    let value = |found: &Found| match &found.body {
-        PutBody::Value(value) => FIXED + value.len(),
-        PutBody::Tombstone => FIXED,
-    };
-    let context = copy.context.as_ref().map_or(0, |Token(context)| context.len());
-    FIXED + context + copy.values.iter().map(value).sum::<usize>()
 }
 
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {

@@ -119,9 +119,8 @@ impl ClientReply {
     /// Answers, and counts the answer.
     pub(crate) fn send(self, answer: ClientAnswer) {
         if let Some(operation) = self.operation {
-            let count = |outcome| {
-                self.metrics.requests.answered(operation, outcome, self.arrived.elapsed());
-            };
+            let took = self.arrived.elapsed();
+            let count = |outcome| self.metrics.requests.answered(operation, outcome, took);
             if let ClientAnswer::Copies(copies) = &answer {
                 // The client asks again for the others.
                 copies.iter().flatten().for_each(|copy| count(outcome_of(operation, copy)));

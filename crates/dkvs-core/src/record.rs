@@ -191,18 +191,16 @@ impl Record {
     /// expired.
     #[must_use]
     pub fn values(&self, now: WallMs) -> Vec<&Sibling> {
-        let mut shown = self.latest_first(now);
-        shown.retain(|sibling| !sibling.is_expired(now));
-        shown
+        self.latest_first(now).into_iter().filter(|sibling| !sibling.is_expired(now)).collect()
     }
 
     /// All siblings, also the expired ones: latest first, those of one operation as one. If the copies of an
     /// operation expire at different times, one that has expired stands beside one that has not.
     #[must_use]
-    pub fn latest_first(&self, now: WallMs) -> Vec<&Sibling> {
-        let mut latest_first: Vec<&Sibling> = self.siblings.iter().collect();
+    pub fn latest_first(&self, now: WallMs) -> SmallVec<[&Sibling; 2]> {
+        let mut latest_first: SmallVec<[&Sibling; 2]> = self.siblings.iter().collect();
         latest_first.sort_by_key(|sibling| Reverse(sibling.recency()));
-        let mut shown: Vec<&Sibling> = Vec::with_capacity(latest_first.len());
+        let mut shown = SmallVec::with_capacity(latest_first.len());
         for sibling in latest_first {
             let is_same = |earlier: &&Sibling| {
                 earlier.write.op == sibling.write.op && earlier.is_expired(now) == sibling.is_expired(now)

@@ -19,6 +19,8 @@
 //! It does not know which servers are up: the caller says so each time. Two coordinators may see this
 //! differently and choose different stand-ins. A sloppy read can then miss a sloppy write.
 
+use smallvec::SmallVec;
+
 use crate::position::Partition;
 use crate::quorum::{Answer, Progress, Quorum};
 use crate::ring::Ring;
@@ -52,7 +54,7 @@ impl Needed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slots {
     /// In order of preference.
-    slots: Vec<Slot>,
+    slots: SmallVec<[Slot; 3]>,
     /// The servers that may still stand in, in the order in which they are asked.
     spare: Vec<ServerIndex>,
 }
@@ -105,7 +107,7 @@ impl Slots {
     #[must_use]
     pub fn on(ring: &Ring, partition: Partition, quorums: &[Quorum], sloppy: Option<ServerIndex>) -> Self {
         let stand_in = if sloppy.is_some() { StandIn::Possible } else { StandIn::Nobody };
-        let mut slots: Vec<Slot> = Vec::new();
+        let mut slots: SmallVec<[Slot; 3]> = SmallVec::new();
         for (place, (layout, quorum)) in ring.layouts().iter().zip(quorums).enumerate() {
             for owner in layout.owners(partition, quorum.n()) {
                 let found = slots.iter().position(|slot| slot.owner == owner).unwrap_or_else(|| {

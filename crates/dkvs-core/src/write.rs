@@ -30,8 +30,6 @@
 //! Values that an owner names in the second round are not replaced. They were written while the put was under
 //! way, so they stay beside it as siblings.
 
-use std::collections::BTreeMap;
-
 use crate::quorum::{Answer, Progress};
 use crate::servers::ServerIndex;
 use crate::slots::{Needed, Slots};
@@ -69,7 +67,8 @@ pub struct Write<E> {
     slots: Slots,
     /// The slots before anybody was asked. The second round begins with them.
     slots_at_start: Slots,
-    owners: BTreeMap<ServerIndex, Owner<E>>,
+    /// In the order of their numbers. They are too few for a map.
+    owners: Vec<(ServerIndex, Owner<E>)>,
     /// Values that the record did not cover, as the owners named them.
     missed: VersionVector,
     second_event: SecondEvent,
@@ -124,10 +123,16 @@ impl<E> Write<E> {
     }
 
     /// The coordinator has its record, and asks itself nothing.
-    fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> BTreeMap<ServerIndex, Owner<E>> {
+    fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> Vec<(ServerIndex, Owner<E>)> {
         let owner =
             |owner| Owner { answer: Answer::Waiting, is_asked: owner == coordinator, has_hint: false };
-        slots.owners().map(|server| (server, owner(server))).collect()
+        let mut owners: Vec<_> = slots.owners().map(|server| (server, owner(server))).collect();
+        owners.sort_unstable_by_key(|(server, _)| *server);
+        owners
+    }
+
+    fn owner(&mut self, server: ServerIndex) -> Option<&mut Owner<E>> {
+        self.owners.iter_mut().find(|(owner, _)| *owner == server).map(|(_, owner)| owner)
     }
 
     // ----------------------------------------------------------------------------------------------- reports
@@ -150,7 +155,7 @@ impl<E> Write<E> {
     /// `owner` holds the record as durably as asked. It also holds the values `missed`, which the record did
     /// not cover. An acknowledgement counts even after a failure: it is true.
     pub fn acked(&mut self, owner: ServerIndex, missed: &[Dot]) {
-        if let Some(owner) = self.owners.get_mut(&owner) {
+        if let Some(owner) = self.owner(owner) {
             owner.answer = Answer::Ok;
             missed.iter().for_each(|&dot| self.missed.add(dot));
         }
@@ -158,7 +163,7 @@ impl<E> Write<E> {
 
     /// `owner` did not acknowledge the record.
     pub fn failed(&mut self, owner: ServerIndex, reason: E) {
-        if let Some(Owner { answer: answer @ Answer::Waiting, .. }) = self.owners.get_mut(&owner) {
+        if let Some(Owner { answer: answer @ Answer::Waiting, .. }) = self.owner(owner) {
             *answer = Answer::Failed(reason);
         }
     }
@@ -255,16 +260,16 @@ impl<E> Write<E> {
 
     fn next_to_ask(&mut self) -> Option<ServerIndex> {
         let mut not_asked = self.owners.iter_mut().filter(|(_, owner)| !owner.is_asked && !self.is_time_up);
-        let (&server, owner) = not_asked.next()?;
+        let (server, owner) = not_asked.next()?;
         owner.is_asked = true;
-        Some(server)
+        Some(*server)
     }
 
     fn next_stand_in(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> Option<(ServerIndex, ServerIndex)> {
         if self.is_time_up || self.counted() != Progress::Pending {
             return None;
         }
-        let is_away = |owner| match self.owners[&owner].answer {
+        let is_away = |owner| match answer_of(&self.owners, owner) {
             Answer::Ok => false,
             Answer::Waiting => self.is_impatient || !is_up(owner),
             Answer::Failed(_) => true,
@@ -280,16 +285,16 @@ impl<E> Write<E> {
             Answer::Waiting => self.is_time_up,
             Answer::Failed(_) => true,
         };
-        let mut others = self.owners.iter_mut().filter(|(server, _)| **server != own_slot);
-        let (&server, owner) = others.find(|(_, owner)| !owner.has_hint && will_not_ack(owner))?;
+        let mut others = self.owners.iter_mut().filter(|(server, _)| *server != own_slot);
+        let (server, owner) = others.find(|(_, owner)| !owner.has_hint && will_not_ack(owner))?;
         owner.has_hint = true;
-        Some(server)
+        Some(*server)
     }
 
     fn is_done(&self) -> bool {
         let own_slot = self.own_slot();
-        let has_copy = |(&server, owner): (&ServerIndex, &Owner<E>)| {
-            let is_own = server == own_slot && (self.is_own_copy_over || self.is_time_up);
+        let has_copy = |(server, owner): &(ServerIndex, Owner<E>)| {
+            let is_own = *server == own_slot && (self.is_own_copy_over || self.is_time_up);
             is_own || owner.has_hint || matches!(owner.answer, Answer::Ok)
         };
         self.told.is_some() && self.owners.iter().all(has_copy)
@@ -307,7 +312,7 @@ impl<E> Write<E> {
         let is_awaited =
             |owner: &Owner<E>| owner.is_asked && !owner.has_hint && matches!(owner.answer, Answer::Waiting);
         let awaited = self.owners.iter().filter(move |(_, owner)| is_awaited(owner));
-        awaited.map(|(&server, _)| server).filter(|&server| server != self.coordinator)
+        awaited.map(|(server, _)| *server).filter(|&server| server != self.coordinator)
     }
 
     /// Whether the put has succeeded: W owners hold its record, and no second event is missing. Once the
@@ -337,7 +342,7 @@ impl<E> Write<E> {
 
     /// The copies of this round against W.
     fn counted(&self) -> Progress {
-        self.slots.progress(self.needed, |owner| self.owners[&owner].answer.by_reference())
+        self.slots.progress(self.needed, |owner| answer_of(&self.owners, owner))
     }
 
     /// Each owner's part. If the second event is missing, this is the coordinator's part only, as no other
@@ -350,7 +355,7 @@ impl<E> Write<E> {
             None => lacks_second.then_some(Answer::Waiting),
         };
         let own = own.map(|answer| (self.coordinator, answer));
-        owners.map(|(&server, owner)| (server, owner.answer.by_reference())).chain(own)
+        owners.map(|(server, owner)| (*server, owner.answer.by_reference())).chain(own)
     }
 
     /// The slots that count only through a stand-in: the owner, and the server that keeps the record for it.
@@ -358,6 +363,11 @@ impl<E> Write<E> {
         let lacks_second = self.lacks_second_event();
         let is_open = move |owner: &Owner<E>| !lacks_second && !matches!(owner.answer, Answer::Ok);
         let not_acked = self.owners.iter().filter(move |(_, owner)| is_open(owner));
-        not_acked.filter_map(|(&owner, _)| Some((owner, self.slots.stand_in(owner)?)))
+        not_acked.filter_map(|&(owner, _)| Some((owner, self.slots.stand_in(owner)?)))
     }
+}
+
+fn answer_of<E>(owners: &[(ServerIndex, Owner<E>)], server: ServerIndex) -> Answer<&E> {
+    let (_, owner) = owners.iter().find(|(owner, _)| *owner == server).expect("each slot has an owner");
+    owner.answer.by_reference()
 }

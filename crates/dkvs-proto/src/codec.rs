@@ -51,7 +51,7 @@ impl Writer for Appending<'_> {
 }
 
 /// Room for most messages, in bytes. A buffer that grows from nothing is moved several times.
-const USUAL_LEN: usize = 128;
+const USUAL_LEN: usize = 256;
 
 /// The message's bytes.
 #[must_use]

@@ -26,3 +26,6 @@ const _: () = assert!(SIBLINGS_LEN_MAX <= LIST_LEN_MAX, "all siblings of a recor
 const _: () = assert!(SERVERS_MAX <= LIST_LEN_MAX, "all servers of a ring must fit an answer");
 const _: () = assert!(DATAGRAM_LEN_MIN <= DATAGRAM_LEN_DEFAULT && DATAGRAM_LEN_DEFAULT <= DATAGRAM_LEN_MAX);
 const _: () = assert!(BODY_LEN_MAX <= u32::MAX as usize, "a body's length travels in 32 bits");
+
+/// Bytes of copies in the answer to a read of many keys. With its headers, the answer fits the shortest usual datagram.
+pub const COPIES_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 100;

@@ -134,7 +134,8 @@ impl Answer {
     /// Its kind and its body.
     #[must_use]
     pub fn encode(&self) -> (Kind, Vec<u8>) {
-        let mut body = Vec::new();
+        // The answer to a put fits. A server keeps many of them.
+        let mut body = Vec::with_capacity(64);
         self.encode_into(&mut body);
         (self.kind(), body)
     }

@@ -76,6 +76,9 @@ pub(crate) mod list {
 
     use crate::limits::LIST_LEN_MAX;
 
+    /// Room for so many elements is taken on the word of the sender.
+    const TRUSTED_LEN_MAX: usize = 8;
+
     pub(crate) fn serialize<S: Serializer, T: Serialize>(list: &[T], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(list)
     }
@@ -98,7 +101,7 @@ pub(crate) mod list {
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut arrived: A) -> Result<Vec<T>, A::Error> {
-            let mut list = Vec::new();
+            let mut list = Vec::with_capacity(arrived.size_hint().unwrap_or(0).min(TRUSTED_LEN_MAX));
             while let Some(element) = arrived.next_element()? {
                 if list.len() == LIST_LEN_MAX {
                     return Err(A::Error::custom(format_args!("more than {LIST_LEN_MAX} elements")));

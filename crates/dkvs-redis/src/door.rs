@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::clients::Clients;
-use crate::gathered::Gathered;
+use crate::gathered::{Reads, Writes};
 use crate::metrics::Metrics;
 use crate::store::Store;
 
@@ -52,7 +52,8 @@ pub(crate) const ROOM_UNIT: usize = 1024;
 
 pub(crate) struct Door {
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) gathered: Gathered,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) writes: Arc<Writes>,
     pub(crate) config: Config,
     pub(crate) clients: Clients,
     pub(crate) started: Instant,
@@ -67,7 +68,8 @@ pub(crate) struct Door {
 impl Door {
     pub(crate) fn new(store: Arc<dyn Store>, config: Config) -> Self {
         Self {
-            gathered: Gathered::new(store.clone()),
+            reads: Reads::new(store.clone()),
+            writes: Writes::new(store.clone()),
             store,
             room: Arc::new(Semaphore::new(config.request_bytes_max / ROOM_UNIT)),
             config,

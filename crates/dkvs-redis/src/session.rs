@@ -76,7 +76,7 @@ impl Session {
 impl Keys {
     /// Reads a key. The read is under way when this returns.
     pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Got>, Failure>> + use<> {
-        self.door.gathered.get(key, self.numbers)
+        self.door.reads.get(key, self.numbers)
     }
 
     /// Writes a key, and returns a context that covers the write. Without a context in the change, the write is
@@ -84,7 +84,7 @@ impl Keys {
     pub(crate) fn put(&self, change: Change) -> impl Future<Output = Result<Context, Failure>> + use<> {
         let key = change.key.clone();
         let putting = if change.context.is_none() {
-            Either::Left(self.door.gathered.put(change, self.numbers))
+            Either::Left(self.door.writes.put(change, self.numbers))
         } else {
             let putting = self.door.store.put(change, self.numbers);
             Either::Right(async { Ok(Arc::new(putting.await?)) })

@@ -86,14 +86,14 @@ impl Engine {
     /// earlier.
     pub(crate) fn add(&self, writes: &Writes) -> Result<(), StoreError> {
         let failed = |e| error("add tables to", &self.dir, e);
-        for (keyspace, writes) in self.keyspaces.iter().zip(writes.by_keyspace()) {
+        for (keyspace, name) in self.keyspaces.iter().zip(Keyspace::ALL) {
             while keyspace.l0_table_count() >= L0_TABLES_MAX {
                 // This call writes nothing, but it fails if a thread of the engine has failed.
                 self.db.persist(PersistMode::Buffer).map_err(failed)?;
                 thread::sleep(ROOM_POLL);
             }
             let mut tables = keyspace.start_ingestion().map_err(failed)?;
-            for (key, value) in writes {
+            for (key, value) in writes.after(name, None) {
                 match value {
                     Some(value) => tables.write(&key[..], &value[..]),
                     None => tables.write_tombstone(&key[..]),

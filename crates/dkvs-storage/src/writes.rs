@@ -6,12 +6,32 @@ use std::{collections::BTreeMap, ops::Bound};
 
 /// The last write to each key. `None` stands for a removal.
 #[derive(Clone, Default)]
-pub(crate) struct Writes([BTreeMap<Bytes, Option<Bytes>>; Keyspace::ALL.len()]);
+pub(crate) struct Writes([BTreeMap<Key, Option<Bytes>>; Keyspace::ALL.len()]);
+
+/// A key that sorts like its bytes. Most comparisons end at the head, and save the cache miss for the rest.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// The first eight bytes, filled up with zeros.
+    head: u64,
+    bytes: Bytes,
+}
+
+impl Key {
+    fn new(bytes: Bytes) -> Self {
+        let mut head = [0; 8];
+        head.iter_mut().zip(&bytes).for_each(|(head, byte)| *head = *byte);
+        Self { head: u64::from_be_bytes(head), bytes }
+    }
+
+    fn copied(bytes: &[u8]) -> Self {
+        Self::new(Bytes::copy_from_slice(bytes))
+    }
+}
 
 impl Writes {
     pub(crate) fn apply(&mut self, batch: Batch) {
         for (keyspace, key, value) in batch {
-            self.0[keyspace.index()].insert(key, value);
+            self.0[keyspace.index()].insert(Key::new(key), value);
         }
     }
 
@@ -21,16 +41,12 @@ impl Writes {
         keyspace: Keyspace,
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
-        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::<&[u8]>::Unbounded);
-        self.0[keyspace.index()].range::<[u8], _>(range)
+        let start = after.map(Key::copied).map_or(Bound::Unbounded, Bound::Excluded);
+        self.0[keyspace.index()].range((start, Bound::Unbounded)).map(|(key, value)| (&key.bytes, value))
     }
 
     /// The last write to a key.
     pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.0[keyspace.index()].get(key)
-    }
-
-    pub(crate) fn by_keyspace(&self) -> &[BTreeMap<Bytes, Option<Bytes>>; Keyspace::ALL.len()] {
-        &self.0
+        self.0[keyspace.index()].get(&Key::copied(key))
     }
 }

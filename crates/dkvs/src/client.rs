@@ -230,7 +230,8 @@ impl<S: Socket> Client<S> {
                 Err(refused @ (Error::WrongRing { .. } | Error::Usage(_))) => refused,
                 Err(error) => return Err(error),
             };
-            if let Err(refused) = self.follow(&snapshot, refused, task.deadline).await {
+            // Boxed, so that the usual operation needs no room for it.
+            if let Err(refused) = Box::pin(self.follow(&snapshot, refused, task.deadline)).await {
                 // This server has refused. But a server that was asked before may have done the operation.
                 let is_unknown = attempts.maybe_done;
                 return Err(if is_unknown { Error::Unknown(attempts.report()) } else { refused });

@@ -17,13 +17,15 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use dkvs_core::hash_tree::EntryHash;
 use dkvs_core::route::Reply;
 use dkvs_core::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, Patience, Socket};
-use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Failure, OwnCopy};
+use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Failure, GetDone, OwnCopy};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::FutureExt;
 use futures::future::{Either, ready, select_all};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
@@ -40,6 +42,38 @@ enum Heard {
     },
 }
 
+/// The copies of one key that its owners have sent.
+#[derive(Default)]
+pub(crate) struct Copies {
+    /// The copy that has the values.
+    whole: Option<OwnCopy>,
+    fingerprint: Option<EntryHash>,
+    differ: bool,
+    has_dropped: bool,
+    answered: Vec<ServerIndex>,
+}
+
+impl Copies {
+    pub(crate) fn add(&mut self, owner: ServerIndex, with_values: bool, copy: OwnCopy) {
+        self.differ |= *self.fingerprint.get_or_insert(copy.fingerprint) != copy.fingerprint;
+        self.has_dropped |= copy.has_dropped;
+        self.answered.push(owner);
+        if with_values {
+            self.whole = Some(copy);
+        }
+    }
+
+    /// The result of the get, if `r` owners hold the same.
+    pub(crate) fn agreed(self, r: usize) -> Option<GetDone> {
+        let OwnCopy { values, context, .. } = self.whole?;
+        // An owner that has dropped the bytes of an expired value hides it, whatever the clock of another
+        // owner says.
+        let hides_value = self.has_dropped && values.iter().any(|found| found.expires.is_some());
+        let is_agreed = self.answered.len() >= r && !self.differ && !hides_value;
+        is_agreed.then_some(GetDone { values, context, answered: self.answered, stand_ins: Vec::new() })
+    }
+}
+
 impl<S: Socket> Client<S> {
     /// Asks R owners. `None` if a server has to coordinate: the owners differ, or too few can be reached.
     pub(crate) async fn read_owners(
@@ -49,12 +83,12 @@ impl<S: Socket> Client<S> {
         chosen: Chosen,
         start: Instant,
         deadline: Instant,
-    ) -> Result<Option<(OwnCopy, Vec<ServerIndex>)>, Error> {
+    ) -> Result<Option<GetDone>, Error> {
         let is_changing = snapshot.ring.is_changing();
         let (owners, r) = if is_changing {
             let Some(readers) = snapshot.readers(key, chosen)? else { return Ok(None) };
             let r = readers.len();
-            (readers, r)
+            (readers.into(), r)
         } else {
             let quorum = snapshot.quorum(chosen)?;
             (self.read_order(snapshot, key, quorum.n()), quorum.r())
@@ -64,18 +98,13 @@ impl<S: Socket> Client<S> {
         let mut under_way: Vec<_> = first
             .map(|(place, owner)| self.read_owner(snapshot, owner, key, place == 0, start, deadline))
             .collect();
-        let (mut copy, mut fingerprints) = (None, Vec::with_capacity(r));
+        let mut copies = Copies::default();
         let (mut in_vain, mut has_overloaded) = (Vec::new(), false);
         while !under_way.is_empty() {
             let ((owner, with_values, answer), _, others) = select_all(under_way).await;
             under_way = others;
             match heard(snapshot, owner, answer)? {
-                Heard::Copy(own) => {
-                    fingerprints.push((owner, own.fingerprint, own.has_dropped));
-                    if with_values {
-                        copy = Some(own);
-                    }
-                }
+                Heard::Copy(copy) => copies.add(owner, with_values, copy),
                 Heard::InVain { report, is_overloaded } => {
                     in_vain.push((snapshot.name(owner), report));
                     has_overloaded |= is_overloaded;
@@ -97,20 +126,13 @@ impl<S: Socket> Client<S> {
                 }
             }
         }
-        let Some(copy) = copy else { return Ok(None) };
-        let is_equal = fingerprints.iter().all(|(_, fingerprint, _)| *fingerprint == copy.fingerprint);
-        let may_expire = copy.values.iter().any(|found| found.expires.is_some());
-        // An owner that has dropped the bytes of an expired value hides it, whatever the clock of another
-        // owner says.
-        let hides_value = may_expire && fingerprints.iter().any(|(_, _, has_dropped)| *has_dropped);
-        let answered = fingerprints.into_iter().map(|(owner, ..)| owner).collect();
-        Ok((is_equal && !hides_value).then_some((copy, answered)))
+        Ok(copies.agreed(r))
     }
 
     /// The owners in the order in which they are asked: the first one sends the values, and the others take
     /// turns. Silent ones come last.
-    pub(crate) fn read_order(&self, snapshot: &Snapshot, key: &[u8], n: usize) -> Vec<ServerIndex> {
-        let mut owners = snapshot.ring.owners_of_key(key, n).to_vec();
+    pub(crate) fn read_order(&self, snapshot: &Snapshot, key: &[u8], n: usize) -> SmallVec<[ServerIndex; 8]> {
+        let mut owners = SmallVec::from_slice(snapshot.ring.owners_of_key(key, n));
         if let [_, rest @ ..] = &mut owners[..]
             && !rest.is_empty()
         {

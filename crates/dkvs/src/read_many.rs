@@ -12,13 +12,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use dkvs_core::servers::ServerIndex;
 use dkvs_net::{Patience, Socket};
-use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
-use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, GetDone, OwnCopy};
+use dkvs_proto::limits::{COPIES_LEN_MAX, DATAGRAM_LEN_DEFAULT};
+use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, OwnCopy};
 use dkvs_proto::message::{Answer, Request};
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::client::{Client, SILENCE_SHARE};
+use crate::read::Copies;
 use crate::request::Got;
 use crate::snapshot::Snapshot;
 
@@ -42,14 +43,6 @@ struct Part {
     keys_len: usize,
 }
 
-/// The answers about one key.
-#[derive(Default)]
-struct Heard {
-    copy: Option<OwnCopy>,
-    others: Vec<OwnCopy>,
-    answered: Vec<ServerIndex>,
-}
-
 impl<S: Socket> Client<S> {
     /// Reads several keys at the same time. This costs less than single [gets](Client::get), but works only for
     /// keys whose owners agree and have them in memory. The results are in the order of the keys, and `None`
@@ -66,11 +59,11 @@ impl<S: Socket> Client<S> {
         let quorum = snapshot.quorum(self.chosen(n, r, None)).ok().filter(|_| is_possible);
         let Some(quorum) = quorum else { return keys.iter().map(|_| None).collect() };
         let heard = self.ask_for_many(snapshot, &keys, quorum.n(), quorum.r()).await;
-        let settled = |heard: Heard| Some(Got::new(snapshot, heard.settled(quorum.r())?));
+        let settled = |heard: Copies| Some(Got::new(snapshot, heard.agreed(quorum.r())?));
         heard.into_iter().map(settled).collect()
     }
 
-    async fn ask_for_many(&self, snapshot: &Snapshot, keys: &[Bytes], n: usize, r: usize) -> Vec<Heard> {
+    async fn ask_for_many(&self, snapshot: &Snapshot, keys: &[Bytes], n: usize, r: usize) -> Vec<Copies> {
         let now = Instant::now();
         let deadline = now + self.config().timeout;
         let share = self.config().timeout / SILENCE_SHARE;
@@ -93,20 +86,16 @@ impl<S: Socket> Client<S> {
                     Ok(_) | Err(_) => Vec::new(),
                 };
                 if with_values {
-                    self.learn_length(count, copies.len());
+                    self.learn_length(count, &copies);
                 }
                 (owner, with_values, places, copies)
             })
         });
-        let mut heard: Vec<Heard> = keys.iter().map(|_| Heard::default()).collect();
+        let mut heard: Vec<Copies> = keys.iter().map(|_| Copies::default()).collect();
         for (owner, with_values, places, copies) in join_all(asked).await {
             for (place, copy) in places.into_iter().zip(copies) {
-                let (heard, Some(copy)) = (&mut heard[place], copy) else { continue };
-                heard.answered.push(owner);
-                if with_values {
-                    heard.copy = Some(copy);
-                } else {
-                    heard.others.push(copy);
+                if let Some(copy) = copy {
+                    heard[place].add(owner, with_values, copy);
                 }
             }
         }
@@ -141,39 +130,21 @@ impl<S: Socket> Client<S> {
         full
     }
 
-    /// Adapts the number of values for which an owner is asked at once to the number that fits an answer.
-    fn learn_length(&self, asked: usize, arrived: usize) {
+    /// Adapts the number of values for which an owner is asked at once to the lengths in its answer. A key that does
+    /// not fit an answer costs another round trip, so the number grows only if there was room for one more.
+    fn learn_length(&self, asked: usize, copies: &[Option<OwnCopy>]) {
         let at_once = self.copies_at_once();
-        let before = at_once.load(Ordering::Relaxed);
-        if arrived == asked && asked >= before {
-            at_once.store((before + 1).min(KEYS_MAX), Ordering::Relaxed);
-        } else if arrived < asked {
-            at_once.store(arrived.max(1), Ordering::Relaxed);
+        let longest = copies.iter().flatten().map(OwnCopy::len_max).max().unwrap_or(COPIES_LEN_MAX);
+        if copies.len() < asked {
+            at_once.store(copies.len().max(1), Ordering::Relaxed);
+        } else if (asked + 1) * longest <= COPIES_LEN_MAX {
+            at_once.fetch_max((asked + 1).min(KEYS_MAX), Ordering::Relaxed);
         }
     }
 }
 
 impl Part {
     fn new(owner: ServerIndex, with_values: bool) -> Self {
-        Self { owner, with_values, places: Vec::new(), keys: Vec::new(), keys_len: 0 }
-    }
-}
-
-impl Heard {
-    /// The result, if `r` owners hold the same.
-    fn settled(self, r: usize) -> Option<GetDone> {
-        let copy = self.copy?;
-        let is_equal = self.others.len() + 1 == r
-            && self.others.iter().all(|other| other.fingerprint == copy.fingerprint);
-        // See the same rule for a single get.
-        let may_expire = copy.values.iter().any(|found| found.expires.is_some());
-        let has_dropped = copy.has_dropped || self.others.iter().any(|other| other.has_dropped);
-        let OwnCopy { values, context, .. } = copy;
-        (is_equal && !(may_expire && has_dropped)).then_some(GetDone {
-            values,
-            context,
-            answered: self.answered,
-            stand_ins: Vec::new(),
-        })
+        Self { owner, with_values, places: Vec::with_capacity(8), keys: Vec::with_capacity(8), keys_len: 0 }
     }
 }

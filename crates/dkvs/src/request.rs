@@ -12,9 +12,10 @@ use dkvs_core::servers::ServerName;
 use dkvs_net::{Port, Socket};
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{
-    self as wire, ClientAnswer, ClientRequest, Expiry, Found, GetDone, OwnCopy, PutBody, PutDone, Token,
+    self as wire, ClientAnswer, ClientRequest, Expiry, Found, GetDone, PutBody, PutDone, Token,
 };
 use futures::future::BoxFuture;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::client::{Client, Done, Task};
@@ -119,7 +120,7 @@ impl Version {
 /// [`Got::value`] returns it. Clients that write at the same time leave several, the *siblings*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
-    siblings: Vec<Option<Bytes>>,
+    siblings: SmallVec<[Option<Bytes>; 1]>,
     versions: Vec<Version>,
     context: Context,
     answered: Vec<ServerName>,
@@ -154,7 +155,7 @@ impl Got {
     /// to choose one.
     pub fn value(&self) -> Result<Option<&Bytes>, Siblings> {
         if self.siblings.len() > 1 && self.siblings.iter().any(Option::is_some) {
-            return Err(Siblings { values: self.siblings.clone(), context: self.context.clone() });
+            return Err(Siblings { values: self.siblings.to_vec(), context: self.context.clone() });
         }
         Ok(self.latest())
     }
@@ -410,10 +411,7 @@ impl<S: Socket> Get<S> {
                 break;
             }
             match self.client.read_owners(&snapshot, &self.key, chosen, start, deadline).await {
-                Ok(Some((OwnCopy { values, context, .. }, answered))) => {
-                    let done = GetDone { values, context, answered, stand_ins: Vec::new() };
-                    return Ok(Got::new(&snapshot, done));
-                }
+                Ok(Some(done)) => return Ok(Got::new(&snapshot, done)),
                 Ok(None) => break,
                 // Boxed, like the coordinator below.
                 Err(error) => Box::pin(self.client.follow(&snapshot, error, deadline)).await?,

@@ -191,8 +191,9 @@ impl Snapshot {
         self.ring.servers()[server].name.clone()
     }
 
-    pub(crate) fn names(&self, servers: Vec<ServerIndex>) -> Vec<ServerName> {
-        servers.into_iter().filter(|&server| self.knows(server)).map(|server| self.name(server)).collect()
+    pub(crate) fn names(&self, mut servers: Vec<ServerIndex>) -> Vec<ServerName> {
+        servers.retain(|&server| self.knows(server));
+        servers.into_iter().map(|server| self.name(server)).collect()
     }
 
     pub(crate) fn stand_ins(&self, stand_ins: Vec<wire::StandIn>) -> Vec<StandIn> {

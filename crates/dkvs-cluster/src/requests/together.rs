@@ -13,6 +13,7 @@
 //! [goes on alone](Requests::finish): an owner fails or is silent, or knows a value that one of the records lacks.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 
 use dkvs_core::quorum::Quorum;
@@ -27,7 +28,7 @@ use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{ReplicaError, Terms};
 use dkvs_storage::{Store, StoreError};
 use futures::StreamExt;
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
@@ -50,7 +51,7 @@ pub(super) struct Arrived {
 }
 
 /// Puts that travel together, each until it is done or goes on alone.
-type Group = Vec<Option<Sent>>;
+type Group = Vec<Option<Box<Sent>>>;
 
 /// The result of one step, for some puts of the group.
 enum Event {
@@ -82,11 +83,16 @@ impl<S: Socket, T: Store> Requests<S, T> {
                 None => groups.push((terms, vec![Some(sent)])),
             }
         }
-        join_all(groups.into_iter().map(|(terms, group)| self.send_together(terms, group))).await;
+        // Usually there is one group. It needs no task of its own.
+        let Some((terms, last)) = groups.pop() else { return };
+        for (terms, group) in groups {
+            drop(self.tasks.spawn_local(self.clone().send_together(terms, group)));
+        }
+        self.send_together(terms, last).await;
     }
 
     /// Makes the event of a put, if that takes nothing but memory. Other puts go on alone.
-    fn begin(self: &Rc<Self>, Arrived { put, validity, reply }: Arrived) -> Option<Sent> {
+    fn begin(self: &Rc<Self>, Arrived { put, validity, reply }: Arrived) -> Option<Box<Sent>> {
         let (replica, me) = (&self.owners.replica, self.owners.peers.me);
         let quorums =
             self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy && replica.is_at_hand(&put.key));
@@ -106,7 +112,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
             Ok((put, made)) => {
                 let write =
                     Write::new(slots, Needed::of(&quorums, Quorum::w), me, put.write.context.is_none());
-                Some(Sent::new((put, made), write, times, Some(reply), in_use))
+                Some(Box::new(Sent::new((put, made), write, times, Some(reply), in_use)))
             }
             Err(refusal) => {
                 reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
@@ -116,14 +122,15 @@ impl<S: Socket, T: Store> Requests<S, T> {
     }
 
     /// Brings the records of a group to their owners.
-    async fn send_together(self: &Rc<Self>, terms: Terms, mut group: Group) {
+    async fn send_together(self: Rc<Self>, terms: Terms, mut group: Group) {
         let peers = &self.owners.peers;
         let sent = || group.iter().flatten();
         let deadline = sent().map(|sent| sent.times.deadline).min().unwrap_or_else(Instant::now);
         let commit = sent().map(|sent| sent.made.commit).max().unwrap_or_default();
         let mut under_way = FuturesUnordered::new();
         under_way.push(self.own_copies(commit));
-        let mut time = Box::pin(sleep_until(deadline));
+        let mut time = pin!(sleep_until(deadline));
+        let (mut moved, mut stopping) = (pin!(peers.over.cancelled()), pin!(self.stopping.cancelled()));
         let mut news: Vec<usize> = (0..group.len()).collect();
         loop {
             let mut wanted: BTreeMap<ServerIndex, Vec<usize>> = BTreeMap::new();
@@ -138,8 +145,8 @@ impl<S: Socket, T: Store> Requests<S, T> {
             }
             let event = tokio::select! {
                 biased;
-                () = peers.over.cancelled() => None,
-                () = self.stopping.cancelled() => None,
+                () = &mut moved => None,
+                () = &mut stopping => None,
                 event = under_way.next() => event,
                 () = &mut time => None,
             };
@@ -186,9 +193,9 @@ impl<S: Socket, T: Store> Requests<S, T> {
     }
 
     /// A put leaves the group, and goes on alone with this step.
-    fn leave(self: &Rc<Self>, sent: &mut Option<Sent>, next: Option<WriteStep>) {
+    fn leave(self: &Rc<Self>, sent: &mut Option<Box<Sent>>, next: Option<WriteStep>) {
         if let Some(sent) = sent.take() {
-            drop(self.tasks.spawn_local(self.clone().finish(sent, next)));
+            drop(self.tasks.spawn_local(self.clone().finish(*sent, next)));
         }
     }
 
@@ -207,7 +214,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
     ) {
         let (mut message, mut len) = (Vec::new(), 0);
         for &place in puts {
-            let Some(Sent { put, made, .. }) = &group[place] else { continue };
+            let Some(Sent { put, made, .. }) = group[place].as_deref() else { continue };
             let entry = Entry { key: put.key.clone(), record: made.record.clone() };
             let entry_len = ENTRY_LEN + entry.key.len() + entry.record.len();
             if len + entry_len > RECORDS_LEN_MAX && !message.is_empty() {

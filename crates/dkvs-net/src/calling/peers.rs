@@ -208,7 +208,7 @@ impl Peers {
 
     /// Between three and five quarters of `pause`, so that callers that started together drift apart.
     fn jittered(&mut self, pause: Duration) -> Duration {
-        pause.mul_f64(self.jitter.random_range(0.75..1.25))
+        pause / 256 * self.jitter.random_range(192..320)
     }
 
     /// How a call ended, once it has. Forgets a call that has its answer.

@@ -108,8 +108,10 @@ impl Sessions {
             session.last_seen = now;
             if oldest > session.oldest {
                 session.oldest = oldest;
-                let kept = session.answers.split_off(&oldest);
-                self.answers -= std::mem::replace(&mut session.answers, kept).len();
+                while let Some(first) = session.answers.first_entry().filter(|first| *first.key() < oldest) {
+                    first.remove();
+                    self.answers -= 1;
+                }
                 self.answers_gauge.set(self.answers);
             }
         }

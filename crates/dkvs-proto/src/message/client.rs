@@ -222,6 +222,20 @@ pub struct OwnCopy {
     pub context: Option<Token>,
 }
 
+impl OwnCopy {
+    /// The bytes of this copy in an answer, at most.
+    #[must_use]
+    pub fn len_max(&self) -> usize {
+        const FIXED: usize = 24;
+        let value = |found: &Found| match &found.body {
+            PutBody::Value(value) => FIXED + value.len(),
+            PutBody::Tombstone => FIXED,
+        };
+        let context = self.context.as_ref().map_or(0, |Token(context)| context.len());
+        FIXED + context + self.values.iter().map(value).sum::<usize>()
+    }
+}
+
 /// A put that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutDone {

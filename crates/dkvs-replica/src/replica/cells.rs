@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::queue::Queue;
-use super::table::{Hashed, Table};
+use super::table::{Hashed, Key, Table};
 
 /// Memory that an entry takes beside its key and its values, for the table, the queue and the counters of
 /// shared bytes.
@@ -61,7 +61,7 @@ impl Cell {
 /// An entry that a commit changes.
 #[derive(Debug)]
 pub(crate) struct Change {
-    pub(crate) key: Bytes,
+    pub(crate) key: Key,
     pub(crate) before: Bytes,
     pub(crate) after: Bytes,
 }
@@ -197,13 +197,14 @@ impl Cells {
     /// Hands the staged entries to a commit. None may be under way.
     pub(crate) fn take_staged(&mut self) -> Vec<Change> {
         debug_assert!(self.under_way.is_empty(), "one commit at a time");
-        self.under_way = std::mem::take(&mut self.staged);
+        let next = Vec::with_capacity(self.staged.len());
+        self.under_way = std::mem::replace(&mut self.staged, next);
         let mut changes = Vec::with_capacity(self.under_way.len());
         for hashed in &self.under_way {
             let cell = self.cells.at(hashed).expect("a changed entry stays");
             cell.under_way = cell.staged.take();
             let after = cell.under_way.clone().unwrap_or_default();
-            changes.push(Change { key: hashed.key.clone(), before: cell.committed.clone(), after });
+            changes.push(Change { key: Key::from_slice(&hashed.key), before: cell.committed.clone(), after });
         }
         changes
     }
@@ -251,7 +252,7 @@ impl Cells {
             && let Some(hashed) = self.queue.pop_front()
         {
             let cell = self.cells.at(&hashed).expect("an entry leaves the queue first");
-            if !cell.is_settled() || self.awaited.contains_key(&hashed.key) {
+            if !cell.is_settled() || self.awaited.contains_key(&hashed.key[..]) {
                 cell.is_queued = false;
             } else if spared < SPARED_MAX && std::mem::take(&mut cell.is_used) {
                 spared += 1;

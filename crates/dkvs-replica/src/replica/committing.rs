@@ -59,9 +59,10 @@ impl<T: Store> Replica<T> {
             return None;
         }
         let durability = state.commits.begin()?;
-        let mut batch = Batch::new();
-        let mut under_way = UnderWay { totals: state.totals, ..UnderWay::default() };
-        for Change { key, before, after } in state.records.take_staged() {
+        let changes = state.records.take_staged();
+        let (mut batch, leaves) = (Batch::new(), Vec::with_capacity(changes.len()));
+        let mut under_way = UnderWay { totals: state.totals, leaves, ..UnderWay::default() };
+        for Change { key, before, after } in changes {
             let (place, before, after) = (place_of(&key), Stored::trusted(before), Stored::trusted(after));
             under_way.totals.replace(Totals::of(&place, &before), Totals::of(&place, &after));
             let is_fresh = state.damage.is_fresh(&place);
@@ -126,7 +127,6 @@ impl<T: Store> Replica<T> {
         if !is_tree_known {
             self.tree_news.notify_one();
         }
-        self.news.notify_one();
     }
 
     /// Waits until all changes are committed, writes down the hash tree and the identity, and closes the

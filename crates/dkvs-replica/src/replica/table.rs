@@ -7,16 +7,19 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use bytes::Bytes;
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 
 /// How many maps the table has.
 const MAPS: u64 = 1_024;
 
+/// A short key lies in the table itself. Elsewhere it would cost a cache miss for each lookup.
+pub(crate) type Key = SmallVec<[u8; 24]>;
+
 /// A key and its hash.
 #[derive(Clone, Debug)]
 pub(crate) struct Hashed {
-    pub(crate) key: Bytes,
+    pub(crate) key: Key,
     hash: u64,
 }
 
@@ -31,8 +34,8 @@ impl<V> Table<V> {
         Self { maps: (0..MAPS).map(|_| HashTable::new()).collect(), hasher: RandomState::new() }
     }
 
-    pub(crate) fn hashed(&self, key: &Bytes) -> Hashed {
-        Hashed { key: key.clone(), hash: self.hasher.hash_one(&key[..]) }
+    pub(crate) fn hashed(&self, key: &[u8]) -> Hashed {
+        Hashed { key: Key::from_slice(key), hash: self.hasher.hash_one(key) }
     }
 
     /// The map of a hash. The maps themselves use its other end.
@@ -43,7 +46,9 @@ impl<V> Table<V> {
     /// Looks for a key without its hash.
     pub(crate) fn find(&self, key: &[u8]) -> Option<&V> {
         let hash = self.hasher.hash_one(key);
-        self.maps[Self::map_of(hash)].find(hash, |(hashed, _)| hashed.key == key).map(|(_, value)| value)
+        self.maps[Self::map_of(hash)]
+            .find(hash, |(hashed, _)| hashed.key[..] == key[..])
+            .map(|(_, value)| value)
     }
 
     /// [`Table::find`], for a change.
@@ -54,7 +59,7 @@ impl<V> Table<V> {
 
     fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut V> {
         let map = &mut self.maps[Self::map_of(hash)];
-        map.find_mut(hash, |(hashed, _)| hashed.key == key).map(|(_, value)| value)
+        map.find_mut(hash, |(hashed, _)| hashed.key[..] == key[..]).map(|(_, value)| value)
     }
 
     pub(crate) fn at(&mut self, Hashed { key, hash }: &Hashed) -> Option<&mut V> {
@@ -71,13 +76,13 @@ impl<V> Table<V> {
 
     pub(crate) fn remove(&mut self, Hashed { key, hash }: &Hashed) {
         let map = &mut self.maps[Self::map_of(*hash)];
-        if let Ok(entry) = map.find_entry(*hash, |(hashed, _)| hashed.key == key) {
+        if let Ok(entry) = map.find_entry(*hash, |(hashed, _)| hashed.key[..] == key[..]) {
             entry.remove();
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &V)> + Clone {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &V)> + Clone {
         self.maps.iter().flatten().map(|(hashed, value)| (&hashed.key, value))
     }
 }

@@ -235,9 +235,9 @@ impl Hints {
     pub(crate) fn stage(&mut self, batch: &mut Batch) {
         for change in self.cells.take_staged() {
             if change.after.is_empty() {
-                batch.delete(Keyspace::Hints, change.key);
+                batch.delete(Keyspace::Hints, change.key.into_vec());
             } else {
-                batch.put(Keyspace::Hints, change.key, change.after);
+                batch.put(Keyspace::Hints, change.key.into_vec(), change.after);
             }
         }
         self.under_way.clone_from(&self.newest);

@@ -1,0 +1,15 @@
+//! Commands that come at the same time share their requests to the cluster.
+//!
+//! - [`reads`] of all connections travel together, and a key that many clients want is read once.
+//! - [`writes`] of one key wait for each other, and only the last of those that wait is written.
+//!
+//! No client can tell the difference: each request to the cluster begins after all of its commands have come.
+
+mod reads;
+
+mod writes;
+
+mod waiting;
+
+pub(crate) use self::reads::Reads;
+pub(crate) use self::writes::Writes;

@@ -1,0 +1,81 @@
+//! Reads that come at the same time form a group, which travels in few messages.
+//!
+//! A group takes no more reads once it has left. So each read sees every write that was acknowledged before it.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use dkvs::Got;
+use tokio::sync::oneshot;
+
+use super::waiting::{Waiting, answered, tell};
+use crate::failure::Failure;
+use crate::store::{Numbers, Store};
+
+/// Keys in a group. The door answers the first groups while servers work on the later ones.
+const KEYS_MAX: usize = 112;
+
+/// Sends reads to the cluster.
+pub(crate) struct Reads {
+    store: Arc<dyn Store>,
+    /// The groups that have not left yet.
+    open: Mutex<Vec<Group>>,
+}
+
+struct Group {
+    numbers: Numbers,
+    readers: HashMap<Bytes, Waiting<Got>>,
+}
+
+impl Reads {
+    pub(crate) fn new(store: Arc<dyn Store>) -> Arc<Self> {
+        Arc::new(Self { store, open: Mutex::default() })
+    }
+
+    /// Reads a key. The read is under way when this returns, whether or not anybody polls the future.
+    pub(crate) fn get(
+        self: &Arc<Self>,
+        key: &Bytes,
+        numbers: Numbers,
+    ) -> impl Future<Output = Result<Arc<Got>, Failure>> + use<> {
+        let mut open = self.open();
+        if open.is_empty() {
+            // The task runs after those of all connections whose requests have arrived.
+            tokio::spawn(self.clone().send_all());
+        }
+        let has_room = |group: &Group| group.numbers == numbers && group.readers.len() < KEYS_MAX;
+        let group = open.iter().rposition(has_room).unwrap_or_else(|| {
+            open.push(Group { numbers, readers: HashMap::with_capacity(KEYS_MAX) });
+            open.len() - 1
+        });
+        let (reader, got) = oneshot::channel();
+        open[group].readers.entry(key.clone()).or_default().push(reader);
+        answered(got)
+    }
+
+    fn open(&self) -> MutexGuard<'_, Vec<Group>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn send_all(self: Arc<Self>) {
+        for group in self.open().drain(..) {
+            tokio::spawn(self.clone().send(group));
+        }
+    }
+
+    async fn send(self: Arc<Self>, Group { numbers, readers }: Group) {
+        let readers = Vec::from_iter(readers);
+        let keys = readers.iter().map(|(key, _)| key.clone()).collect();
+        let found = self.store.get_many(keys, numbers).await;
+        for ((key, readers), got) in readers.into_iter().zip(found) {
+            if let Some(got) = got {
+                tell(readers, Ok(got));
+            } else {
+                // The key needs a get of its own. The other keys do not wait for it.
+                let getting = self.store.get(key, numbers);
+                tokio::spawn(async move { tell(readers, getting.await) });
+            }
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Commands that wait for the same request.
+
+use std::sync::Arc;
+
+use dkvs::Error;
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+
+use crate::failure::Failure;
+
+/// Both sides are pointers, because each command has room for an outcome.
+type Outcome<A> = Result<Arc<A>, Box<Error>>;
+
+/// Usually there is one command.
+pub(super) type Waiting<A> = SmallVec<[oneshot::Sender<Outcome<A>>; 1]>;
+
+/// Gives all commands the result of their request.
+pub(super) fn tell<A>(waiting: Waiting<A>, result: Result<A, Error>) {
+    let outcome = result.map(Arc::new).map_err(Box::new);
+    // A connection may have ended meanwhile.
+    waiting.into_iter().for_each(|command| drop(command.send(outcome.clone())));
+}
+
+/// Waits for the result of a request.
+pub(super) async fn answered<A>(outcome: oneshot::Receiver<Outcome<A>>) -> Result<Arc<A>, Failure> {
+    // The other end is dropped only while the door closes.
+    let outcome = outcome.await.map_err(|_| Error::Usage("the server is stopping".into()))?;
+    outcome.map_err(|error| Failure::from(*error))
+}
