@@ -308,6 +308,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Count,
         Ask::Counts(Vec::new()),
         Ask::CountOf(disk),
+        Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
     let mut requests = vec![(Role::Write, put(ring, 1))];
@@ -353,6 +354,7 @@ fn place(request: &Request) -> usize {
             Ask::Count => 24,
             Ask::Counts(_) => 25,
             Ask::CountOf(_) => 26,
+            Ask::MergeExtra { .. } => 27,
         },
     }
 }

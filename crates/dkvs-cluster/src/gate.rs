@@ -28,13 +28,13 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, List, Ow
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
+use dkvs_replica::shown::own_copy;
 use dkvs_replica::{ReplicaError, Stored, Target, Terms};
 use dkvs_storage::Store;
 
 use crate::metrics::{ClientReply, Metrics};
 use crate::owners::{Merging, Owners};
 use crate::requests::Requests;
-use crate::requests::get::own_copy;
 use crate::status::Status;
 use crate::upkeep::change::Changes;
 use crate::upkeep::compared::Comparisons;
@@ -228,7 +228,8 @@ impl<S: Socket, T: Store> Gate<S, T> {
         match ask {
             Ask::Ping => answer(reply, Ok(ReplicaAnswer::Alive)),
             Ask::Merge { key, record, durability, cause } => {
-                self.merge_all(address, vec![Entry { key, record }], (durability, cause), validity, reply);
+                let terms = Terms { durability, cause, copies: 0 };
+                self.merge_all(address, vec![Entry { key, record }], terms, validity, reply);
             }
             Ask::Fetch { key, known } => {
                 if let Err(refusal) = check_key(&key) {
@@ -248,7 +249,7 @@ impl<S: Socket, T: Store> Gate<S, T> {
             Ask::MergeHint { key, record, owner, durability, cause } => {
                 let gate = self.clone();
                 self.spawn(async move {
-                    let terms = Terms { durability, cause, is_extra: false };
+                    let terms = Terms { durability, cause, copies: 0 };
                     let merging = gate.stand_in(address, &key, &record, owner, terms, &validity);
                     let merged = merging.await;
                     gate.merged(merged, reply);
@@ -270,7 +271,10 @@ impl<S: Socket, T: Store> Gate<S, T> {
                 answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
             }),
             Ask::MergeMany { entries, durability, cause } => {
-                self.merge_all(address, entries, (durability, cause), validity, reply);
+                self.merge_all(address, entries, Terms { durability, cause, copies: 0 }, validity, reply);
+            }
+            Ask::MergeExtra { entries, durability, cause, copies } => {
+                self.merge_all(address, entries, Terms { durability, cause, copies }, validity, reply);
             }
             Ask::FetchMany(keys) => self.later(reply, async move |gate| {
                 keys.iter().try_for_each(|key| check_key(key))?;

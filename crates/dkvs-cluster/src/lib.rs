@@ -8,7 +8,6 @@
 //! - [`server`] starts, runs and stops one server on one thread. `hosted` gives it a thread of its own.
 //! - `gate`: every request enters here, and is checked once. `present` has the gate of the moment. `status` answers
 //!   questions about the server itself.
-//! - `views`: which servers there are, and this server's votes on the next ones.
 //! - `requests`: puts and gets, for which a client waits.
 //! - `upkeep`: background work. It keeps copies equal, repairs damage and removes old deletions.
 //! - `owners`: any server's copy of a key, this one's included.
@@ -29,8 +28,6 @@ mod peers;
 
 mod owners;
 
-mod views;
-
 mod requests;
 
 mod upkeep;
@@ -49,8 +46,8 @@ mod hosted;
 mod tests;
 
 pub use config::ServerConfig;
+pub use dkvs_replica::views::view_in;
 pub use dkvs_replica::{ReplicaError, SiblingLimits, WallClock};
 pub use hosted::{HostError, Hosted};
 pub use metrics::Metrics;
 pub use server::Server;
-pub use views::view_in;

@@ -8,13 +8,14 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::placement::copies_implied;
 use dkvs_core::record::Record;
 use dkvs_core::servers::ServerIndex;
 use dkvs_core::version::Dot;
 use dkvs_net::{Socket, Validity};
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer};
-use dkvs_proto::message::{Durability, Refusal};
+use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::pace::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Replica, ReplicaError, Terms};
@@ -59,8 +60,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         if server == self.peers.me {
             return self.here(deadline, self.merge_here(&key, &record, terms)).await;
         }
-        let Terms { durability, cause, .. } = terms;
-        merged(self.peers.ask(server, Ask::Merge { key, record, durability, cause }, deadline).await?)
+        self.merge_many(server, vec![Entry { key, record }], terms, deadline).await
     }
 
     /// Sends records of several keys to another server, in one message. Returns the events that the server knew and
@@ -68,18 +68,27 @@ impl<S: Socket, T: Store> Owners<S, T> {
     pub(crate) async fn merge_many(
         &self,
         server: ServerIndex,
-        entries: Vec<Entry>,
-        Terms { durability, cause, .. }: Terms,
+        mut entries: Vec<Entry>,
+        Terms { durability, cause, copies }: Terms,
         deadline: Instant,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
-        merged(self.peers.ask(server, Ask::MergeMany { entries, durability, cause }, deadline).await?)
+        let ask = if copies > 0 {
+            Ask::MergeExtra { entries, durability, cause, copies }
+        } else if entries.len() == 1
+            && let Some(Entry { key, record }) = entries.pop()
+        {
+            Ask::Merge { key, record, durability, cause }
+        } else {
+            Ask::MergeMany { entries, durability, cause }
+        };
+        merged(self.peers.ask(server, ask, deadline).await?)
     }
 
     async fn merge_here(&self, key: &Bytes, record: &Bytes, terms: Terms) -> Result<Vec<Dot>, ReplicaError> {
         let record = read_record(record)?;
         self.replica.load(key).await?;
         self.peers.check().map_err(ReplicaError::Refused)?;
-        let terms = Terms { is_extra: !self.peers.ring.owns(self.peers.me, key), ..terms };
+        let terms = self.terms_here(key, terms);
         let merged = self.replica.merge(key, &record, terms, &Validity::unlimited())?;
         self.replica.done(merged.commit).await?;
         Ok(merged.missed)
@@ -156,7 +165,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         &self,
         from: SocketAddr,
         entries: &[Entry],
-        terms: (Durability, Cause),
+        terms: Terms,
         validity: &Validity,
     ) -> Merging {
         entries.iter().map(|entry| self.merge_entry(from, entry, terms, validity)).fold(nothing(), both)
@@ -167,7 +176,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         &self,
         from: SocketAddr,
         entries: Vec<Entry>,
-        terms: (Durability, Cause),
+        terms: Terms,
         validity: &Validity,
     ) -> Merging {
         let merge = |entry: Entry| async move {
@@ -194,11 +203,18 @@ impl<S: Socket, T: Store> Owners<S, T> {
         &self,
         from: SocketAddr,
         Entry { key, record }: &Entry,
-        (durability, cause): (Durability, Cause),
+        terms: Terms,
         validity: &Validity,
     ) -> Merging {
-        let terms = Terms { durability, cause, is_extra: !self.peers.ring.owns(self.peers.me, key) };
+        let terms = self.terms_here(key, terms);
         self.replica.merge(key, &self.received(from, record)?, terms, validity)
+    }
+
+    fn terms_here(&self, key: &[u8], terms: Terms) -> Terms {
+        match terms.copies {
+            0 => Terms { copies: copies_implied(&self.peers.ring, self.peers.me, key), ..terms },
+            _ => terms,
+        }
     }
 
     /// Reads a record that the server at `from` has sent.

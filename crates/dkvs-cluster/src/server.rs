@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::forgetting::message_life;
-use dkvs_core::placement;
 use dkvs_core::record::Record;
 use dkvs_core::ring::Ring;
 use dkvs_core::servers::ServerName;
 use dkvs_core::view::{Layout, View};
 use dkvs_net::{Level, Socket, Validity};
 use dkvs_proto::message::Refusal;
+use dkvs_replica::views::{Notes, Place, Views};
 use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, read_tree, scrub, tidy};
 use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
@@ -37,7 +37,6 @@ use crate::status::Status;
 use crate::upkeep::change::Changes;
 use crate::upkeep::compared::Comparisons;
 use crate::upkeep::{compare, forget, hand_off, mend, restored};
-use crate::views::{Kept, Place, Views};
 
 /// A running server. To drop it without [`Server::stop`] is like a crash.
 pub struct Server<S: Socket, T: Store> {
@@ -86,6 +85,7 @@ impl<T: Store> Parts<T> {
             views: views.clone(),
             metrics: metrics.clone(),
             protocol: config.protocol,
+            has_handed_over: Cell::new(false),
         });
         let status = Status {
             owners: owners.clone(),
@@ -113,6 +113,10 @@ impl<T: Store> Parts<T> {
         let message_life = message_life(config.timeout_max);
         let (scrub_rate, scrub_pause) = (config.scrub_bytes_per_s, config.scrub_pause);
         let mut upkeep = JoinSet::new();
+        if owners.peers.check().is_err() {
+            // An older copy of a disk sends nothing, on any ring.
+            return upkeep;
+        }
         upkeep.spawn_local(mend::run(owners.clone()));
         upkeep.spawn_local(read_tree::run(replica.clone()));
         let interval = config.reap_interval;
@@ -124,10 +128,10 @@ impl<T: Store> Parts<T> {
             scrub_pause,
             scrubs.clone(),
         ));
-        upkeep.spawn_local(gate.changes.clone().run());
+        upkeep.spawn_local(gate.changes.clone().run(config.timeout_max));
         if ring.epoch() > 0 {
             if !ring.is_changing() {
-                upkeep.spawn_local(tidy::run(replica.clone(), placement::partitions_of_others(ring, me)));
+                upkeep.spawn_local(tidy::run(replica.clone(), ring.clone(), me));
             }
             upkeep.spawn_local(hand_off::run_for_absent(owners.clone()));
         }
@@ -238,7 +242,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         let mut random = StdRng::seed_from_u64(config.seed);
         let clock = Rc::new(Clock::new(config.wall_clock.clone(), config.clock_skew_ms_max));
         let store = Arc::new(store);
-        let kept = store.read(Kept::read).await?;
+        let kept = store.read(Notes::read).await?;
         let (listed, copies) = (config.ring.servers(), config.quorum.n());
         let name = listed[config.me].name.clone();
         let first = || View::first(Layout { copies, servers: listed.clone() });

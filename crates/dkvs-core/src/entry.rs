@@ -28,8 +28,8 @@ pub struct Entry {
     /// Whether this server has lost part of the record. The record then contains only later writes, and is
     /// not shown to readers.
     pub is_incomplete: bool,
-    /// Whether this server does not own the key by the cluster's number of copies. A request has asked for more.
-    pub is_extra: bool,
+    /// The most copies that a request has asked for, if these are more than the cluster's number; otherwise 0.
+    pub copies: u16,
 }
 
 /// A put or delete, as a client asks for it.
@@ -160,10 +160,17 @@ impl Entry {
         Ok(())
     }
 
+    /// Notes that a request has asked for so many copies. Returns whether that is news.
+    pub fn ask_copies(&mut self, copies: u16) -> bool {
+        let is_more = copies > self.copies;
+        self.copies = self.copies.max(copies);
+        is_more
+    }
+
     /// Whether there is nothing: a server then keeps nothing on its disk either.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
-        *self == Self { is_extra: self.is_extra, ..Self::default() }
+        *self == Self { copies: self.copies, ..Self::default() }
     }
 
     /// Whether there is nothing in it but tombstones.

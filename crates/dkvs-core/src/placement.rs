@@ -17,8 +17,8 @@
 //! While two layouts are in force, the owners of both share a partition, so that all of them come to hold the
 //! same.
 //!
-//! A request may ask for more copies than the cluster's `n`. Only [`other_holders`] takes some of these into
-//! account.
+//! A request may ask for more copies than the cluster's `n`. Comparisons leave these *extra copies* out. Their
+//! entries note the number, so that they can follow their key when the servers change.
 
 use crate::hash_tree::PartitionSet;
 use crate::position::Partition;
@@ -49,6 +49,31 @@ pub fn quorums(
     layouts.iter().map(quorum).collect()
 }
 
+/// The copies that a request with these quorums asks for, if they are more than a layout's number; otherwise 0.
+#[must_use]
+pub fn copies_asked(ring: &Ring, quorums: &[Quorum]) -> u16 {
+    let more = ring.layouts().iter().zip(quorums).filter(|(layout, quorum)| quorum.n() > layout.copies());
+    more.map(|(_, quorum)| u16::try_from(quorum.n()).unwrap_or(u16::MAX)).max().unwrap_or(0)
+}
+
+/// The fewest copies with which a key reaches `me` in each layout; 0 if `me` owns it anyway. A hint does not tell how
+/// many copies its put has asked for, but it has come here.
+#[must_use]
+pub fn copies_implied(ring: &Ring, me: ServerIndex, key: &[u8]) -> u16 {
+    if ring.owns(me, key) {
+        return 0;
+    }
+    let partition = Partition::of_key(key);
+    let fewest = |layout: &Placed| {
+        (1..=layout.servers()).find(|&copies| layout.owners(partition, copies).last() == Some(me))
+    };
+    ring.layouts()
+        .iter()
+        .filter_map(fewest)
+        .max()
+        .map_or(0, |copies| u16::try_from(copies).unwrap_or(u16::MAX))
+}
+
 /// For each server of the ring, the partitions that it owns together with `me`. The set of `me` itself is empty.
 #[must_use]
 pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
@@ -61,11 +86,12 @@ pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
     shared
 }
 
-/// The partitions that `me` does not own in any layout.
+/// The partitions that `me` does not own in the old layout, or in the only one.
 #[must_use]
 pub fn partitions_of_others(ring: &Ring, me: ServerIndex) -> PartitionSet {
     let mut others = PartitionSet::empty();
-    for (partitions, _) in ring.runs().filter(|(_, owners)| !owners.contains(&me)) {
+    let owns = |first| ring.settled_owners(Partition::new(first), ring.layouts()[0].copies()).contains(&me);
+    for (partitions, _) in ring.runs().filter(|(partitions, _)| !owns(*partitions.start())) {
         others.add_run(&partitions);
     }
     others

@@ -100,6 +100,7 @@ impl Request {
                 | Ask::Repair(_)
                 | Ask::Reap { .. }
                 | Ask::MergeMany { .. }
+                | Ask::MergeExtra { .. }
                 | Ask::FetchMany(_) => true,
             },
             Self::Admin(AdminRequest::Ring | AdminRequest::Status) => false,

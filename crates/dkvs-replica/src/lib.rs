@@ -1,20 +1,21 @@
 //! One server's copies of keys, on its disk and in memory.
 //!
 //! ```text
-//!   scrub, read_tree, tidy ──> replica ──> disk <── check
+//!   scrub, read_tree, tidy, views ──> replica ──> disk <── check
 //! ```
 //! - `replica`: entries in memory, one commit at a time, and the answers that rest on it.
 //! - `disk`: the bytes of entries and hints in the store.
 //! - [`scrub`] reads all records, slowly, in search of damage.
 //! - [`read_tree`] reads the records that the hash tree does not know.
 //! - [`tidy`] removes copies that other servers own since the servers have changed.
+//! - [`views`] keeps the list of servers on the disk, and this server's votes on the next one.
+//! - [`shown`] turns records into answers for clients.
 //! - [`pace`] leaves time for requests.
 //! - [`check`] examines a stopped server's store.
 //!
 //! Invariant: no acknowledgement is released before its commit is as durable as the server promises.
 //!
-//! This crate does not know other servers, the rings in force, or requests. It keeps records for other servers, but
-//! does not deliver them.
+//! This crate never speaks to another server. It keeps records for other servers, but does not deliver them.
 
 mod disk;
 
@@ -26,7 +27,11 @@ pub mod read_tree;
 
 pub mod scrub;
 
+pub mod shown;
+
 pub mod tidy;
+
+pub mod views;
 
 mod clock;
 
@@ -40,12 +45,11 @@ pub use clock::{Clock, WallClock};
 pub use commit_times::CommitTimes;
 pub use disk::entry::{Stored, StoredRecord, decode_entry};
 pub use disk::hint::{Hint, Kept, Target, decode_kept};
-pub use disk::note::read_note;
 pub use disk::{key_at, partition_at, place_of, start_of};
 pub use replica::changes::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, Terms};
 pub use replica::ledgers::hints::Tally;
 pub use replica::ledgers::in_use::{InUse, UnderWay};
 pub use replica::ledgers::totals::Totals;
-pub use replica::many::{HashPage, RECORDS_MAX};
+pub use replica::many::{HashPage, KeyPage, RECORDS_MAX};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;

@@ -16,7 +16,10 @@ const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
 /// While clients ask for something, the pause after a piece of work is so many times as long as the piece.
-const PAUSE: u32 = 8;
+const PAUSE: u32 = 16;
+
+/// For this long after a request, more are expected. Without pauses, the next one would surely meet a piece of work.
+const CLIENTS_STAY: Duration = Duration::from_millis(200);
 
 /// Keys in one piece of work.
 pub const PIECE_LEN: usize = 64;
@@ -26,28 +29,29 @@ pub const PIECE_LEN: usize = 64;
 #[derive(Debug)]
 pub struct Pieces {
     turn: Semaphore,
-    /// When the next piece may begin, if clients have asked for something since the last one.
+    /// When the next piece may begin, if there are clients.
     free_at: Cell<Instant>,
-    has_clients: Cell<bool>,
+    /// When the last request of a client came.
+    asked: Cell<Option<Instant>>,
 }
 
 impl Default for Pieces {
     fn default() -> Self {
-        Self { turn: Semaphore::new(1), free_at: Cell::new(Instant::now()), has_clients: Cell::new(false) }
+        Self { turn: Semaphore::new(1), free_at: Cell::new(Instant::now()), asked: Cell::new(None) }
     }
 }
 
 impl Pieces {
     /// A client waits for this server.
     pub fn client_asked(&self) {
-        self.has_clients.set(true);
+        self.asked.set(Some(Instant::now()));
     }
 
     /// Does a piece of work when it is its turn.
     pub async fn next<A>(&self, work: impl Future<Output = A>) -> A {
         let _turn = self.turn.acquire().await;
         yield_now().await;
-        if self.has_clients.take() {
+        if self.asked.get().is_some_and(|asked| asked.elapsed() < CLIENTS_STAY) {
             sleep_until(self.free_at.get()).await;
         }
         let began = Instant::now();
@@ -127,13 +131,14 @@ mod tests {
             };
             pieces.next(work).await;
         };
-        for (clients, ms) in [(false, 6), (true, 6 + 3 * 16)] {
+        for (clients, ms) in [(false, 6), (true, 6 + 3 * 32), (false, 6)] {
+            sleep(CLIENTS_STAY).await;
             piece().await;
             let start = Instant::now();
+            if clients {
+                pieces.client_asked();
+            }
             for _ in 0..3 {
-                if clients {
-                    pieces.client_asked();
-                }
                 piece().await;
             }
             assert_eq!(start.elapsed(), Duration::from_millis(ms));

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Plants the bugs of this directory in a copy of the source, one at a time. The simulator looks for each.
+# Plants the bugs of this directory in a copy of the source, one at a time. The simulator looks for each, or the test
+# that the patch names.
 #
 #     crates/dkvs-sim/mutations/run.sh [NAME...]       plants all bugs, or the named ones
 #     crates/dkvs-sim/mutations/run.sh --check         only checks that every patch still applies
@@ -35,16 +36,18 @@ fi
 
 missed=0
 for name in "${names[@]}"; do
-    if head -n 1 "$here/$name.patch" | grep -q 'Found by the test '; then
-        printf '| %s | not for the simulator: README.md names its test |\n' "$name"
-        continue
-    fi
     git apply "$here/$name.patch"
-    cargo build --quiet --release --package dkvs-sim
-    changes=()
-    case $name in change-*) changes=(--changes) ;; esac
-    found=$("$CARGO_TARGET_DIR/release/dkvs-sim" --seed "${FIRST:-1}" --seeds "${SEEDS:-3000}" --jobs "${JOBS:-2}" "${changes[@]}" --until-failure |
-        sed -n 's/^first failure after \([0-9]*\) seeds: \(.*\)$/\1 | \2/p' || true)
+    read -ra test <<<"$(sed -n 's/^Found by: cargo test //p' "$here/$name.patch")"
+    if [ ${#test[@]} -gt 0 ]; then
+        cargo test --quiet --no-run "${test[@]}"
+        found=$(cargo test "${test[@]}" 2>&1 | sed -n 's/^test \(.*\) \.\.\. FAILED$/test | \1/p' || true)
+    else
+        cargo build --quiet --release --package dkvs-sim
+        changes=()
+        case $name in change-*) changes=(--changes) ;; esac
+        found=$("$CARGO_TARGET_DIR/release/dkvs-sim" --seed "${FIRST:-1}" --seeds "${SEEDS:-3000}" --jobs "${JOBS:-2}" "${changes[@]}" --until-failure |
+            sed -n 's/^first failure after \([0-9]*\) seeds: \(.*\)$/\1 | \2/p' || true)
+    fi
     printf '| %s | %s |\n' "$name" "${found:-missed}"
     [ -n "$found" ] || missed=1
     git checkout --quiet -- .

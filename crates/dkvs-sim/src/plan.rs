@@ -356,9 +356,9 @@ impl Plan {
         let w_min = if self.loses_disks { 2 } else { 1 };
         for quorum in self.keys.iter_mut().flat_map(|key| &mut key.quorums) {
             quorum.n = quorum.n.clamp(w_min, servers_min);
-            // A request may ask for more copies than the cluster's number. A change copies only the entries of the
-            // first owners, so each quorum needs one of these.
-            let least = quorum.n.saturating_sub(usize::from(COPIES)) + 1;
+            // Only gets restore the extra copies of a lost disk. So each quorum then needs one of the first owners.
+            let extra = if self.loses_disks { quorum.n.saturating_sub(usize::from(COPIES)) } else { 0 };
+            let least = extra + 1;
             (quorum.r, quorum.w) =
                 (quorum.r.clamp(least, quorum.n), quorum.w.clamp(least.max(w_min), quorum.n));
         }

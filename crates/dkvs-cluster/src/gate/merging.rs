@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use dkvs_net::{Reply, Socket, Validity};
-use dkvs_proto::message::Durability;
 use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
 use dkvs_replica::pace::PIECE_LEN;
-use dkvs_replica::{Merged, ReplicaError};
+use dkvs_replica::{Merged, ReplicaError, Terms};
 use dkvs_storage::Store;
 
 use super::{Gate, answer, check_key};
@@ -21,14 +20,14 @@ impl<S: Socket, T: Store> Gate<S, T> {
         self: &Rc<Self>,
         from: SocketAddr,
         entries: Vec<Entry>,
-        terms: (Durability, Cause),
+        terms: Terms,
         validity: Validity,
         reply: Reply,
     ) {
         if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
             return answer(reply, Err(refusal));
         }
-        if terms.1 == Cause::Put {
+        if terms.cause == Cause::Put {
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends more. It is done piece by piece.

@@ -95,7 +95,7 @@ impl<S: Socket> Peers<S> {
         let places = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(places, self.now()));
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval);
-        Self { detector, start: self.start, ..next }
+        Self { detector, closed: self.closed.clone(), start: self.start, ..next }
     }
 
     /// This server has left the ring, and is on another one.

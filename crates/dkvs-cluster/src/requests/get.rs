@@ -9,21 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::WallMs;
+use dkvs_core::placement::copies_asked;
 use dkvs_core::quorum::{Answer, Progress, Quorum};
 use dkvs_core::read::{Read, ReadStep};
-use dkvs_core::record::{Body, Record, Sibling};
+use dkvs_core::record::Record;
 use dkvs_core::servers::ServerIndex;
 use dkvs_core::slots::Needed;
-use dkvs_core::version::VersionVector;
 use dkvs_net::{Gauge, Socket};
-use dkvs_proto::context::ContextKeys;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::client::{
-    ClientAnswer, Failure, Found, Get, GetDone, OwnCopy, OwnerAnswer, PutBody, Token,
-};
+use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
 use dkvs_proto::record;
-use dkvs_replica::{Stored, TOO_MANY_VERSIONS, Terms};
+use dkvs_replica::shown::{seen, values};
+use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
 use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
@@ -94,7 +91,8 @@ impl<S: Socket, T: Store> Requests<S, T> {
         }
         let len = known.1.value_len().min(READ_BYTES_MAX);
         let _room = Gauge::try_hold(&*self.read_bytes, len).ok_or(Failure::Refused(Refusal::Overloaded))?;
-        self.agree(&get.key, &mut read, &Rc::new(known), is_slow, times).await;
+        let terms = Terms { copies: copies_asked(&self.owners.peers.ring, &quorums), ..Terms::UPKEEP };
+        self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, times).await;
 
         let stand_ins = stand_ins(read.stand_ins());
         let (Progress::Reached, Some(target)) = (read.progress(), read.target()) else {
@@ -116,6 +114,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
     async fn agree(
         self: &Rc<Self>,
         key: &Bytes,
+        terms: Terms,
         read: &mut Read<OwnerAnswer>,
         known: &Rc<(EntryHash, Record)>,
         is_slow: bool,
@@ -137,7 +136,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
                 }
                 ReadStep::Repair(server) => match read.target().filter(|target| target.fits()) {
                     Some(target) => {
-                        under_way.push(self.repair(key, server, record::to_vec(target).into(), times));
+                        under_way.push(self.repair(key, server, record::to_vec(target).into(), terms, times));
                     }
                     // The merge exceeds the layout of a record, so no owner could take it. The get is
                     // refused.
@@ -211,13 +210,14 @@ impl<S: Socket, T: Store> Requests<S, T> {
         key: &Bytes,
         server: ServerIndex,
         record: Bytes,
+        terms: Terms,
         times: Times,
     ) -> LocalBoxFuture<'static, Event> {
         let (requests, key) = (self.clone(), key.clone());
         Box::pin(async move {
             let merge = || {
                 let (key, record) = (key.clone(), record.clone());
-                requests.owners.merge(server, key, record, Terms::UPKEEP, times.deadline)
+                requests.owners.merge(server, key, record, terms, times.deadline)
             };
             Event::Repaired(server, on_one_ring(times.deadline, merge).await.map(drop))
         })
@@ -226,41 +226,4 @@ impl<S: Socket, T: Store> Requests<S, T> {
 
 fn stopping() -> Failure {
     Failure::Refused(Refusal::Stopping)
-}
-
-/// This server's own copy, for a client that asks R owners itself.
-pub(crate) fn own_copy(
-    key: &[u8],
-    stored: &Stored,
-    with_values: bool,
-    now: WallMs,
-    contexts: &ContextKeys,
-) -> OwnCopy {
-    let fingerprint = stored.fingerprint();
-    if !with_values && !stored.has_expiry() {
-        return OwnCopy { fingerprint, has_dropped: false, values: Vec::new(), context: None };
-    }
-    let record = stored.entry().record;
-    OwnCopy {
-        fingerprint,
-        has_dropped: record.siblings().iter().any(Sibling::is_dropped),
-        values: if with_values { values(&record, now) } else { Vec::new() },
-        context: if with_values { seen(contexts, key, record.vv()) } else { None },
-    }
-}
-
-/// All values of a record. Those that have expired by now come without their bytes.
-fn values(record: &Record, now: WallMs) -> Vec<Found> {
-    let found = |sibling: &Sibling| {
-        let body = match &sibling.write.body {
-            Body::Value(value) if !sibling.is_expired(now) => PutBody::Value(value.clone()),
-            Body::Value(_) | Body::Tombstone => PutBody::Tombstone,
-        };
-        Found { body, written: sibling.write.hlc, expires: sibling.write.expires }
-    };
-    record.latest_first(now).into_iter().map(found).collect()
-}
-
-fn seen(contexts: &ContextKeys, key: &[u8], vv: &VersionVector) -> Option<Token> {
-    (!vv.is_empty()).then(|| Token(contexts.encode(key, vv)))
 }

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::placement::copies_asked;
 use dkvs_core::quorum::{Answer as Part, Progress, Quorum};
 use dkvs_core::record::Body;
 use dkvs_core::ring::Ring;
@@ -148,8 +149,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
                 },
             }
         }
-        let w = number(quorums[0].w());
-        let put = self.checked(put, w, validity, hint_for).map_err(Failure::Refused)?;
+        let put = self.checked(put, &quorums, validity, hint_for).map_err(Failure::Refused)?;
         match self.coordinate(put, (slots, Needed::of(&quorums, Quorum::w)), client, times).await {
             // The refusal is true for this server only: an owner may have done the put.
             Err(Failure::Refused(_)) if in_vain.is_some() => Err(in_vain.expect("it was looked at")),
@@ -161,7 +161,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
     pub(super) fn checked(
         &self,
         put: Put,
-        w: u16,
+        quorums: &[Quorum],
         validity: Validity,
         hint_for: Option<Target>,
     ) -> Result<Coordinated, Refusal> {
@@ -187,8 +187,8 @@ impl<S: Socket, T: Store> Requests<S, T> {
         let context = seen.map_err(|_| Refusal::BadContext)?;
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
         let peers = &self.owners.peers;
-        let is_extra = !peers.ring.owns(peers.me, &put.key);
-        let terms = Terms { durability: put.durability, cause, is_extra };
+        let (w, copies) = (number(quorums[0].w()), copies_asked(&peers.ring, quorums));
+        let terms = Terms { durability: put.durability, cause, copies };
         let (asked, is_sloppy, ring) = ((put.n, put.w), put.sloppy, peers.ring.clone());
         Ok(Coordinated { key: put.key, write, asked, w, is_sloppy, terms, hint_for, validity, ring })
     }
@@ -227,6 +227,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
             requests = next;
             let Sent { put, made, write, times, .. } = &mut sent;
             let quorums = requests.quorums_again(put.asked);
+            put.terms.copies = copies_asked(&requests.owners.peers.ring, &quorums);
             let (slots, me) = (requests.slots(&put.key, &quorums, put.is_sloppy), requests.owners.peers.me);
             // The event may be in a hint, and this server may own the key now.
             own_copy =

@@ -32,8 +32,8 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
+use super::Requests;
 use super::put::Sent;
-use super::{Requests, number};
 use crate::metrics::ClientReply;
 use crate::owners::told;
 
@@ -104,7 +104,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
         let times = self.times(put.timeout_ms);
         let in_use = replica.in_use().begin(&put.key);
         let made = self.owners.peers.check().and_then(|()| {
-            let put = self.checked(put, number(quorums[0].w()), validity, None)?;
+            let put = self.checked(put, &quorums, validity, None)?;
             let made = replica.put(&put.key, put.write.clone(), put.terms, &put.validity);
             made.map(|made| (put, made)).map_err(ReplicaError::refusal)
         });
@@ -237,15 +237,9 @@ impl<S: Socket, T: Store> Requests<S, T> {
         deadline: Instant,
     ) -> LocalBoxFuture<'static, Event> {
         let owners = self.owners.clone();
-        let (puts, mut entries): (Vec<usize>, Vec<Entry>) = message.into_iter().unzip();
+        let (puts, entries): (Vec<usize>, Vec<Entry>) = message.into_iter().unzip();
         Box::pin(async move {
-            let merged = match (entries.len(), entries.pop()) {
-                (1, Some(Entry { key, record })) => owners.merge(owner, key, record, terms, deadline).await,
-                (_, last) => {
-                    entries.extend(last);
-                    owners.merge_many(owner, entries, terms, deadline).await
-                }
-            };
+            let merged = owners.merge_many(owner, entries, terms, deadline).await;
             Event::Merged { owner, puts, merged }
         })
     }

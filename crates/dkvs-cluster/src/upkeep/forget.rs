@@ -36,6 +36,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_replica::views::Views;
 use dkvs_replica::{ReplicaError, Terms};
 use dkvs_storage::{Store, StoreError};
 use futures::future::join_all;
@@ -44,7 +45,6 @@ use tokio::time::{Instant, sleep};
 use crate::owners::Owners;
 use crate::peers::another_question;
 use crate::upkeep::restored;
-use crate::views::Views;
 
 /// Keys of one message. Each server looks all of them up.
 const MESSAGE_KEYS_MAX: usize = 64;

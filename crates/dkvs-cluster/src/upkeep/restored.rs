@@ -21,6 +21,7 @@ use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_replica::views::Views;
 use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -29,7 +30,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::owners::{Owners, told};
 use crate::peers::another_question;
-use crate::views::Views;
 
 /// How long a server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -94,10 +94,17 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
             let next = Instant::now() + ANSWER_MAX;
             let questions = peers.others().map(|server| peers.ask(server, Ask::CountOf(disk), next));
             let mut asked: FuturesUnordered<_> = questions.collect();
+            let mut is_answered = false;
             while let Some(answer) = asked.next().await {
-                if let Ok(ReplicaAnswer::Count { count, .. }) = answer {
-                    return count <= own;
+                match answer {
+                    // A server with a new disk knows no counts, so the others have their say too.
+                    Ok(ReplicaAnswer::Count { count: 0, .. }) => is_answered = true,
+                    Ok(ReplicaAnswer::Count { count, .. }) => return count <= own,
+                    Ok(_) | Err(_) => {}
                 }
+            }
+            if is_answered {
+                break;
             }
             sleep_until(next).await;
         }

@@ -124,6 +124,18 @@ pub enum Ask {
     Counts(#[serde(with = "wire::list")] Vec<(DiskId, u64)>),
     /// How often has this disk taken part, as far as you know? Servers answer it before they take other requests.
     CountOf(DiskId),
+    /// The same as `MergeMany`, for keys with more copies than the cluster's number.
+    MergeExtra {
+        /// The records.
+        #[serde(with = "wire::list")]
+        entries: Vec<Entry>,
+        /// How durable they have to be before they are acknowledged, at least.
+        durability: Durability,
+        /// Why.
+        cause: Cause,
+        /// The number of copies. Keep it with each record.
+        copies: u16,
+    },
 }
 
 /// A key and its record.

@@ -288,6 +288,9 @@ fn ask() -> impl Strategy<Value = Ask> {
         Just(Ask::Count),
         vec((number().prop_map(DiskId::from_bits), number()), 0..3).prop_map(Ask::Counts),
         number().prop_map(|disk| Ask::CountOf(DiskId::from_bits(disk))),
+        (vec(entry(), 0..5), durability(), cause(), any::<u16>()).prop_map(
+            |(entries, durability, cause, copies)| Ask::MergeExtra { entries, durability, cause, copies }
+        ),
     ]
 }
 

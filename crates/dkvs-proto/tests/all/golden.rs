@@ -418,6 +418,15 @@ fn messages() -> Vec<Golden> {
         replica_request("replica_request/count", Ask::Count),
         replica_request("replica_request/counts", Ask::Counts(vec![(DiskId::from_bits(251), 5)])),
         replica_request("replica_request/count_of", Ask::CountOf(DiskId::from_bits(251))),
+        replica_request(
+            "replica_request/merge_extra",
+            Ask::MergeExtra {
+                entries: vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
+                durability: Durability::Memory,
+                cause: Cause::Upkeep,
+                copies: 5,
+            },
+        ),
         answer(
             "replica_answer/merged",
             Answer::Replica(ReplicaAnswer::Merged {

@@ -4,9 +4,10 @@
 //!   u8  layout version, 3
 //!   u8  flags: 1 this server has made events on the key    2 something of the record was lost here
 //!              4 readers find a value                      8 there is nothing but tombstones
-//!              16 an extra copy, which a request has asked for
+//!              32 a request has asked for more copies than the cluster's number
 //!   16 bytes fingerprint
 //!   u64 incarnation  u32 epoch  u64 counter  of the server's last event      only with flag 1
+//!   u16 the number of these copies                                           only with flag 32
 //!   u32 CRC-32 of the bytes before it
 //!   the record
 //! ```
@@ -28,10 +29,11 @@ const HAS_OWN: u8 = 1;
 const IS_INCOMPLETE: u8 = 2;
 const IS_LIVE: u8 = 4;
 const IS_DELETED: u8 = 8;
-const IS_EXTRA: u8 = 16;
+const HAS_COPIES: u8 = 32;
 const FINGERPRINT_LEN: usize = 16;
 const HEAD_LEN: usize = 2 + FINGERPRINT_LEN;
 const OWN_LEN: usize = 20;
+const COPIES_LEN: usize = 2;
 const CRC_LEN: usize = 4;
 
 /// The bytes of an entry, known to be undamaged. They are empty for a key without an entry.
@@ -47,7 +49,7 @@ impl Stored {
         if entry.is_nothing() {
             return Self::NOTHING;
         }
-        let Entry { record, own, is_incomplete, is_extra } = entry;
+        let Entry { record, own, is_incomplete, copies } = entry;
         let fingerprint = match is_incomplete {
             true => EntryHash::of(&[odd.as_bytes(), key].concat(), record),
             false => EntryHash::of(key, record),
@@ -57,14 +59,17 @@ impl Stored {
             (*is_incomplete, IS_INCOMPLETE),
             (entry.is_live(), IS_LIVE),
             (entry.is_deleted(), IS_DELETED),
-            (*is_extra, IS_EXTRA),
+            (*copies > 0, HAS_COPIES),
         ];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
-        let mut bytes = Vec::with_capacity(HEAD_LEN + OWN_LEN + CRC_LEN + record::encoded_len(record));
+        let mut bytes = Vec::with_capacity(record_start(flags) + record::encoded_len(record));
         bytes.extend_from_slice(&[LAYOUT_VERSION, flags]);
         bytes.extend_from_slice(fingerprint.as_bytes());
         if let Some(own) = own {
             record::write_dot(*own, &mut bytes);
+        }
+        if *copies > 0 {
+            bytes.extend_from_slice(&copies.to_be_bytes());
         }
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
@@ -95,7 +100,7 @@ impl Stored {
         let own = self.0.get(HEAD_LEN..start - CRC_LEN).and_then(read_dot);
         // The checksums were compared when the bytes came into memory.
         let record = record::decode_trusted(&self.0.slice(start..)).expect("whole bytes");
-        Entry { record, own, is_incomplete: self.is_incomplete(), is_extra: self.is_extra() }
+        Entry { record, own, is_incomplete: self.is_incomplete(), copies: copies_in(&self.0) }
     }
 
     /// The bytes of the record; empty when there is no entry.
@@ -124,11 +129,6 @@ impl Stored {
         self.flags() & IS_INCOMPLETE != 0
     }
 
-    /// Whether a request has asked for this copy, beyond the cluster's number.
-    pub(crate) fn is_extra(&self) -> bool {
-        self.flags() & IS_EXTRA != 0
-    }
-
     /// Whether readers find a value, if none has expired.
     pub(crate) fn is_live(&self) -> bool {
         self.flags() & IS_LIVE != 0
@@ -154,7 +154,15 @@ impl Stored {
 }
 
 fn record_start(flags: u8) -> usize {
-    HEAD_LEN + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN
+    let len = |flag, len| if flags & flag == 0 { 0 } else { len };
+    HEAD_LEN + len(HAS_OWN, OWN_LEN) + len(HAS_COPIES, COPIES_LEN) + CRC_LEN
+}
+
+/// Reads [`Entry::copies`] from the bytes of an entry.
+pub(crate) fn copies_in(bytes: &[u8]) -> u16 {
+    let flags = bytes.get(1).filter(|flags| *flags & HAS_COPIES != 0);
+    let copies = flags.and_then(|flags| bytes.get(..record_start(*flags) - CRC_LEN)?.last_chunk());
+    copies.map_or(0, |copies| u16::from_be_bytes(*copies))
 }
 
 fn decode(bytes: &Bytes) -> Result<Entry, RecordError> {
@@ -171,8 +179,7 @@ fn decode(bytes: &Bytes) -> Result<Entry, RecordError> {
     }
     let own = head.get(HEAD_LEN..).and_then(read_dot);
     let record = record::decode(&bytes.slice(start..))?;
-    let (is_incomplete, is_extra) = (flags & IS_INCOMPLETE != 0, flags & IS_EXTRA != 0);
-    Ok(Entry { record, own, is_incomplete, is_extra })
+    Ok(Entry { record, own, is_incomplete: flags & IS_INCOMPLETE != 0, copies: copies_in(bytes) })
 }
 
 /// The dot that [`record::write_dot`] wrote; `None` when there is none.
@@ -214,14 +221,14 @@ mod tests {
     fn entry() -> Entry {
         let record = Record::initial(b"k", Bytes::from_static(b"value"));
         let own = Dot { actor: Actor { incarnation: 7, epoch: 8 }, counter: 9 };
-        Entry { record, own: Some(own), is_incomplete: false, is_extra: true }
+        Entry { record, own: Some(own), is_incomplete: false, copies: 5 }
     }
 
     #[test]
     fn an_entry_reads_back() {
         let without_own = Entry { own: None, ..entry() };
         let incomplete = Entry { is_incomplete: true, ..entry() };
-        for entry in [entry(), without_own, incomplete] {
+        for entry in [entry(), without_own, incomplete, Entry { copies: 0, ..entry() }] {
             let stored = Stored::new(b"k", &entry, ODD);
             assert_eq!(Stored::read(stored.bytes().clone()), Ok(stored.clone()));
             assert_eq!(stored.entry(), entry);

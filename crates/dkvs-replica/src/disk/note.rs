@@ -24,7 +24,7 @@ pub(crate) fn encode(note: &impl Serialize) -> Vec<u8> {
 ///
 /// # Errors
 /// When the note is damaged, or `check` returns `None`.
-pub fn read_note<N: DeserializeOwned, A>(
+pub(crate) fn read_note<N: DeserializeOwned, A>(
     contents: &impl Contents,
     name: &[u8],
     check: impl FnOnce(N) -> Option<A>,

@@ -333,6 +333,17 @@ mod tests {
     }
 
     #[test]
+    fn an_old_read_does_not_replace_a_newer_entry() {
+        let (mut cells, key) = (Cells::new(1 << 20, false), bytes("k"));
+        cells.insert(&key, bytes("old"));
+        cells.stage(&key, bytes("new"), 1);
+        cells.take_staged();
+        cells.committed_all();
+        cells.insert(&key, bytes("old"));
+        assert_eq!(cells.committed(&key), bytes("new"));
+    }
+
+    #[test]
     fn every_key_is_known_until_the_first_entry_leaves() {
         let mut cells = Cells::new(2 * CELL_LEN, true);
         assert!(cells.has(b"new"));

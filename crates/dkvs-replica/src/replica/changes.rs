@@ -44,14 +44,14 @@ pub struct Terms {
     pub durability: message::Durability,
     /// Whether the change is a client's value or upkeep, which may use the last free space.
     pub cause: Cause,
-    /// Whether this server gets an extra copy; see [`Entry::is_extra`].
-    pub is_extra: bool,
+    /// The copies that the request asks for; see [`Entry::copies`].
+    pub copies: u16,
 }
 
 impl Terms {
     /// For work that makes copies equal.
     pub const UPKEEP: Self =
-        Self { durability: message::Durability::Memory, cause: Cause::Upkeep, is_extra: false };
+        Self { durability: message::Durability::Memory, cause: Cause::Upkeep, copies: 0 };
 }
 
 /// A level that was asked for, as the store knows it.
@@ -170,8 +170,7 @@ impl<T: Store> Replica<T> {
         let (siblings, own) = (entry.record.siblings().len(), entry.own);
         let event = self.event(state, key, &mut entry, write)?;
         self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
-        if entry.own != own {
-            entry.is_extra = terms.is_extra;
+        if entry.ask_copies(terms.copies) || entry.own != own {
             self.stage(state, key, &mut entry);
         }
         Ok(self.made(state, key, event, terms))
@@ -242,9 +241,9 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         let (siblings, missed) = (entry.record.siblings().len(), entry.record.missed_by(theirs));
-        if entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))? {
+        let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
+        if entry.ask_copies(terms.copies) || is_news {
             self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
-            entry.is_extra = terms.is_extra;
             self.stage(state, key, &mut entry);
         }
         Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), terms) })
@@ -353,12 +352,13 @@ impl<T: Store> Replica<T> {
         true
     }
 
-    /// Removes the copy of a key that this server does not own any more. One that a request has asked for stays.
-    pub(crate) fn leave(&self, key: &Bytes) -> Result<(), ReplicaError> {
+    /// Removes the copy of a key that this server does not own any more. It stays if the key has so many copies
+    /// that they `reach` this server.
+    pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
         self.admit(&Validity::unlimited(), Cause::Upkeep)?;
         let state = &mut *self.state.borrow_mut();
         let entry = Stored::trusted(state.records.newest(key)).entry();
-        if !entry.is_extra && !entry.is_nothing() {
+        if !reach(entry.copies) && !entry.is_nothing() {
             self.stage(state, key, &mut Entry::default());
         }
         Ok(())

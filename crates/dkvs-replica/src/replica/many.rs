@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::forgetting::{ROUND_BYTES_MAX, ROUND_KEYS_MAX};
-use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::hash_tree::{EntryHash, PartitionSet};
 use dkvs_core::position::Partition;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica;
@@ -17,13 +17,17 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::sleep;
 
 use super::{Replica, ReplicaError};
-use crate::disk::entry::Stored;
+use crate::disk::entry::{Stored, copies_in};
 use crate::disk::hint::{Hint, Target, place_of, read_place};
-use crate::disk::{key_at, pages, partition_at};
+use crate::disk::{key_at, pages, partition_at, start_of};
+use crate::pace::PIECE_LEN;
 
 /// Fingerprints on one page, and entries read in one go for them. Those behind the last partition are read in vain.
-const HASHES_MAX: usize = 256;
+const HASHES_MAX: usize = RECORDS_MAX;
 const HASHED: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
+
+/// Entries on one page of keys.
+const KEYS: ScanLimit = ScanLimit { entries_max: PIECE_LEN, bytes_max: 256 << 10 };
 
 /// Hints on one page. They are held until they are acknowledged.
 const HINTS: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
@@ -50,7 +54,31 @@ pub struct HashPage {
     pub end: Option<Bytes>,
 }
 
+/// Keys of some partitions.
+#[derive(Debug, Default)]
+pub struct KeyPage {
+    /// Each key, with the [copies](dkvs_core::entry::Entry::copies) that its entry asks for.
+    pub keys: Vec<(Bytes, u16)>,
+    /// The last place that was looked at; `None` when there are no more entries.
+    pub end: Option<Bytes>,
+}
+
 impl<T: Store> Replica<T> {
+    /// Reads some keys of these partitions, after a place. No bytes stand for the start.
+    pub async fn keys_in(&self, partitions: &PartitionSet, after: &Bytes) -> Result<KeyPage, StoreError> {
+        let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
+        let after = start_of(first).max(after.clone());
+        let start = after.clone();
+        let page = self.read(move |contents| pages::page(contents, Keyspace::Records, Some(&start), KEYS));
+        let page = self.pieces.next(page).await?;
+        // The engine does not tell where damage ends.
+        let end =
+            page.last().cloned().or_else(|| page.damage.as_ref().and_then(|_| pages::beyond(Some(&after))));
+        let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
+        let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies_in(bytes)))).collect();
+        Ok(KeyPage { keys, end })
+    }
+
     /// Reads the fingerprints of some entries after a place, up to the end of the partition `until`. Damaged entries
     /// are left out. If the engine cannot read an entry, the rest of its partition is left out too.
     pub async fn hashes(&self, after: Bytes, until: Partition) -> Result<HashPage, StoreError> {
@@ -127,17 +155,20 @@ impl<T: Store> Replica<T> {
         };
         let mut fetched = stream::iter(keys.iter().take(RECORDS_MAX).map(fetch)).buffered(AT_ONCE);
         let (mut entries, mut len, mut read) = (Vec::new(), 0, 0);
-        while len < RECORDS_LEN_MAX
-            && let Some((key, stored)) = fetched.try_next().await?
-        {
-            read += 1;
-            if !stored.is_nothing() && !stored.is_incomplete() {
-                let record = stored.record_bytes();
-                len += key.len() + record.len();
-                entries.push(replica::Entry { key, record });
+        let piece = async {
+            while len < RECORDS_LEN_MAX
+                && let Some((key, stored)) = fetched.try_next().await?
+            {
+                read += 1;
+                if !stored.is_nothing() && !stored.is_incomplete() {
+                    let record = stored.record_bytes();
+                    len += key.len() + record.len();
+                    entries.push(replica::Entry { key, record });
+                }
             }
-        }
-        Ok((entries, read))
+            Ok((entries, read))
+        };
+        self.pieces.next(piece).await
     }
 }
 

@@ -16,6 +16,9 @@
 
 mod command;
 
+mod hand_over;
+
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,6 +33,7 @@ use dkvs_proto::message::admin::{ClusterReport, MemberState};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
 use dkvs_replica::ReplicaError;
+use dkvs_replica::views::Views;
 use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -39,7 +43,6 @@ use tokio::time::{Instant, sleep};
 use super::compared::Comparisons;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
-use crate::views::Views;
 
 /// Time between two looks at a change under way.
 const LOOK: Duration = Duration::from_secs(1);
@@ -74,12 +77,14 @@ pub(crate) struct Changes<S: Socket, T> {
     pub(crate) metrics: Arc<Metrics>,
     /// The newest protocol that this server speaks.
     pub(crate) protocol: u16,
+    /// Whether the new servers have all that comparisons leave out; see [`hand_over`].
+    pub(crate) has_handed_over: Cell<bool>,
 }
 
 impl<S: Socket, T: Store> Changes<S, T> {
     /// Meets servers on other rings, and ends a change when all have confirmed it, until dropped. Without a change, it
-    /// has the cluster use a newer protocol once all servers speak it.
-    pub(crate) async fn run(self: Rc<Self>) {
+    /// has the cluster use a newer protocol once all servers speak it. No record may travel for longer than `message_max`.
+    pub(crate) async fn run(self: Rc<Self>, message_max: Duration) {
         let peers = &self.owners.peers;
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
         self.metrics.is_changing.store(peers.ring.is_changing(), Ordering::Relaxed);
@@ -105,7 +110,11 @@ impl<S: Socket, T: Store> Changes<S, T> {
                 self.try_upgrade().await;
             }
         };
-        tokio::join!(meet, finish, self.take_up_votes());
+        let hand_over = async {
+            hand_over::run(&self.owners, &self.views, message_max.min(VOTE_MAX)).await;
+            self.has_handed_over.set(true);
+        };
+        tokio::join!(meet, hand_over, finish, self.take_up_votes());
     }
 
     /// Ends votes that others have begun. The only server that knew the outcome may be lost.
@@ -232,7 +241,8 @@ impl<S: Socket, T: Store> Changes<S, T> {
         let left: usize = open.map(|pair| pair.shared.len()).sum();
         // A server that leaves must not take a hint with it.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
-        (left == 0 && !has_hints && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
+        let is_done = left == 0 && !has_hints && self.has_handed_over.get();
+        (is_done && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
     }
 
     /// Ends the change if all servers have confirmed, and this one has to do it.

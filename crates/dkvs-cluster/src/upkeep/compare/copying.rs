@@ -7,9 +7,9 @@ use bytes::Bytes;
 use dkvs_core::hash_tree::EntryHash;
 use dkvs_core::record::Record;
 use dkvs_net::{Socket, Validity};
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer};
-use dkvs_proto::message::{Durability, Refusal};
+use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::pace::rest;
 use dkvs_replica::{RECORDS_MAX, ReplicaError, Terms};
@@ -67,7 +67,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             };
             self.comparisons.pace.spend(cost(&entries)).await;
             let moved = entries.len() as u64;
-            let (terms, forever) = ((Durability::Memory, Cause::Upkeep), Validity::unlimited());
+            let (terms, forever) = (Terms::UPKEEP, Validity::unlimited());
             let merged = match self.owners.merge_received(from, entries, terms, &forever).await {
                 Ok(merged) => self.owners.replica.done(merged.commit).await.map_err(ReplicaError::from),
                 Err(error) => Err(error),

@@ -45,7 +45,6 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
-use dkvs_replica::pace::rest;
 use dkvs_replica::{HashPage, key_at, place_of, start_of};
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
@@ -81,7 +80,7 @@ const VISIT_TRIES: u32 = 10;
 /// equal partitions, which are often empty, between two that differ.
 const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
-const RUNS_AT_ONCE: usize = 32;
+const RUNS_AT_ONCE: usize = 4;
 
 /// Records that the other server refuses for good, remembered so that they are not sent again and again.
 const UNWANTED_MAX: usize = 1_024;
@@ -277,9 +276,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             let entries = ours.iter().map(|(_, hash)| *hash).collect();
             let compare =
                 Compare::Keys { after: after.clone(), until, last: end.unwrap_or_default(), entries };
-            let began = Instant::now();
             let answer = self.ask(compare).await?;
-            rest(began).await;
             let RepairAnswer::Keys { theirs, yours, last } = answer else { return Err(unexpected(&answer)) };
             let is_compared = |place: &Bytes| last.is_empty() || *place <= last;
             let has = |key: &Bytes| ours.binary_search_by(|(held, _)| held.cmp(&place_of(key))).is_ok();

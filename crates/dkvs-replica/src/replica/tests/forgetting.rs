@@ -73,3 +73,22 @@ fn a_server_that_confirms_has_its_tombstone_on_disk() {
         assert!(life.passes(Confirm, &held).await && !disk.has_unsynced());
     });
 }
+
+#[test]
+fn an_entry_stays_in_memory_while_its_hints_are_read() {
+    play(async {
+        let disk = Disk::new(1);
+        let life = open(&disk).await;
+        let (alive, other) = (from_elsewhere(1, value("v")), Bytes::from_static(b"other"));
+        life.has_merged(&alive).await;
+        let (commit, _) = life.keep_hint(target(1), &other, alive, PUT.durability).unwrap();
+        life.done(commit).await.unwrap();
+        drop(life);
+
+        let life = open_with(&disk, |config| config.table_bytes_max = 0).await;
+        life.load(&KEY).await.unwrap();
+        let deleted = from_elsewhere(2, Body::Tombstone);
+        let (passes, _) = tokio::join!(life.passes(Watch, &deleted), life.load(&other));
+        assert!(!passes, "it has a value");
+    });
+}

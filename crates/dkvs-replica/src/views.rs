@@ -4,7 +4,7 @@
 //!   meta/"view"    the view                                    none in epoch 0: then `servers.txt` counts
 //!   meta/"votes"   the epoch of the view, and the votes in it
 //!   meta/"disk"    the number of the disk                      drawn at the first start
-//!   meta/"counts"  how often each disk has taken part in forgetting [crate::upkeep::restored]
+//!   meta/"counts"  how often each disk has taken part in forgetting
 //! ```
 //! [`Replica::note`] writes these notes, and [`dkvs_core::view`] and [`dkvs_core::vote`] have the rules. Each note is
 //! on the disk before any message tells of it. Otherwise a server that restarts could vote twice, or go on in a layout
@@ -20,11 +20,13 @@ use dkvs_core::view::{DiskId, View};
 use dkvs_core::vote::{Ballot, TooLate, Votes};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::view::{ViewReport, VoteAnswer};
-use dkvs_replica::{Replica, ReplicaError, read_note};
 use dkvs_storage::{Contents, Store, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
+
+use crate::disk::note::read_note;
+use crate::replica::{Replica, ReplicaError};
 
 const VIEW: &[u8] = b"view";
 const VOTES: &[u8] = b"votes";
@@ -36,18 +38,20 @@ type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
 
 /// The notes that an earlier run has left.
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
+pub struct Notes {
     /// `None` in epoch 0.
-    pub(crate) view: Option<View>,
+    pub view: Option<View>,
     votes: Option<(u64, Votes)>,
     disk: Option<DiskId>,
     counts: Vec<(DiskId, u64)>,
 }
 
-impl Kept {
+impl Notes {
+    /// Reads the notes.
+    ///
     /// # Errors
     /// When a note is damaged: a server must not guess which servers there are.
-    pub(crate) fn read(contents: &impl Contents) -> Result<Self, StoreError> {
+    pub fn read(contents: &impl Contents) -> Result<Self, StoreError> {
         let view_of = |report: &ViewReport| View::try_from(report).ok();
         let votes_of = |(epoch, promised, accepted): VotesKept| {
             let accepted = match accepted {
@@ -70,12 +74,12 @@ impl Kept {
 /// # Errors
 /// When the store cannot be read, or the view in it is damaged.
 pub async fn view_in(store: &impl Store) -> Result<Option<View>, StoreError> {
-    Ok(store.read(Kept::read).await?.view)
+    Ok(store.read(Notes::read).await?.view)
 }
 
 /// A server's place in a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub enum Place {
     /// It is a member.
     Member(ServerIndex),
     /// The view has its name with another disk.
@@ -85,14 +89,14 @@ pub(crate) enum Place {
 }
 
 /// One server's views.
-pub(crate) struct Views<T> {
+pub struct Views<T> {
     replica: Rc<Replica<T>>,
     /// The server's name.
-    pub(crate) name: ServerName,
+    pub name: ServerName,
     random: RefCell<StdRng>,
     state: RefCell<State>,
     /// There is a newer view, on the disk already. The server has to enter it.
-    pub(crate) news: Notify,
+    pub news: Notify,
 }
 
 struct State {
@@ -107,13 +111,8 @@ struct State {
 }
 
 impl<T: Store> Views<T> {
-    pub(crate) fn new(
-        replica: Rc<Replica<T>>,
-        name: ServerName,
-        view: View,
-        kept: Kept,
-        random: StdRng,
-    ) -> Self {
+    /// The views of a server that starts in `view`.
+    pub fn new(replica: Rc<Replica<T>>, name: ServerName, view: View, kept: Notes, random: StdRng) -> Self {
         let votes = kept.votes.filter(|(epoch, _)| *epoch == view.epoch).map(|(_, votes)| votes);
         let state = State {
             written: (view.epoch, 0),
@@ -126,12 +125,12 @@ impl<T: Store> Views<T> {
     }
 
     /// The newest view that this server knows.
-    pub(crate) fn view(&self) -> Rc<View> {
+    pub fn view(&self) -> Rc<View> {
         self.state.borrow().view.clone()
     }
 
     /// The number of this server's disk.
-    pub(crate) async fn disk(&self) -> Result<DiskId, ReplicaError> {
+    pub async fn disk(&self) -> Result<DiskId, ReplicaError> {
         let (disk, commit) = {
             let state = &mut *self.state.borrow_mut();
             match state.disk {
@@ -149,18 +148,23 @@ impl<T: Store> Views<T> {
     // ------------------------------------------------------------------------------------------ forgetting
 
     /// This disk, and how often it has taken part in forgetting.
-    pub(crate) async fn own_count(&self) -> Result<(DiskId, u64), ReplicaError> {
+    pub async fn own_count(&self) -> Result<(DiskId, u64), ReplicaError> {
         let disk = self.disk().await?;
         Ok((disk, self.count_of(disk)))
     }
 
     /// The same of any disk, as far as this server knows.
-    pub(crate) fn count_of(&self, disk: DiskId) -> u64 {
+    pub fn count_of(&self, disk: DiskId) -> u64 {
         self.state.borrow().counts.get(&disk).copied().unwrap_or_default()
     }
 
+    /// The counts of all disks.
+    pub fn counts(&self) -> Vec<(DiskId, u64)> {
+        self.state.borrow().counts.iter().map(|(disk, count)| (*disk, *count)).collect()
+    }
+
     /// This disk takes part once more.
-    pub(crate) async fn count(&self) -> Result<(DiskId, u64), ReplicaError> {
+    pub async fn count(&self) -> Result<(DiskId, u64), ReplicaError> {
         let (disk, count) = self.own_count().await?;
         let next = count.saturating_add(1);
         self.note_counts(&[(disk, next)]).await?;
@@ -168,26 +172,23 @@ impl<T: Store> Views<T> {
     }
 
     /// Writes down how often some disks have taken part.
-    pub(crate) async fn note_counts(&self, counts: &[(DiskId, u64)]) -> Result<(), ReplicaError> {
-        let commit = {
+    pub async fn note_counts(&self, counts: &[(DiskId, u64)]) -> Result<(), ReplicaError> {
+        for (disk, count) in counts {
             let state = &mut *self.state.borrow_mut();
-            for (disk, count) in counts {
-                let known = state.counts.entry(*disk).or_default();
-                *known = (*known).max(*count);
-            }
-            let all: Vec<(DiskId, u64)> = state.counts.iter().map(|(disk, count)| (*disk, *count)).collect();
-            self.replica.note(COUNTS, &all)?
-        };
+            let known = state.counts.entry(*disk).or_default();
+            *known = (*known).max(*count);
+        }
+        let commit = self.replica.note(COUNTS, &self.counts())?;
         Ok(self.replica.done(commit).await?)
     }
 
     /// A random number.
-    pub(crate) fn random(&self) -> u64 {
+    pub fn random(&self) -> u64 {
         self.random.borrow_mut().next_u64()
     }
 
     /// This server's place in a view.
-    pub(crate) fn place(&self, view: &View, ring: &Ring) -> Place {
+    pub fn place(&self, view: &View, ring: &Ring) -> Place {
         let is_other = |disk: &DiskId| self.state.borrow().disk.is_none_or(|(own, _)| own != *disk);
         match ring.servers().position(&self.name) {
             None => Place::Outside,
@@ -198,7 +199,7 @@ impl<T: Store> Views<T> {
     }
 
     /// Takes a view that the old servers have decided on, if it is newer.
-    pub(crate) async fn learn(&self, view: View) -> Result<(), ReplicaError> {
+    pub async fn learn(&self, view: View) -> Result<(), ReplicaError> {
         let too_many = |error: dkvs_core::servers::ServersError| Refusal::Invalid(error.to_string());
         view.servers().map_err(|error| ReplicaError::Refused(too_many(error)))?;
         let commit = {
@@ -222,12 +223,12 @@ impl<T: Store> Views<T> {
     }
 
     /// A ballot after all that this server has heard of.
-    pub(crate) fn next_ballot(&self) -> Ballot {
+    pub fn next_ballot(&self) -> Ballot {
         self.state.borrow().votes.promised.next(self.random())
     }
 
     /// The next view, as this server has accepted it. Whether it is decided is not known.
-    pub(crate) fn accepted(&self) -> Option<View> {
+    pub fn accepted(&self) -> Option<View> {
         self.state.borrow().votes.accepted.as_ref().map(|(_, view)| view.clone())
     }
 
@@ -235,7 +236,7 @@ impl<T: Store> Views<T> {
     ///
     /// # Errors
     /// When the successor is known already.
-    pub(crate) async fn vote(
+    pub async fn vote(
         &self,
         ring: &Ring,
         ballot: Ballot,
@@ -274,25 +275,58 @@ mod tests {
     use dkvs_core::view::Layout;
     use futures::FutureExt;
     use rand::SeedableRng;
-    use tokio::task::LocalSet;
 
     use super::*;
-    use crate::tests::replica;
+    use crate::replica::tests::disk::{Disk, DiskStore};
+    use crate::replica::tests::{Life, open, play};
+
+    fn view(epoch: u64) -> View {
+        let servers = servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap();
+        View { epoch, ..View::first(Layout { copies: 3, servers }) }
+    }
+
+    async fn start(disk: &Disk) -> (Life, Views<DiskStore>) {
+        let life = open(disk).await;
+        let notes = life.read(Notes::read).await.unwrap();
+        let (name, view) = (ServerName::new("a", 1).unwrap(), notes.view.clone().unwrap_or(view(0)));
+        let views = Views::new(life.replica.clone(), name, view, notes, StdRng::seed_from_u64(1));
+        (life, views)
+    }
 
     /// A server that enters a view ends the tasks of the ring before. One of them may be learning the next view.
-    #[tokio::test]
-    async fn a_view_is_learned_though_the_task_that_wrote_it_has_ended() {
-        let story = async {
-            let servers = servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap();
-            let name = servers.iter().next().unwrap().name.clone();
-            let first = View::first(Layout { copies: 3, servers });
-            let next = View { epoch: 1, ..first.clone() };
-            let random = StdRng::seed_from_u64(1);
-            let views = Views::new(replica().await, name, first, Kept::default(), random);
-            assert!(views.learn(next.clone()).now_or_never().is_none(), "it waits for the commit");
-            views.learn(next.clone()).await.unwrap();
-            assert_eq!(*views.view(), next);
-        };
-        LocalSet::new().run_until(story).await;
+    #[test]
+    fn a_view_is_learned_though_the_task_that_wrote_it_has_ended() {
+        play(async {
+            let (_life, views) = start(&Disk::new(1)).await;
+            assert!(views.learn(view(1)).now_or_never().is_none(), "it waits for the commit");
+            views.learn(view(1)).await.unwrap();
+            assert_eq!(*views.view(), view(1));
+        });
+    }
+
+    #[test]
+    fn a_vote_and_a_view_outlive_a_power_cut_right_after_them() {
+        play(async {
+            let disk = Disk::new(1);
+            let (life, views) = start(&disk).await;
+            views.vote(&Ring::of(&view(0)).unwrap(), views.next_ballot(), Some(view(1))).await.unwrap();
+            drop(life);
+            disk.cut_power();
+            let (life, views) = start(&disk).await;
+            assert_eq!(views.accepted(), Some(view(1)));
+            views.learn(view(1)).await.unwrap();
+            drop(life);
+            disk.cut_power();
+            assert_eq!(*start(&disk).await.1.view(), view(1));
+        });
+    }
+
+    /// A server that joins has no vote, so it remembers none of its own ballots.
+    #[test]
+    fn no_two_attempts_have_the_same_ballot() {
+        play(async {
+            let (_life, views) = start(&Disk::new(1)).await;
+            assert_ne!(views.next_ballot(), views.next_ballot());
+        });
     }
 }

@@ -1,0 +1,77 @@
+//! The rules for requests on a server's one thread (docs/decisions/0014).
+
+use dkvs_storage::Keyspace;
+use tokio::time::sleep;
+
+use crate::network::Link;
+use crate::stage::{A_MOMENT, CALLER, LONG, key_of, layout, merge, play, play_with};
+
+#[test]
+fn a_get_does_not_believe_an_owner_that_differs_from_the_others() {
+    play(layout(3, "ABC"), async |stage| {
+        let key = key_of("ABC");
+        stage.link('A', "B", Link::Cut);
+        stage.put('B', &key, 3, 2).await.unwrap();
+        assert_eq!(stage.holders("ABC", &key).await, "BC");
+        assert!(stage.client().get(key).await.unwrap().latest().is_some());
+    });
+}
+
+#[test]
+fn a_record_that_comes_after_its_sender_gave_up_is_not_merged() {
+    play(layout(2, "AB"), async |stage| {
+        let (ring, key) = (stage.ring('A').await, key_of("AB"));
+        stage.link(CALLER, "A", Link::Slow(LONG + A_MOMENT));
+        assert_eq!(stage.ask('A', &ring, merge(&key)).await, None);
+        sleep(LONG).await;
+        assert_eq!(stage.holders("A", &key).await, "");
+    });
+}
+
+#[test]
+fn repetitions_of_a_slow_get_begin_nothing() {
+    play(layout(2, "AB"), async |stage| {
+        stage.link('A', "B", Link::Slow(3 * A_MOMENT));
+        stage.get('A', &key_of("AB"), 2, 2).await.unwrap();
+        let levels = stage.server('A').levels();
+        assert_eq!(levels.iter().find(|level| level.name == "client_requests").unwrap().peak, 1);
+    });
+}
+
+#[test]
+fn servers_full_of_clients_requests_still_serve_each_other() {
+    play_with(
+        layout(2, "AB"),
+        |config| config.endpoint.requests_max = 1,
+        async |stage| {
+            let (first, second) = (key_of("AB"), key_of("BA"));
+            stage.link('A', "B", Link::Slow(A_MOMENT / 10));
+            let puts = tokio::join!(stage.put('A', &first, 2, 2), stage.put('B', &second, 2, 2));
+            assert_eq!(puts, (Ok(()), Ok(())));
+        },
+    );
+}
+
+#[test]
+fn a_stop_keeps_hints_for_owners_that_have_not_answered() {
+    play(layout(2, "AB"), async |stage| {
+        stage.link('A', "B", Link::Cut);
+        stage.put('A', &key_of("AB"), 2, 1).await.unwrap();
+        assert_eq!(stage.disk('A').entries(Keyspace::Hints), 0);
+        stage.server('A').stop(A_MOMENT).await.unwrap();
+        assert_eq!(stage.disk('A').entries(Keyspace::Hints), 1);
+    });
+}
+
+#[test]
+fn a_put_without_room_for_background_work_keeps_its_hints_before_the_answer() {
+    play_with(
+        layout(2, "AB"),
+        |config| config.background_bytes_max = 0,
+        async |stage| {
+            stage.link('A', "B", Link::Cut);
+            stage.put('A', &key_of("AB"), 2, 1).await.unwrap();
+            assert_eq!(stage.disk('A').entries(Keyspace::Hints), 1);
+        },
+    );
+}
