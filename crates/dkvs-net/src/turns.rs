@@ -45,7 +45,10 @@ const TICK_LATE_MAX: Duration = Duration::from_millis(100);
 const TURN_MAX: Duration = Duration::from_millis(1);
 
 /// Buffers of datagrams that one turn takes at most. Simulated time stands still within a turn.
-const BUFFERS_MAX: usize = 8;
+///
+/// A buffer may hold a single message. With few buffers, a port that has fallen behind would keep sending as many
+/// small datagrams as it takes, and never catch up.
+const BUFFERS_MAX: usize = 128;
 
 /// The parts of a port, which all its handles share.
 pub(crate) struct Shared<S: Socket> {

@@ -15,8 +15,10 @@ const QUICK: Duration = Duration::from_millis(2);
 const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// While clients ask for something, the pause after a piece of work is so many times as long as the piece.
+/// While clients ask for something, the pause after a piece of work is so many times as long as the piece. It has a
+/// limit, because a piece on a busy server mostly waits, and the work must still come to an end.
 const PAUSE: u32 = 16;
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// For this long after a request, more are expected. Without pauses, the next one would surely meet a piece of work.
 const CLIENTS_STAY: Duration = Duration::from_millis(200);
@@ -56,7 +58,7 @@ impl Pieces {
         }
         let began = Instant::now();
         let done = work.await;
-        self.free_at.set(Instant::now() + (began.elapsed() * PAUSE).min(REST_MAX));
+        self.free_at.set(Instant::now() + (began.elapsed() * PAUSE).min(PAUSE_MAX));
         done
     }
 }
@@ -131,7 +133,7 @@ mod tests {
             };
             pieces.next(work).await;
         };
-        for (clients, ms) in [(false, 6), (true, 6 + 3 * 32), (false, 6)] {
+        for (clients, ms) in [(false, 6), (true, 6 + 3 * 20), (false, 6)] {
             sleep(CLIENTS_STAY).await;
             piece().await;
             let start = Instant::now();

@@ -109,7 +109,12 @@ impl Shared {
 
 /// Runs a client to the end of the benchmark, on this thread.
 pub(super) fn run(shared: &Arc<Shared>, samples: &UnboundedSender<Sample>) -> Result<(), Failure> {
-    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+    // At a fixed rate, another thread wakes the workers. Tokio would take them one at a time between its own tasks. Each
+    // request would then leave in a datagram of its own, and the client would fall behind.
+    let runtime = Builder::new_current_thread()
+        .global_queue_interval(1)
+        .enable_all()
+        .build_local(LocalOptions::default());
     let runtime = runtime.map_err(Failure::Runtime)?;
     let ended = runtime.block_on(async {
         let client = Rc::new(Client::open(shared.clone()).await?);
