@@ -1,6 +1,7 @@
 //! Servers come and go while clients read and write.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,8 +9,10 @@ use std::time::Duration;
 
 use dkvs::cluster::{Layout, ServerEntry};
 use dkvs::{Bytes, Client, ClientConfig, Error, ServerList, ServerName};
-use dkvs_tests::fleet::Fleet;
+use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RawClient;
 use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually_within};
 
 /// Longer than any change of these small clusters.
@@ -106,6 +109,27 @@ async fn servers_come_and_go_while_clients_read_and_write() {
         let got = client.get(format!("still {number}")).r(3).await.unwrap();
         assert_eq!(got.value().unwrap(), Some(&Bytes::from(number.to_string())), "{number}");
     }
+}
+
+#[tokio::test]
+async fn the_doors_follow_a_change_of_servers() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut old = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
+    let ports = free_ports(2);
+    let [redis, door] = [0, 1].map(|place| SocketAddr::from(([127, 0, 0, 1], ports[place])));
+    old.configure(0, &format!("redis = \"{redis}\"\nhttp = \"{door}\""));
+    old.start(&old.all());
+    let mut redis = RawClient::connect(redis).await;
+    assert_eq!(redis.ask("MSET a 1 b 2").await, "OK");
+    assert_eq!(http(door, "GET /v1/keys/a", &[], b"").text(), "1");
+
+    let [fourth, fifth] = ["4", "5"].map(|name| alone(directory.path(), name));
+    let servers = [name(&old, 0), name(&fourth, 0), name(&fifth, 0)];
+    change_to(&old.client(config()).await, &servers, &[]).await;
+    assert_eq!(redis.ask("MGET a b").await, "[1, 2]");
+    assert_eq!(http(door, "PUT /v1/keys/a", &[], b"3").status, 204);
+    old.kill(&[1, 2]);
+    assert_eq!(redis.ask("GET a").await, "3");
 }
 
 #[tokio::test]

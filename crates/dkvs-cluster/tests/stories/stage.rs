@@ -149,7 +149,7 @@ impl Stage {
     pub(crate) async fn command(&self, at: char, goal: Option<Layout>, lost: &str) -> bool {
         let lost = lost.chars().map(|server| NameReport(name(server).to_string())).collect();
         let change = Change { epoch: self.view(at).await.epoch, goal: goal.as_ref().map(Into::into), lost };
-        let answer = self.call(at, Request::Admin(AdminRequest::Change(change.into()))).await;
+        let answer = self.call(at, Request::Admin(AdminRequest::Change(change))).await;
         matches!(answer, Some(Answer::Admin(AdminAnswer::Changed { .. })))
     }
 

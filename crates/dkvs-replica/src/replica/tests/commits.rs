@@ -100,6 +100,11 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
             let third = life.has_put(3, value("third")).await.event.dot;
             assert_eq!(third == Dot { counter: 3, ..second.event.dot }, is_clean);
             assert_eq!(third.actor.incarnation == second.event.dot.actor.incarnation, is_clean);
+            // No record shows that the first epoch is spent, as for a key that was forgotten.
+            let other = Bytes::from_static(b"other");
+            life.load(&other).await.unwrap();
+            let made = life.put(&other, client_write(4, value("v")), PUT, &Validity::unlimited()).unwrap();
+            assert_ne!(made.event.dot.actor, second.event.dot.actor);
         }
     });
 }
@@ -170,6 +175,11 @@ fn while_the_disk_is_slow_clients_leave_room_for_other_servers() {
         assert!(refused.is_some_and(is_overloaded));
         let record = from_elsewhere(1_000, value("w"));
         let merged = life.merge(&KEY, &record, Terms::UPKEEP, &Validity::unlimited()).unwrap();
+        let merge = |number| {
+            life.merge(&KEY, &from_elsewhere(number, value("w")), Terms::UPKEEP, &Validity::unlimited())
+        };
+        let refused = (2_000..2_030).map(merge).find_map(Result::err);
+        assert!(refused.is_some_and(is_overloaded), "their room has a limit too");
         disk.set(|disk| disk.is_frozen = false);
         life.done(merged.commit).await.unwrap();
         life.has_put(1_001, value("v")).await;
