@@ -708,7 +708,7 @@ fn every_message_has_a_vector() {
     for (prefix, kind, head, count) in [
         ("client_request", Kind::ClientRequest, "", 5),
         ("client_answer", Kind::ClientAnswer, "", 6),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 15),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 16),
         ("replica_answer", Kind::ReplicaAnswer, "", 12),
         ("admin_request", Kind::AdminRequest, "", 7),
         ("admin_answer", Kind::AdminAnswer, "", 8),
