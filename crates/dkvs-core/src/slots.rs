@@ -148,6 +148,11 @@ impl Slots {
         Some(first.owner)
     }
 
+    /// This server will not be asked to stand in.
+    pub(crate) fn leave_out(&mut self, server: ServerIndex) {
+        self.spare.retain(|&spare| spare != server);
+    }
+
     /// The owner for which `server` was asked to stand in.
     #[must_use]
     pub fn stands_in_for(&self, server: ServerIndex) -> Option<ServerIndex> {

@@ -196,7 +196,9 @@ impl<E> Write<E> {
     ///
     /// An answer that the client has got stays. After it there is no second event: that one could replace a value
     /// that was written later.
-    pub fn moved(&mut self, slots: Slots, needed: impl Into<Needed>, coordinator: ServerIndex) {
+    pub fn moved(&mut self, mut slots: Slots, needed: impl Into<Needed>, coordinator: ServerIndex) {
+        // The coordinator's own copy is no hint for any of the new owners.
+        slots.leave_out(coordinator);
         (self.needed, self.coordinator) = (needed.into(), coordinator);
         self.is_impatient |= slots.stands_in_for(coordinator).is_some();
         self.owners = Self::nobody_asked(&slots, coordinator);
@@ -306,6 +308,12 @@ impl<E> Write<E> {
     }
 
     // ------------------------------------------------------------------------------------------------ report
+
+    /// Whether this server is one of the owners.
+    #[must_use]
+    pub fn has_owner(&self, server: ServerIndex) -> bool {
+        self.slots.has(server)
+    }
 
     /// The owners that were asked, and have neither answered nor got a hint. The coordinator is none of them.
     pub fn awaited(&self) -> impl Iterator<Item = ServerIndex> {

@@ -269,7 +269,12 @@ impl<S: Socket, T: Store> Requests<S, T> {
                     Ok(second) => {
                         *made = second;
                         under_way = FuturesUnordered::new();
-                        under_way.push(self.own_copy(made.commit));
+                        // After a change of servers, the events may be in a hint at an owner of the key.
+                        under_way.push(if put.hint_for.is_some() && write.has_owner(peers.me) {
+                            self.merge(put, made, peers.me, times)
+                        } else {
+                            self.own_copy(made.commit)
+                        });
                         write.second_event_made();
                     }
                     Err(_) if peers.check().is_err() => break Spread::Moved,

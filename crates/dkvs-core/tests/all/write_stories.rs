@@ -489,3 +489,15 @@ fn a_report_names_each_owner_and_why_it_failed() {
         "B has the first record"
     );
 }
+
+#[test]
+fn a_coordinator_that_has_lost_the_key_does_not_count_as_a_stand_in() {
+    let [a, b, c] = [0, 1, 2].map(ServerIndex::new);
+    let mut write = Write::<()>::new(Slots::sloppy(&[a, b, c], 1, a), 1, a, true);
+    write.moved(Slots::sloppy(&[b, a, c], 1, a), 1, a);
+    write.impatient();
+    assert_eq!(write.next(|_| true), WriteStep::Merge(b));
+    assert_eq!(write.next(|_| true), WriteStep::StandIn { owner: b, server: c });
+    write.own_copy(Ok(()));
+    assert_eq!(write.next(|_| true), WriteStep::Wait);
+}
