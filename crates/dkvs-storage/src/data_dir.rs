@@ -71,7 +71,7 @@ pub enum DataDirError {
 
     /// Two servers must not share an identity or a directory: correct the configuration of one.
     #[error(
-        "data directory {} belongs to server \"{owner}\" (see its file OWNER), not to \"{asked}\": \
+        "data directory {} belongs to server {owner:?} (see its file OWNER), not to {asked:?}: \
          give each server its own directory",
         path.display()
     )]
@@ -86,7 +86,7 @@ pub enum DataDirError {
 
     /// Most likely a mistyped path: choose an empty or missing directory.
     #[error(
-        "{} is not a DKVS data directory, and not empty (it holds \"{found}\"): \
+        "{} is not a DKVS data directory, and not empty (it holds {found:?}): \
          choose an empty or a missing one",
         path.display()
     )]

@@ -116,6 +116,15 @@ fn a_locked_directory_is_refused_and_is_free_again_once_dropped() {
 }
 
 #[test]
+fn a_damaged_name_brings_no_control_characters_into_the_message() {
+    let (_above, path) = fresh();
+    stop_cleanly(&path);
+    fs::write(path.join("OWNER"), "127.0.0.1 1\n\u{1b}4\n").unwrap();
+    let message = DataDir::open(&path, "127.0.0.1 1234").unwrap_err().to_string();
+    assert!(message.contains("OWNER") && !message.contains(char::is_control), "{message:?}");
+}
+
+#[test]
 fn a_directory_of_another_server_is_refused_by_both_names() {
     let (_above, path) = fresh();
     stop_cleanly(&path);
