@@ -28,6 +28,7 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, List, Ow
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
+use dkvs_replica::compared::Comparisons;
 use dkvs_replica::shown::own_copy;
 use dkvs_replica::{ReplicaError, Stored, Target, Terms};
 use dkvs_storage::Store;
@@ -37,7 +38,6 @@ use crate::owners::{Merging, Owners};
 use crate::requests::Requests;
 use crate::status::Status;
 use crate::upkeep::change::Changes;
-use crate::upkeep::compared::Comparisons;
 use crate::upkeep::forget::take_step;
 
 /// Where requests enter one server, while it is on one ring.

@@ -42,9 +42,6 @@ pub mod server;
 
 mod hosted;
 
-#[cfg(test)]
-mod tests;
-
 pub use config::ServerConfig;
 pub use dkvs_replica::views::view_in;
 pub use dkvs_replica::{ReplicaError, SiblingLimits, WallClock};

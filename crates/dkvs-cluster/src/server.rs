@@ -17,6 +17,7 @@ use dkvs_core::servers::ServerName;
 use dkvs_core::view::{Layout, View};
 use dkvs_net::{Level, Socket, Validity};
 use dkvs_proto::message::Refusal;
+use dkvs_replica::compared::Comparisons;
 use dkvs_replica::views::{Notes, Place, Views};
 use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, read_tree, scrub, tidy};
 use dkvs_storage::{Start, Store, StoreError};
@@ -35,7 +36,6 @@ use crate::present::Present;
 use crate::requests::Requests;
 use crate::status::Status;
 use crate::upkeep::change::Changes;
-use crate::upkeep::compared::Comparisons;
 use crate::upkeep::{compare, forget, hand_off, mend, restored};
 
 /// A running server. To drop it without [`Server::stop`] is like a crash.

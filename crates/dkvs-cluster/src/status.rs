@@ -16,6 +16,7 @@ use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, HintReport, KeyReport, PeerReport, RingReport, SiblingReport, StatusReport,
 };
 use dkvs_proto::message::view::ViewReport;
+use dkvs_replica::compared::Comparisons;
 use dkvs_replica::{Hint, ReplicaError, Stored, Totals, read_tree};
 use dkvs_storage::Store;
 use tokio::time::Instant;
@@ -25,7 +26,6 @@ use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::upkeep::change::Changes;
 use crate::upkeep::compare;
-use crate::upkeep::compared::Comparisons;
 
 /// Everything that a server reports.
 pub(crate) struct Status<S: Socket, T> {

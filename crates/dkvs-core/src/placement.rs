@@ -111,3 +111,25 @@ pub fn other_holders(ring: &Ring, me: ServerIndex, partition: Partition) -> Vec<
     holders.retain(|&server| server != me);
     holders
 }
+
+/// The servers that must have a hint before it is deleted. `server` is its target, if that is on the ring.
+#[must_use]
+pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> Vec<ServerIndex> {
+    if let Some(server) = server.filter(|_| ring.epoch() == 0) {
+        return vec![server];
+    }
+    let at = Partition::of_key(key);
+    let owns = |server| {
+        let mut layouts = ring.layouts().iter();
+        layouts.all(|layout| layout.owners(at, layout.copies()).any(|owner| owner == server))
+    };
+    match server {
+        Some(server) if owns(server) => vec![server],
+        Some(server) if ring.stays(server) => {
+            // A request has asked for more copies than the cluster's number.
+            let others = ring.all_owners(at).into_iter().filter(|owner| *owner != server);
+            others.chain([server]).collect()
+        }
+        Some(_) | None => ring.all_owners(at),
+    }
+}

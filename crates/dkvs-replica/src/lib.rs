@@ -1,10 +1,11 @@
 //! One server's copies of keys, on its disk and in memory.
 //!
 //! ```text
-//!   scrub, read_tree, tidy, views ──> replica ──> disk <── check
+//!   compared, scrub, read_tree, tidy, views ──> replica ──> disk <── check
 //! ```
 //! - `replica`: entries in memory, one commit at a time, and the answers that rest on it.
 //! - `disk`: the bytes of entries and hints in the store.
+//! - [`compared`] tells another server which records differ from its own.
 //! - [`scrub`] reads all records, slowly, in search of damage.
 //! - [`read_tree`] reads the records that the hash tree does not know.
 //! - [`tidy`] removes copies that other servers own since the servers have changed.
@@ -20,6 +21,8 @@
 mod disk;
 
 pub mod check;
+
+pub mod compared;
 
 pub mod pace;
 

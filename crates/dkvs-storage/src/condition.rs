@@ -9,8 +9,8 @@ use std::{
     },
 };
 
-/// Commits wait while more full logs than this are on their way into the engine.
-const FULL_LOGS_MAX: usize = 2;
+/// Commits wait while more full logs than this are on their way into the engine. Each one is in memory.
+const FULL_LOGS_MAX: usize = 1;
 
 /// The condition of a [`DiskStore`](crate::DiskStore).
 #[derive(Debug, Default)]

@@ -19,7 +19,7 @@ const RATE_OUTSTANDING: usize = 1_000;
 const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Each client has a thread and a socket.
-const CLIENTS_MAX: usize = 256;
+const CLIENTS_MAX: usize = 1_024;
 
 const AFTER_HELP: &str = "\
 The keys are bench00000000000 and up. A benchmark replaces their values, and leaves them in the cluster.

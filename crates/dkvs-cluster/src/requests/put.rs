@@ -112,8 +112,13 @@ impl Sent {
 
 impl<S: Socket, T: Store> Requests<S, T> {
     /// Coordinates a put, or passes it to an owner.
-    pub(super) async fn put_alone(self: Rc<Self>, put: Put, validity: Validity, reply: ClientReply) {
-        let times = self.times(put.timeout_ms);
+    pub(super) async fn put_alone(
+        self: Rc<Self>,
+        put: Put,
+        validity: Validity,
+        reply: ClientReply,
+        times: Times,
+    ) {
         let mut client = Some(reply);
         if let Err(failure) = self.try_put(put, validity, &mut client, times).await {
             answer(&mut client, ClientAnswer::Failed(failure));

@@ -11,6 +11,8 @@
 //! Each put keeps a [`Write`](dkvs_core::write::Write) of its own, so the rules are those of a single put. It is
 //! answered as soon as W owners have its record. If anything unusual happens, a put leaves the others and
 //! [goes on alone](Requests::finish): an owner fails or is silent, or knows a value that one of the records lacks.
+//!
+//! A put whose entry is not in memory waits for the disk, and then travels with the puts of that later turn.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -30,10 +32,10 @@ use dkvs_storage::{Store, StoreError};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::Requests;
 use super::put::Sent;
+use super::{Requests, Times};
 use crate::metrics::ClientReply;
 use crate::owners::told;
 
@@ -48,6 +50,9 @@ pub(super) struct Arrived {
     put: Put,
     validity: Validity,
     reply: ClientReply,
+    times: Times,
+    /// Whether it has waited for the disk to return its key's entry.
+    has_waited: bool,
 }
 
 /// Puts that travel together, each until it is done or goes on alone.
@@ -62,9 +67,14 @@ enum Event {
 impl<S: Socket, T: Store> Requests<S, T> {
     /// Takes a put. It begins when all requests of this turn have arrived.
     pub(crate) fn put(self: &Rc<Self>, put: Put, validity: Validity, reply: ClientReply) {
+        let times = self.times(put.timeout_ms);
+        self.arrive(Arrived { put, validity, reply, times, has_waited: false });
+    }
+
+    fn arrive(self: &Rc<Self>, put: Arrived) {
         let is_first = {
             let arrived = &mut *self.arrived.borrow_mut();
-            arrived.push(Arrived { put, validity, reply });
+            arrived.push(put);
             arrived.len() == 1
         };
         if is_first {
@@ -91,17 +101,29 @@ impl<S: Socket, T: Store> Requests<S, T> {
         self.send_together(terms, last).await;
     }
 
-    /// Makes the event of a put, if that takes nothing but memory. Other puts go on alone.
-    fn begin(self: &Rc<Self>, Arrived { put, validity, reply }: Arrived) -> Option<Box<Sent>> {
-        let (replica, me) = (&self.owners.replica, self.owners.peers.me);
-        let quorums =
-            self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy && replica.is_at_hand(&put.key));
+    /// Reads the entry of a put's key. The disk returns many entries at once, so their puts arrive together again.
+    async fn read_first(self: Rc<Self>, arrived: Arrived) {
+        // If the disk fails or is slow, the put goes on alone and deals with that.
+        let _ = timeout_at(arrived.times.impatient, self.owners.replica.load(&arrived.put.key)).await;
+        self.arrive(Arrived { has_waited: true, ..arrived });
+    }
+
+    /// Makes the event of a put, if that takes nothing but memory. Other puts wait for the disk, or go on alone.
+    fn begin(self: &Rc<Self>, arrived: Arrived) -> Option<Box<Sent>> {
+        let (replica, me, put) = (&self.owners.replica, self.owners.peers.me, &arrived.put);
+        let quorums = self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy);
         let planned = quorums.map(|quorums| (self.slots(&put.key, &quorums, false), quorums));
-        let Some((slots, quorums)) = planned.filter(|(slots, _)| slots.has(me)) else {
-            drop(self.tasks.spawn_local(self.clone().put_alone(put, validity, reply)));
+        let planned = planned.filter(|(slots, _)| slots.has(me));
+        let is_at_hand = replica.is_at_hand(&put.key);
+        if planned.is_some() && !is_at_hand && !arrived.has_waited {
+            drop(self.tasks.spawn_local(self.clone().read_first(arrived)));
+            return None;
+        }
+        let Arrived { put, validity, reply, times, .. } = arrived;
+        let Some((slots, quorums)) = planned.filter(|_| is_at_hand) else {
+            drop(self.tasks.spawn_local(self.clone().put_alone(put, validity, reply, times)));
             return None;
         };
-        let times = self.times(put.timeout_ms);
         let in_use = replica.in_use().begin(&put.key);
         let made = self.owners.peers.check().and_then(|()| {
             let put = self.checked(put, &quorums, validity, None)?;

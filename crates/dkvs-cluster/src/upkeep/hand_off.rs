@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::position::Partition;
-use dkvs_core::ring::Ring;
+use dkvs_core::placement::hint_receivers;
 use dkvs_core::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
@@ -21,7 +20,6 @@ use dkvs_proto::record;
 use dkvs_replica::{Hint, ReplicaError, Target, Terms};
 use dkvs_storage::Store;
 use futures::StreamExt;
-use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -57,27 +55,6 @@ pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>
             }
         }
         sleep(RETRY).await;
-    }
-}
-
-/// The servers that must have a hint before it is deleted. `server` is its target, if that is on the ring.
-fn receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> Vec<ServerIndex> {
-    if let Some(server) = server.filter(|_| ring.epoch() == 0) {
-        return vec![server];
-    }
-    let at = Partition::of_key(key);
-    let owns = |server| {
-        let mut layouts = ring.layouts().iter();
-        layouts.all(|layout| layout.owners(at, layout.copies()).any(|owner| owner == server))
-    };
-    match server {
-        Some(server) if owns(server) => vec![server],
-        Some(server) if ring.stays(server) => {
-            // A request has asked for more copies than the cluster's number.
-            let others = ring.all_owners(at).into_iter().filter(|owner| *owner != server);
-            others.chain([server]).collect()
-        }
-        Some(_) | None => ring.all_owners(at),
     }
 }
 
@@ -194,10 +171,10 @@ async fn one<S: Socket, T: Store>(
     let fingerprint = EntryHash::of(&key, &record);
     let terms = Terms { durability, ..Terms::UPKEEP };
     let bytes = Bytes::from(record::to_vec(&record));
-    let deadline = Instant::now() + ANSWER_MAX;
-    let to = receivers(&peers.ring, server, &key);
-    let merges = to.into_iter().map(|to| owners.merge(to, key.clone(), bytes.clone(), terms, deadline));
-    if let Err(reason) = try_join_all(merges).await {
+    // One after the other: with little room, copies of one hint would take it from each other in every attempt.
+    for to in hint_receivers(&peers.ring, server, &key) {
+        let merged = owners.merge(to, key.clone(), bytes.clone(), terms, Instant::now() + ANSWER_MAX);
+        let Err(reason) = merged.await else { continue };
         tracing::debug!(?server, ?reason, "a hint was not acknowledged");
         return Ok(match reason {
             OwnerAnswer::Refused(Refusal::Overloaded) => {

@@ -14,8 +14,6 @@ pub(crate) mod change;
 
 pub(crate) mod compare;
 
-pub(crate) mod compared;
-
 mod exchanges;
 
 pub(crate) mod forget;

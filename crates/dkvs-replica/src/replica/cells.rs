@@ -18,17 +18,17 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::queue::Queue;
-use super::table::{Hashed, Key, Table};
+use super::table::{Key, Row, Table};
 
 /// Memory that an entry takes beside its key and its values, for the table, the queue and the counters of
 /// shared bytes.
-const CELL_LEN: usize = 200;
+const CELL_LEN: usize = 240;
 
 /// How many recently used entries get another round each time room is made.
 const SPARED_MAX: usize = 16;
 
 /// One key's entry. Empty bytes stand for nothing.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Cell {
     committed: Bytes,
     under_way: Option<Bytes>,
@@ -42,10 +42,6 @@ struct Cell {
 impl Cell {
     fn newest(&self) -> &Bytes {
         self.staged.as_ref().or(self.under_way.as_ref()).unwrap_or(&self.committed)
-    }
-
-    fn new(committed: Bytes) -> Self {
-        Self { committed, under_way: None, staged: None, commit: 0, is_used: false, is_queued: false }
     }
 
     /// Whether the store has the same entry.
@@ -72,7 +68,7 @@ pub(crate) struct Cells {
     cells: Table<Cell>,
     /// Keys in the order in which they may leave. One that is changed or awaited need not be here: it comes
     /// back when it is committed or released.
-    queue: Queue<Hashed>,
+    queue: Queue<Row>,
     /// Bytes of the entries that the store has as well, and the most there may be. The others are counted as
     /// changes.
     len: usize,
@@ -83,8 +79,8 @@ pub(crate) struct Cells {
     /// Whether the store has no key that is not here.
     is_complete: bool,
     /// Keys with a staged entry, in the order in which they were changed first.
-    staged: Vec<Hashed>,
-    under_way: Vec<Hashed>,
+    staged: Vec<Row>,
+    under_way: Vec<Row>,
 }
 
 impl Cells {
@@ -104,7 +100,7 @@ impl Cells {
 
     /// Bytes of the entries that could be read from the store again, without those that requests wait for.
     pub(crate) fn len(&self) -> usize {
-        let awaited = self.awaited.keys().filter_map(|key| Some((key, self.cells.find(key)?)));
+        let awaited = self.awaited.keys().filter_map(|key| Some(&self.cells[self.cells.find(key)?]));
         let awaited = awaited.filter(|(_, cell)| cell.is_settled()).map(|(key, cell)| cell.len(key));
         self.len - awaited.sum::<usize>()
     }
@@ -132,11 +128,12 @@ impl Cells {
 
     /// The commit that has, or will have, the newest entry of a key; 0 for one that the store had before.
     pub(crate) fn commit_of(&self, key: &[u8]) -> u64 {
-        self.cells.find(key).map_or(0, |cell| cell.commit)
+        self.cells.find(key).map_or(0, |row| self.cells[row].1.commit)
     }
 
     fn used(&mut self, key: &[u8]) -> Option<&mut Cell> {
-        let cell = self.cells.find_mut(key)?;
+        let row = self.cells.find(key)?;
+        let (_, cell) = &mut self.cells[row];
         cell.is_used = true;
         Some(cell)
     }
@@ -154,38 +151,33 @@ impl Cells {
             return;
         }
         self.awaited.remove(key);
-        let hashed = self.cells.hashed(key);
-        if let Some(cell) = self.cells.at(&hashed).filter(|cell| cell.is_settled())
-            && !std::mem::replace(&mut cell.is_queued, true)
-        {
-            self.queue.push_back(hashed);
+        let Some(row) = self.cells.find(key) else { return };
+        let (_, cell) = &mut self.cells[row];
+        if cell.is_settled() && !std::mem::replace(&mut cell.is_queued, true) {
+            self.queue.push_back(row);
         }
     }
 
     /// Takes an entry that was read from the store. One that is here already is as new or newer.
     pub(crate) fn insert(&mut self, key: &Bytes, committed: Bytes) {
-        let hashed = self.cells.hashed(key);
-        if self.cells.at(&hashed).is_none() {
+        if self.cells.find(key).is_none() {
             self.make_room();
-            self.cells.at_or_insert(&hashed, || Cell::new(committed));
-            self.settled(&hashed);
+            let row = self.cells.add(key, Cell { committed, ..Cell::default() });
+            self.settled(row);
         }
     }
 
     /// Changes a key that is [here](Self::has), in the commit of this number.
     pub(crate) fn stage(&mut self, key: &Bytes, entry: Bytes, commit: u64) {
-        let hashed = self.cells.hashed(key);
-        let mut is_new = false;
-        let cell = self.cells.at_or_insert(&hashed, || {
-            is_new = true;
-            Cell::new(Bytes::new())
-        });
-        if cell.is_settled() && !is_new {
+        let found = self.cells.find(key);
+        let row = found.unwrap_or_else(|| self.cells.add(key, Cell::default()));
+        let (_, cell) = &mut self.cells[row];
+        if cell.is_settled() && found.is_some() {
             self.len -= cell.len(key);
         }
         (cell.commit, cell.is_used) = (commit, true);
         if cell.staged.replace(entry).is_none() {
-            self.staged.push(hashed);
+            self.staged.push(row);
         }
     }
 
@@ -200,23 +192,23 @@ impl Cells {
         let next = Vec::with_capacity(self.staged.len());
         self.under_way = std::mem::replace(&mut self.staged, next);
         let mut changes = Vec::with_capacity(self.under_way.len());
-        for hashed in &self.under_way {
-            let cell = self.cells.at(hashed).expect("a changed entry stays");
+        for &row in &self.under_way {
+            let (key, cell) = &mut self.cells[row];
             cell.under_way = cell.staged.take();
             let after = cell.under_way.clone().unwrap_or_default();
-            changes.push(Change { key: Key::from_slice(&hashed.key), before: cell.committed.clone(), after });
+            changes.push(Change { key: Key::from_slice(key), before: cell.committed.clone(), after });
         }
         changes
     }
 
     /// The commit is done: readers see its entries.
     pub(crate) fn committed_all(&mut self) {
-        for hashed in std::mem::take(&mut self.under_way) {
-            let cell = self.cells.at(&hashed).expect("a changed entry stays");
+        for row in std::mem::take(&mut self.under_way) {
+            let (_, cell) = &mut self.cells[row];
             if let Some(entry) = cell.under_way.take() {
                 cell.committed = entry;
             }
-            self.settled(&hashed);
+            self.settled(row);
         }
         self.make_room();
     }
@@ -224,23 +216,23 @@ impl Cells {
     /// The commit has failed: only committed entries are left.
     pub(crate) fn forget_newer(&mut self) {
         let (under_way, staged) = (std::mem::take(&mut self.under_way), std::mem::take(&mut self.staged));
-        for hashed in under_way.iter().chain(&staged) {
-            let cell = self.cells.at(hashed).expect("a changed entry stays");
+        for row in under_way.into_iter().chain(staged) {
+            let (_, cell) = &mut self.cells[row];
             if !cell.is_settled() {
                 (cell.under_way, cell.staged) = (None, None);
-                self.settled(hashed);
+                self.settled(row);
             }
         }
         self.make_room();
     }
 
     /// Counts an entry that may leave from now on, unless there is something newer.
-    fn settled(&mut self, hashed: &Hashed) {
-        let cell = self.cells.at(hashed).expect("a changed entry stays");
+    fn settled(&mut self, row: Row) {
+        let (key, cell) = &mut self.cells[row];
         if cell.is_settled() {
-            self.len += cell.len(&hashed.key);
+            self.len += cell.len(key);
             if !std::mem::replace(&mut cell.is_queued, true) {
-                self.queue.push_back(hashed.clone());
+                self.queue.push_back(row);
             }
         }
     }
@@ -249,18 +241,18 @@ impl Cells {
     fn make_room(&mut self) {
         let mut spared = 0;
         while self.len > self.len_max
-            && let Some(hashed) = self.queue.pop_front()
+            && let Some(row) = self.queue.pop_front()
         {
-            let cell = self.cells.at(&hashed).expect("an entry leaves the queue first");
-            if !cell.is_settled() || self.awaited.contains_key(&hashed.key[..]) {
+            let (key, cell) = &mut self.cells[row];
+            if !cell.is_settled() || self.awaited.contains_key(&key[..]) {
                 cell.is_queued = false;
             } else if spared < SPARED_MAX && std::mem::take(&mut cell.is_used) {
                 spared += 1;
-                self.queue.push_back(hashed);
+                self.queue.push_back(row);
             } else {
-                self.len -= cell.len(&hashed.key);
+                self.len -= cell.len(key);
                 self.is_complete &= cell.committed.is_empty();
-                self.cells.remove(&hashed);
+                self.cells.remove(row);
             }
         }
     }

@@ -1,11 +1,16 @@
-//! Entries by their keys, in many small maps.
+//! Values by their keys, in a table that grows without long pauses.
 //!
+//! ```text
+//!   hash of the key ──> one of many small maps ──> row ──> page: key and value
+//! ```
 //! A map that grows moves all that it has. With one map for a million entries, all requests would wait for
-//! half a second.
+//! half a second. So there are many maps.
 //!
-//! A request looks at the table several times. So a key is hashed once, and travels with its hash.
+//! A map whose keys come and go is two thirds empty. So the maps hold only numbers of rows, and the values lie
+//! side by side in pages. A value stays in its row, and a caller that knows the row needs no search.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::{Index, IndexMut};
 
 use hashbrown::HashTable;
 use smallvec::SmallVec;
@@ -13,76 +18,108 @@ use smallvec::SmallVec;
 /// How many maps the table has.
 const MAPS: u64 = 1_024;
 
+/// Rows on one page.
+const PAGE_LEN: usize = 512;
+
 /// A short key lies in the table itself. Elsewhere it would cost a cache miss for each lookup.
 pub(crate) type Key = SmallVec<[u8; 24]>;
 
-/// A key and its hash.
-#[derive(Clone, Debug)]
-pub(crate) struct Hashed {
-    pub(crate) key: Key,
-    hash: u64,
-}
+/// The place of a key and its value, until they are removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Row(usize);
 
 #[derive(Debug)]
 pub(crate) struct Table<V> {
-    maps: Vec<HashTable<(Hashed, V)>>,
+    /// Rows with the hashes of their keys.
+    maps: Vec<HashTable<(u64, Row)>>,
     hasher: RandomState,
+    pages: Vec<Vec<(Key, V)>>,
+    free: Vec<Row>,
 }
 
-impl<V> Table<V> {
+impl<V: Default> Table<V> {
     pub(crate) fn new() -> Self {
-        Self { maps: (0..MAPS).map(|_| HashTable::new()).collect(), hasher: RandomState::new() }
+        let maps = (0..MAPS).map(|_| HashTable::new()).collect();
+        Self { maps, hasher: RandomState::new(), pages: Vec::new(), free: Vec::new() }
     }
 
-    pub(crate) fn hashed(&self, key: &[u8]) -> Hashed {
-        Hashed { key: Key::from_slice(key), hash: self.hasher.hash_one(key) }
-    }
-
-    /// The map of a hash. The maps themselves use its other end.
-    fn map_of(hash: u64) -> usize {
-        usize::try_from(hash >> 32 & (MAPS - 1)).expect("it is less than the number of maps")
-    }
-
-    /// Looks for a key without its hash.
-    pub(crate) fn find(&self, key: &[u8]) -> Option<&V> {
+    /// The hash of a key, and the number of its map. The maps themselves use both ends of the hash.
+    fn hash(&self, key: &[u8]) -> (u64, usize) {
         let hash = self.hasher.hash_one(key);
-        self.maps[Self::map_of(hash)]
-            .find(hash, |(hashed, _)| hashed.key[..] == key[..])
-            .map(|(_, value)| value)
+        (hash, usize::try_from(hash >> 32 & (MAPS - 1)).expect("it is less than the number of maps"))
     }
 
-    /// [`Table::find`], for a change.
-    pub(crate) fn find_mut(&mut self, key: &[u8]) -> Option<&mut V> {
-        let hash = self.hasher.hash_one(key);
-        self.get_mut(hash, key)
+    pub(crate) fn find(&self, key: &[u8]) -> Option<Row> {
+        let (hash, map) = self.hash(key);
+        self.maps[map].find(hash, |&(_, row)| self[row].0[..] == *key).map(|&(_, row)| row)
     }
 
-    fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut V> {
-        let map = &mut self.maps[Self::map_of(hash)];
-        map.find_mut(hash, |(hashed, _)| hashed.key[..] == key[..]).map(|(_, value)| value)
+    /// Adds a key that the table does not have.
+    pub(crate) fn add(&mut self, key: &[u8], value: V) -> Row {
+        let row = self.free.pop().unwrap_or_else(|| self.new_row());
+        self[row] = (Key::from_slice(key), value);
+        let (hash, map) = self.hash(key);
+        self.maps[map].insert_unique(hash, (hash, row), |&(hash, _)| hash);
+        row
     }
 
-    pub(crate) fn at(&mut self, Hashed { key, hash }: &Hashed) -> Option<&mut V> {
-        self.get_mut(*hash, key)
+    fn new_row(&mut self) -> Row {
+        if self.pages.last().is_none_or(|page| page.len() == PAGE_LEN) {
+            self.pages.push(Vec::with_capacity(PAGE_LEN));
+        }
+        let last = self.pages.len() - 1;
+        let row = Row(last * PAGE_LEN + self.pages[last].len());
+        self.pages[last].push(Default::default());
+        row
     }
 
-    /// The key's value. A missing one is added.
-    pub(crate) fn at_or_insert(&mut self, hashed: &Hashed, new: impl FnOnce() -> V) -> &mut V {
-        let map = &mut self.maps[Self::map_of(hashed.hash)];
-        let entry = map.entry(hashed.hash, |(other, _)| other.key == hashed.key, |(other, _)| other.hash);
-        let (_, value) = entry.or_insert_with(|| (hashed.clone(), new())).into_mut();
-        value
-    }
-
-    pub(crate) fn remove(&mut self, Hashed { key, hash }: &Hashed) {
-        let map = &mut self.maps[Self::map_of(*hash)];
-        if let Ok(entry) = map.find_entry(*hash, |(hashed, _)| hashed.key[..] == key[..]) {
+    pub(crate) fn remove(&mut self, row: Row) {
+        let (key, _) = std::mem::take(&mut self[row]);
+        let (hash, map) = self.hash(&key);
+        if let Ok(entry) = self.maps[map].find_entry(hash, |&(_, other)| other == row) {
             entry.remove();
+            self.free.push(row);
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &V)> + Clone {
-        self.maps.iter().flatten().map(|(hashed, value)| (&hashed.key, value))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(Key, V)> + Clone {
+        self.maps.iter().flatten().map(|&(_, row)| &self[row])
+    }
+}
+
+impl<V> Index<Row> for Table<V> {
+    type Output = (Key, V);
+
+    fn index(&self, Row(row): Row) -> &(Key, V) {
+        &self.pages[row / PAGE_LEN][row % PAGE_LEN]
+    }
+}
+
+impl<V> IndexMut<Row> for Table<V> {
+    fn index_mut(&mut self, Row(row): Row) -> &mut (Key, V) {
+        &mut self.pages[row / PAGE_LEN][row % PAGE_LEN]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    #[test]
+    fn keys_that_come_and_go_keep_their_rows_and_need_no_more_pages() {
+        let (mut table, mut rows) = (Table::new(), VecDeque::new());
+        for number in 0..20 * PAGE_LEN {
+            if rows.len() == 3 * PAGE_LEN {
+                let (oldest, row): (usize, Row) = rows.pop_front().unwrap();
+                assert_eq!((table.find(&oldest.to_le_bytes()), table[row].1), (Some(row), oldest));
+                table.remove(row);
+                assert_eq!(table.find(&oldest.to_le_bytes()), None);
+            }
+            rows.push_back((number, table.add(&number.to_le_bytes(), number)));
+        }
+        assert_eq!((table.pages.len(), table.iter().count()), (3, rows.len()));
     }
 }

@@ -33,6 +33,7 @@ use dkvs_proto::message::admin::{ClusterReport, MemberState};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
 use dkvs_replica::ReplicaError;
+use dkvs_replica::compared::Comparisons;
 use dkvs_replica::views::Views;
 use dkvs_storage::Store;
 use futures::StreamExt;
@@ -40,7 +41,6 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
-use super::compared::Comparisons;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 

@@ -45,6 +45,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_replica::compared::{Comparisons, Pair};
 use dkvs_replica::{HashPage, key_at, place_of, start_of};
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
@@ -52,7 +53,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::copying::{RECORD_LEN, ROOM_PAUSE};
-use super::compared::{Comparisons, Pair};
 use super::exchanges::{Halt, Records};
 use crate::owners::Owners;
 use crate::peers::another_question;

@@ -20,42 +20,44 @@ use dkvs_core::ring::Ring;
 use dkvs_core::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_replica::pace::Pace;
-use dkvs_replica::{HashPage, Replica, ReplicaError, key_at, partition_at};
 use dkvs_storage::Store;
 use tokio::time::Instant;
+
+use crate::pace::Pace;
+use crate::{HashPage, Replica, ReplicaError, key_at, partition_at};
 
 /// If a comparing server falls silent, other servers may compare after this time.
 const VISIT_MAX: Duration = Duration::from_secs(10);
 
 /// This server's comparisons with one other.
 #[derive(Debug)]
-pub(crate) struct Pair {
+pub struct Pair {
     /// Partitions that both own.
-    pub(crate) shared: PartitionSet,
+    pub shared: PartitionSet,
     /// When the two were found equal last.
     agreed: Cell<Option<Instant>>,
     /// Partitions that are known to differ, and wait for their turn.
-    pub(crate) differing: Cell<usize>,
+    pub differing: Cell<usize>,
     /// Records that came or went since the start.
-    pub(crate) moved: Cell<u64>,
+    pub moved: Cell<u64>,
     /// Whether a whole round has ended since this server has been on this ring: then the other server has all
     /// that this one had before, on its disk.
-    pub(crate) is_settled: Cell<bool>,
+    pub is_settled: Cell<bool>,
 }
 
 impl Pair {
     /// How long ago the two were found equal last. Servers that own nothing together always are.
-    pub(crate) fn agreed_ago(&self) -> Option<Duration> {
+    pub fn agreed_ago(&self) -> Option<Duration> {
         if self.shared.is_empty() { Some(Duration::ZERO) } else { Some(self.agreed.get()?.elapsed()) }
     }
 
     /// Whether both own all partitions from `first` to `last`.
-    pub(super) fn shares(&self, first: Partition, last: Partition) -> bool {
+    pub fn shares(&self, first: Partition, last: Partition) -> bool {
         (first.number()..=last.number()).all(|number| self.shared.contains(Partition::new(number)))
     }
 
-    pub(super) fn agreed(&self) {
+    /// The two were found equal just now.
+    pub fn agreed(&self) {
         self.agreed.set(Some(Instant::now()));
         self.differing.set(0);
     }
@@ -69,18 +71,19 @@ struct Visitor {
 }
 
 /// The comparisons of one server.
-pub(crate) struct Comparisons {
+pub struct Comparisons {
     /// In the ring's order. The one of this server itself shares nothing.
     pairs: Vec<Pair>,
     /// Time between regular rounds with one server; zero for no rounds at all.
-    pub(super) interval: Duration,
+    pub interval: Duration,
     visitor: Cell<Option<Visitor>>,
-    pub(super) pace: Pace,
+    /// The limit on the bytes that comparisons move.
+    pub pace: Pace,
 }
 
 impl Comparisons {
     /// For this server of a ring.
-    pub(crate) fn new(ring: &Ring, me: ServerIndex, interval: Duration, bytes_per_s_max: u64) -> Self {
+    pub fn new(ring: &Ring, me: ServerIndex, interval: Duration, bytes_per_s_max: u64) -> Self {
         let pair = |shared| Pair {
             shared,
             agreed: Cell::default(),
@@ -96,7 +99,8 @@ impl Comparisons {
         }
     }
 
-    pub(crate) fn with(&self, server: ServerIndex) -> &Pair {
+    /// The comparisons with one other server.
+    pub fn with(&self, server: ServerIndex) -> &Pair {
         &self.pairs[server.as_usize()]
     }
 
@@ -117,7 +121,7 @@ impl Comparisons {
     }
 
     /// Answers a server that compares.
-    pub(crate) async fn answer<T: Store>(
+    pub async fn answer<T: Store>(
         &self,
         replica: &Replica<T>,
         from: ServerIndex,
@@ -189,12 +193,12 @@ mod tests {
     use dkvs_core::record::Record;
     use dkvs_core::servers;
     use dkvs_net::Validity;
-    use dkvs_replica::{Terms, place_of, start_of};
     use tokio::task::LocalSet;
     use tokio::time::sleep;
 
     use super::*;
-    use crate::tests::replica;
+    use crate::replica::tests::{disk::Disk, open};
+    use crate::{Terms, place_of, start_of};
 
     /// The first of three servers that own all keys.
     fn comparisons() -> Comparisons {
@@ -205,7 +209,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_server_compares_at_a_time_until_it_is_done_or_silent_for_long() {
         let story = async {
-            let (replica, comparisons) = (replica().await, comparisons());
+            let (replica, comparisons) = (open(&Disk::new(1)).await, comparisons());
             let [b, c] = [1, 2].map(ServerIndex::new);
             let ask = async |from, compare| comparisons.answer(&replica, from, compare).await.unwrap();
             let root = || Compare::Hashes { level: 0, nodes: vec![(0, EntryHash::ZERO)] };
@@ -227,7 +231,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn keys_that_differ_are_named_whichever_server_has_them() {
         let story = async {
-            let (replica, comparisons) = (replica().await, comparisons());
+            let (replica, comparisons) = (open(&Disk::new(1)).await, comparisons());
             let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
             let record = Record::initial(&key, value);
             let merged = replica.merge(&key, &record, Terms::UPKEEP, &Validity::unlimited()).unwrap();
