@@ -1139,35 +1139,53 @@ fn calls_end_with_the_runtime_that_made_their_endpoint() {
     }
 }
 
+/// Counts the datagrams that it gets, and has no room for the first ones.
+struct Sending {
+    port: Port,
+    sent: Arc<AtomicUsize>,
+    refused: usize,
+}
+
+impl Socket for Sending {
+    type Stream = <Port as Socket>::Stream;
+    fn local_addr(&self) -> SocketAddr {
+        self.port.local_addr()
+    }
+    fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> std::io::Result<()> {
+        if self.sent.fetch_add(bytes.len().div_ceil(segment_len), Ordering::SeqCst) < self.refused {
+            return Err(std::io::ErrorKind::WouldBlock.into());
+        }
+        self.port.send(to, bytes, segment_len)
+    }
+    async fn readable(&self) -> std::io::Result<()> {
+        self.port.readable().await
+    }
+    fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> std::io::Result<()> {
+        self.port.try_recv(each)
+    }
+    async fn connect(&self, to: SocketAddr) -> std::io::Result<Self::Stream> {
+        self.port.connect(to).await
+    }
+    async fn accept(&self) -> std::io::Result<(Self::Stream, SocketAddr)> {
+        self.port.accept().await
+    }
+}
+
+#[tokio::test]
+async fn datagrams_that_the_socket_refuses_are_counted_and_repeated_later() {
+    let server = server(Counting::new(1), EndpointConfig::default()).await;
+    let to = server.local_addr();
+    let socket = Sending { port: Port::for_calls(&[to]).unwrap(), sent: Arc::default(), refused: 2 };
+    let caller = Endpoint::start(socket, EndpointConfig::default(), 1);
+    assert_eq!(answered_value(caller.call(to, &put(1, "v"), patience()).await), "v");
+    assert_eq!(caller.counters().unsent.load(Ordering::Relaxed), 2);
+}
+
 #[tokio::test]
 async fn messages_ready_at_one_moment_share_datagrams() {
-    /// Counts the datagrams that leave.
-    struct Sending(Port, Arc<AtomicUsize>);
-    impl Socket for Sending {
-        type Stream = <Port as Socket>::Stream;
-        fn local_addr(&self) -> SocketAddr {
-            self.0.local_addr()
-        }
-        fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> std::io::Result<()> {
-            self.1.fetch_add(bytes.len().div_ceil(segment_len), Ordering::SeqCst);
-            self.0.send(to, bytes, segment_len)
-        }
-        async fn readable(&self) -> std::io::Result<()> {
-            self.0.readable().await
-        }
-        fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> std::io::Result<()> {
-            self.0.try_recv(each)
-        }
-        async fn connect(&self, to: SocketAddr) -> std::io::Result<Self::Stream> {
-            self.0.connect(to).await
-        }
-        async fn accept(&self) -> std::io::Result<(Self::Stream, SocketAddr)> {
-            self.0.accept().await
-        }
-    }
     let server = server(Counting::new(1_000), EndpointConfig::default()).await;
     let (sent, to) = (Arc::new(AtomicUsize::new(0)), server.local_addr());
-    let socket = Sending(Port::for_calls(&[to]).unwrap(), sent.clone());
+    let socket = Sending { port: Port::for_calls(&[to]).unwrap(), sent: sent.clone(), refused: 0 };
     let caller = Endpoint::start(socket, without_repetitions(), 1);
     caller.call(to, &put(0, "v"), patience()).await.unwrap();
     let before = sent.load(Ordering::SeqCst);
@@ -1182,33 +1200,46 @@ async fn messages_ready_at_one_moment_share_datagrams() {
     assert!(datagrams <= 20, "100 small requests went in {datagrams} datagrams");
 }
 
+/// A socket that always has one more datagram.
+struct Flooded(SocketAddr);
+
+impl Socket for Flooded {
+    type Stream = tokio::io::DuplexStream;
+    fn local_addr(&self) -> SocketAddr {
+        self.0
+    }
+    fn send(&self, _: SocketAddr, _: &[u8], _: usize) -> std::io::Result<()> {
+        Ok(())
+    }
+    async fn readable(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+    fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> std::io::Result<()> {
+        each(self.0, &mut b"junk".to_vec());
+        Ok(())
+    }
+    async fn connect(&self, _: SocketAddr) -> std::io::Result<Self::Stream> {
+        std::future::pending().await
+    }
+    async fn accept(&self) -> std::io::Result<(Self::Stream, SocketAddr)> {
+        std::future::pending().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_ends_though_time_stands_still() {
+    let caller = Endpoint::start(Flooded(([127, 0, 0, 1], 1).into()), EndpointConfig::default(), 1);
+    let received = || caller.counters().received.load(Ordering::Relaxed);
+    while received() == 0 {
+        tokio::task::yield_now().await;
+    }
+    // Tokio may give the port some dozen turns in a row.
+    assert!(received() < 50_000, "{} datagrams before any other task ran", received());
+}
+
 /// A busy server must still notice that others do not answer it.
 #[tokio::test]
 async fn a_call_times_out_though_datagrams_never_stop_coming() {
-    /// A socket that always has one more datagram.
-    struct Flooded(SocketAddr);
-    impl Socket for Flooded {
-        type Stream = tokio::io::DuplexStream;
-        fn local_addr(&self) -> SocketAddr {
-            self.0
-        }
-        fn send(&self, _: SocketAddr, _: &[u8], _: usize) -> std::io::Result<()> {
-            Ok(())
-        }
-        async fn readable(&self) -> std::io::Result<()> {
-            Ok(())
-        }
-        fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> std::io::Result<()> {
-            each(self.0, &mut b"junk".to_vec());
-            Ok(())
-        }
-        async fn connect(&self, _: SocketAddr) -> std::io::Result<Self::Stream> {
-            std::future::pending().await
-        }
-        async fn accept(&self) -> std::io::Result<(Self::Stream, SocketAddr)> {
-            std::future::pending().await
-        }
-    }
     let to = "127.0.0.1:1".parse().unwrap();
     let caller = Endpoint::start(Flooded(to), EndpointConfig::default(), 1);
     let soon = Patience::until(Instant::now() + Duration::from_millis(50));
