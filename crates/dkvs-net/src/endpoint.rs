@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -114,6 +115,13 @@ impl<S: Socket> Endpoint<S> {
     #[must_use]
     pub fn counters(&self) -> &Arc<Counters> {
         &self.shared.counters
+    }
+
+    /// The servers that calls wait for, and that have said nothing for this long. These calls will show whether the
+    /// server is there, so a caller with a choice asks another one meanwhile.
+    #[must_use]
+    pub fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
+        lock(&self.shared.datagrams).peers.overdue(silence)
     }
 
     /// How full everything here is that has a limit, and was at most.

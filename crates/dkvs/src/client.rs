@@ -24,6 +24,9 @@ use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
 /// The part of an operation's time that a silent server has. Then the client asks the next one.
 pub(crate) const SILENCE_SHARE: u32 = 4;
 
+/// After this part of the longest silence, new reads go to other owners.
+const OVERDUE_SHARE: u32 = 16;
+
 /// The message about a server whose answer does not fit the question.
 pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
 
@@ -239,6 +242,13 @@ impl<S: Socket> Client<S> {
         }
     }
 
+    /// The servers that a new operation avoids, because earlier ones still wait for them. Reads give way early, as any
+    /// owner will do. Writes stay with their coordinator for longer: writes through two coordinators may become siblings.
+    pub(crate) fn overdue(&self, kind: QuorumKind) -> Vec<SocketAddr> {
+        let share = if kind == QuorumKind::Write { 1 } else { OVERDUE_SHARE };
+        self.inner.endpoint.overdue(self.inner.config.silence_max / share)
+    }
+
     /// Sends an operation to the owners of its key, one after the other, until one coordinates it. Then tries
     /// the other servers, which pass it on. [`Route`] decides when a write may go to the next server.
     ///
@@ -259,7 +269,7 @@ impl<S: Socket> Client<S> {
         let share = deadline.saturating_duration_since(start) / shares.max(SILENCE_SHARE);
         let silence = share.min(self.inner.config.silence_max);
         let is_write = kind == QuorumKind::Write;
-        let mut route = Route::new(snapshot.candidates(key, n), is_write);
+        let mut route = Route::new(snapshot.candidates(key, n, &self.overdue(kind)), is_write);
         if attempts.maybe_done {
             route.heard(Reply::Unanswered { maybe_done: true, may_begin: false }, false);
         }

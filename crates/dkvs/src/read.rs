@@ -14,6 +14,7 @@
 //! Most gets end here, so this path does little. All calls of a get are polled together: that costs less than
 //! a task for each.
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -85,13 +86,14 @@ impl<S: Socket> Client<S> {
         deadline: Instant,
     ) -> Result<Option<GetDone>, Error> {
         let is_changing = snapshot.ring.is_changing();
+        let overdue = self.overdue(QuorumKind::Read);
         let (owners, r) = if is_changing {
-            let Some(readers) = snapshot.readers(key, chosen)? else { return Ok(None) };
+            let Some(readers) = snapshot.readers(key, chosen, &overdue)? else { return Ok(None) };
             let r = readers.len();
             (readers.into(), r)
         } else {
             let quorum = snapshot.quorum(chosen)?;
-            (self.read_order(snapshot, key, quorum.n()), quorum.r())
+            (self.read_order(snapshot, key, quorum.n(), &overdue), quorum.r())
         };
         let mut owners = owners.into_iter();
         let first = owners.by_ref().take(r).enumerate();
@@ -131,7 +133,13 @@ impl<S: Socket> Client<S> {
 
     /// The owners in the order in which they are asked: the first one sends the values, and the others take
     /// turns. Silent ones come last.
-    pub(crate) fn read_order(&self, snapshot: &Snapshot, key: &[u8], n: usize) -> SmallVec<[ServerIndex; 8]> {
+    pub(crate) fn read_order(
+        &self,
+        snapshot: &Snapshot,
+        key: &[u8],
+        n: usize,
+        overdue: &[SocketAddr],
+    ) -> SmallVec<[ServerIndex; 8]> {
         let mut owners = SmallVec::from_slice(snapshot.ring.owners_of_key(key, n));
         if let [_, rest @ ..] = &mut owners[..]
             && !rest.is_empty()
@@ -139,7 +147,7 @@ impl<S: Socket> Client<S> {
             let turn = self.reads().fetch_add(1, Ordering::Relaxed);
             rest.rotate_left(turn % rest.len());
         }
-        snapshot.suspects_last(&mut owners);
+        snapshot.slow_last(&mut owners, overdue);
         owners
     }
 

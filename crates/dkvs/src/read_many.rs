@@ -19,6 +19,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::client::{Client, SILENCE_SHARE};
+use crate::error::QuorumKind;
 use crate::read::Copies;
 use crate::request::Got;
 use crate::snapshot::Snapshot;
@@ -105,11 +106,12 @@ impl<S: Socket> Client<S> {
     /// Distributes the keys over messages to their owners.
     fn parts(&self, snapshot: &Snapshot, keys: &[Bytes], n: usize, r: usize) -> Vec<Part> {
         let values_max = self.copies_at_once().load(Ordering::Relaxed);
+        let overdue = self.overdue(QuorumKind::Read);
         // The last part of each owner takes more keys until it is full. There are few of them.
         let (mut open, mut full): (Vec<Part>, Vec<Part>) = (Vec::new(), Vec::new());
         for (place, key) in keys.iter().enumerate().filter(|(_, key)| (1..=KEY_LEN_MAX).contains(&key.len()))
         {
-            for (turn, owner) in self.read_order(snapshot, key, n).into_iter().take(r).enumerate() {
+            for (turn, owner) in self.read_order(snapshot, key, n, &overdue).into_iter().take(r).enumerate() {
                 let with_values = turn == 0;
                 let is_its = |part: &Part| part.owner == owner && part.with_values == with_values;
                 let found = open.iter().position(is_its).unwrap_or_else(|| {

@@ -210,7 +210,7 @@ impl Snapshot {
 
     /// The servers that may coordinate an operation, best first: owners before others, and lately silent ones
     /// last. While two layouts are in force, owners in both come first, then those in the new one.
-    pub(crate) fn candidates(&self, key: &[u8], n: usize) -> Vec<ServerIndex> {
+    pub(crate) fn candidates(&self, key: &[u8], n: usize, overdue: &[SocketAddr]) -> Vec<ServerIndex> {
         let ring = &*self.ring;
         let partition = Partition::of_key(key);
         let mut candidates = ring.preference_list(partition).to_vec();
@@ -218,7 +218,7 @@ impl Snapshot {
             let (owners, old) = (ring.owners(partition, n), ring.settled_owners(partition, n));
             candidates.sort_by_key(|server| (!owners.contains(server), !old.contains(server)));
         }
-        self.suspects_last(&mut candidates);
+        self.slow_last(&mut candidates, overdue);
         candidates
     }
 
@@ -228,6 +228,7 @@ impl Snapshot {
         &self,
         key: &[u8],
         chosen: Chosen,
+        overdue: &[SocketAddr],
     ) -> Result<Option<Vec<ServerIndex>>, QuorumError> {
         let (partition, quorums) = (Partition::of_key(key), self.read_quorums(chosen)?);
         let in_layout = |(layout, quorum): (&Placed, &Quorum)| {
@@ -235,7 +236,7 @@ impl Snapshot {
         };
         let mut layouts: Vec<_> = self.ring.layouts().iter().zip(&quorums).map(in_layout).collect();
         let mut readers: Vec<_> = Slots::on(&self.ring, partition, &quorums, None).owners().collect();
-        self.suspects_last(&mut readers);
+        self.slow_last(&mut readers, overdue);
         readers.retain(|reader| {
             let counts = layouts.iter_mut().filter(|(owners, needed)| *needed > 0 && owners.contains(reader));
             counts.map(|(_, needed)| *needed -= 1).count() > 0
@@ -247,6 +248,15 @@ impl Snapshot {
     pub(crate) fn coordinates(&self, server: ServerIndex, key: &[u8], n: usize) -> bool {
         let partition = Partition::of_key(key);
         self.ring.layouts().iter().all(|layout| layout.owners(partition, n).any(|owner| owner == server))
+    }
+
+    /// Moves servers with overdue answers to the end, and lately silent ones behind them.
+    pub(crate) fn slow_last(&self, servers: &mut [ServerIndex], overdue: &[SocketAddr]) {
+        if !overdue.is_empty() {
+            servers
+                .sort_by_cached_key(|&server| self.address_of(server).is_ok_and(|to| overdue.contains(&to)));
+        }
+        self.suspects_last(servers);
     }
 
     /// Moves lately silent servers to the end.

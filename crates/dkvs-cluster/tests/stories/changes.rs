@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Error;
+use dkvs_cluster::ServerConfig;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::Failure;
-use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_proto::message::reap::ForgetStep;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_storage::{Durability, Keyspace};
 use tokio::time::sleep;
 
 use crate::disk::Disk;
 use crate::network::Link;
-use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, address, key_of, layout, merge, play, play_with};
+use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, address, key_of, layout, merge, name, play, play_with};
 
 // ------------------------------------------------------------------------------------------------- requests
 
@@ -208,6 +210,23 @@ fn a_hint_goes_to_the_owners_if_its_target_has_lost_the_key() {
 }
 
 #[test]
+fn a_hint_reaches_more_owners_than_its_holder_can_call_at_once() {
+    let one_call_at_c = |config: &mut ServerConfig| {
+        if config.ring.servers()[config.me].name == name('C') {
+            config.endpoint.calls_max = 1;
+        }
+    };
+    play_with(layout(3, "ABCD"), one_call_at_c, async |stage| {
+        stage.kill('D');
+        stage.stand_in('C', 'D', &key_of("DABC")).await;
+        assert!(stage.command('A', Some(layout(3, "ABC")), "D").await);
+        sleep(LONG).await;
+        assert_eq!(stage.disk('C').entries(Keyspace::Hints), 0);
+        assert_eq!(stage.holders("ABC", &key_of("DABC")).await, "ABC");
+    });
+}
+
+#[test]
 fn a_server_leaves_only_without_hints() {
     play(layout(1, "AB"), async |stage| {
         let key = key_of("AB");
@@ -260,6 +279,26 @@ fn a_deletion_is_not_forgotten_while_a_leaving_server_has_the_value() {
             stage.disk('C').hold(None);
             assert!(stage.change_ends().await);
             assert_eq!(stage.holders("AB", &key).await, "");
+        },
+    );
+}
+
+#[test]
+fn a_server_confirms_a_deletion_only_when_it_survives_a_power_cut() {
+    play_with(
+        layout(2, "AB"),
+        |config| config.durability = Durability::Memory,
+        async |stage| {
+            let (ring, key) = (stage.ring('B').await, key_of("AB"));
+            stage.client().delete(key).await.unwrap();
+            stage.kill('A');
+            let on_disk = async || stage.disk('B').after_power_cut().await.entries(Keyspace::Tombstones);
+            assert_eq!(on_disk().await, 0);
+            stage
+                .ask('B', &ring, Ask::Reap { round: 1, step: ForgetStep::Confirm, keys: Vec::new() })
+                .await
+                .unwrap();
+            assert_eq!(on_disk().await, 1);
         },
     );
 }

@@ -1,10 +1,11 @@
 //! The rules for requests on a server's one thread (docs/decisions/0014).
 
 use dkvs_storage::Keyspace;
-use tokio::time::sleep;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
 
 use crate::network::Link;
-use crate::stage::{A_MOMENT, CALLER, LONG, key_of, layout, merge, play, play_with};
+use crate::stage::{A_MOMENT, CALLER, LONG, key_of, layout, merge, name, play, play_with};
 
 #[test]
 fn a_get_does_not_believe_an_owner_that_differs_from_the_others() {
@@ -74,4 +75,32 @@ fn a_put_without_room_for_background_work_keeps_its_hints_before_the_answer() {
             assert_eq!(stage.disk('A').entries(Keyspace::Hints), 1);
         },
     );
+}
+
+#[test]
+fn a_dead_owner_delays_few_operations_and_is_asked_again_when_it_is_back() {
+    play(layout(3, "ABC"), async |stage| {
+        let (client, key) = (stage.client(), key_of("ABC"));
+        client.put(key.clone(), "v").w(3).await.unwrap();
+        stage.kill('A');
+        // A hundred operations a second, for twenty seconds. The client tries A again every five seconds.
+        for is_write in [false, true] {
+            let is_slow = async |number: u32| {
+                sleep(A_MOMENT / 10 * number).await;
+                let start = Instant::now();
+                if is_write {
+                    client.put(key.clone(), "v").await.unwrap();
+                } else {
+                    client.get(key.clone()).await.unwrap();
+                }
+                start.elapsed() > A_MOMENT
+            };
+            let slow = join_all((0..2_000).map(is_slow)).await.into_iter().filter(|&is_slow| is_slow).count();
+            assert!((1..=10).contains(&slow), "{slow} operations have waited for A");
+        }
+        stage.restart('A').await;
+        sleep(LONG).await;
+        let got = client.get(key).await.unwrap();
+        assert!(got.answered().contains(&name('A')), "{got:?}");
+    });
 }

@@ -255,7 +255,7 @@ pub(crate) fn address(server: char) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, u8::try_from(server).unwrap()], 1))
 }
 
-fn name(server: char) -> ServerName {
+pub(crate) fn name(server: char) -> ServerName {
     address(server).to_string().parse().unwrap()
 }
 

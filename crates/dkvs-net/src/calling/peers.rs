@@ -95,6 +95,8 @@ struct Peer {
     session: u64,
     /// When the first request left to which the server has said nothing. Any word counts.
     unheard: Option<Instant>,
+    /// How long ago that was at the last tick.
+    silence: Duration,
     /// Boxed, as a map moves its values often.
     calls: BTreeMap<u64, Box<Call>>,
 }
@@ -112,6 +114,8 @@ pub(crate) struct Peers {
     peers: BTreeMap<SocketAddr, Peer>,
     next_id: u64,
     in_flight: usize,
+    /// The longest silence of any server at the last tick.
+    longest_silence: Duration,
     /// No answers are heard any more.
     is_closed: bool,
     calls_max: usize,
@@ -131,6 +135,7 @@ impl Peers {
             peers: BTreeMap::new(),
             next_id: first_id,
             in_flight: 0,
+            longest_silence: Duration::ZERO,
             is_closed: false,
             calls_max: config.calls_max,
             pause_min: config.retransmit_min,
@@ -269,7 +274,7 @@ impl Peers {
     pub(crate) fn heard(&mut self, from: SocketAddr, frame: &Frame<'_>) -> bool {
         let woken = &mut self.woken;
         let Some(peer) = self.peers.get_mut(&from) else { return false };
-        peer.unheard = None;
+        (peer.unheard, peer.silence) = (None, Duration::ZERO);
         let Some(call) = peer.calls.get_mut(&frame.id) else { return false };
         call.sign_of_life = true;
         match frame.kind {
@@ -290,7 +295,7 @@ impl Peers {
     pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, way: Way, outbox: &mut Outbox) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let is_another_process = peer.session != 0 && peer.session != way.session;
-        (peer.session, peer.unheard) = (way.session, None);
+        (peer.session, peer.unheard, peer.silence) = (way.session, None, Duration::ZERO);
         for (&id, call) in &mut peer.calls {
             if call.times_sent == 0 && matches!(call.state, State::Waiting(_)) {
                 // The server is there. Its time to show that it has got the request begins now.
@@ -304,6 +309,15 @@ impl Peers {
         }
     }
 
+    /// The servers that calls wait for, and that have said nothing for this long.
+    pub(crate) fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
+        if self.longest_silence < silence {
+            return Vec::new();
+        }
+        let overdue = self.peers.iter().filter(|(_, peer)| peer.silence >= silence && !peer.calls.is_empty());
+        overdue.map(|(&address, _)| address).collect()
+    }
+
     pub(crate) fn has_calls(&self) -> bool {
         self.in_flight > 0
     }
@@ -311,9 +325,12 @@ impl Peers {
     /// Repeats requests that have waited long enough, and ends calls whose time is up. Returns how many
     /// requests were repeated.
     pub(crate) fn tick(&mut self, now: Instant, channels: &Channels, outbox: &mut Outbox) -> u64 {
-        let Self { peers, jitter, pause_min, pause_max, woken, .. } = self;
+        let Self { peers, jitter, pause_min, pause_max, woken, longest_silence, .. } = self;
         let mut repeated = 0;
+        *longest_silence = Duration::ZERO;
         for (&to, peer) in peers {
+            peer.silence = peer.unheard.map_or(Duration::ZERO, |since| now - since);
+            *longest_silence = peer.silence.max(*longest_silence);
             let before = repeated;
             let way = channels.way(to, now);
             for (&id, call) in &mut peer.calls {
