@@ -18,7 +18,7 @@ const RATE_OUTSTANDING: usize = 1_000;
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Each client has a thread and a socket.
+/// Each client has a socket and its buffers.
 const CLIENTS_MAX: usize = 1_024;
 
 const AFTER_HELP: &str = "\
@@ -73,7 +73,7 @@ pub(crate) struct BenchOp {
     #[arg(long, value_name = "N", value_parser = count::<usize>)]
     outstanding: Option<usize>,
 
-    /// Number of clients, each with its own socket and thread
+    /// Number of clients, each with its own socket
     #[arg(long, value_name = "N", default_value = "1", value_parser = count::<usize>)]
     pub(crate) clients: usize,
 

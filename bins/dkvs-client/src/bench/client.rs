@@ -1,4 +1,4 @@
-//! One client of the benchmark: a socket, a thread, and operations in flight.
+//! One client of the benchmark: a socket, and operations in flight.
 //!
 //! Clients share only the count of operations. Each collects its measurements and hands them over once a
 //! second, so a measurement costs neither a lock nor a system call.
@@ -27,7 +27,7 @@ use crate::failure::Failure;
 /// Time between two samples of a client.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
 
-/// Operations in flight per client while it writes missing keys.
+/// Operations in flight while the clients write missing keys.
 const FILL_OUTSTANDING: usize = 64;
 
 /// Attempts to write a missing key before the benchmark gives up.
@@ -107,8 +107,12 @@ impl Shared {
     }
 }
 
-/// Runs a client to the end of the benchmark, on this thread.
-pub(super) fn run(shared: &Arc<Shared>, samples: &UnboundedSender<Sample>) -> Result<(), Failure> {
+/// Runs so many clients to the end of the benchmark, on this thread.
+pub(super) fn run(
+    shared: &Arc<Shared>,
+    count: usize,
+    samples: &UnboundedSender<Sample>,
+) -> Result<(), Failure> {
     // At a fixed rate, another thread wakes the workers. Tokio would take them one at a time between its own tasks. Each
     // request would then leave in a datagram of its own, and the client would fall behind.
     let runtime = Builder::new_current_thread()
@@ -117,16 +121,14 @@ pub(super) fn run(shared: &Arc<Shared>, samples: &UnboundedSender<Sample>) -> Re
         .build_local(LocalOptions::default());
     let runtime = runtime.map_err(Failure::Runtime)?;
     let ended = runtime.block_on(async {
-        let client = Rc::new(Client::open(shared.clone()).await?);
-        let mut stop = shared.stop.subscribe();
-        tokio::select! {
-            ended = client.measure(samples) => ended?,
-            _ = stop.wait_for(|is_stopped| *is_stopped) => {
-                client.sample.borrow_mut().end = Some(Instant::now());
-            }
+        let mut clients = JoinSet::new();
+        for _ in 0..count {
+            let client = Rc::new(Client::open(shared.clone()).await?);
+            clients.spawn_local(client.run(samples.clone()));
         }
-        // The receiver is gone if another client has failed.
-        let _ = samples.send(client.sample.replace(Sample::new()));
+        while let Some(ended) = clients.join_next().await {
+            ended.expect("a client does not panic")?;
+        }
         Ok(())
     });
     runtime.shutdown_background();
@@ -145,6 +147,19 @@ impl Client {
         let cluster = Cluster::open(&shared.common).await?;
         let chooser = Chooser::new(&shared.op, cluster.client.id()).into();
         Ok(Self { shared, cluster, chooser, sample: Sample::new().into() })
+    }
+
+    async fn run(self: Rc<Self>, samples: UnboundedSender<Sample>) -> Result<(), Failure> {
+        let mut stop = self.shared.stop.subscribe();
+        tokio::select! {
+            ended = self.measure(&samples) => ended?,
+            _ = stop.wait_for(|is_stopped| *is_stopped) => {
+                self.sample.borrow_mut().end = Some(Instant::now());
+            }
+        }
+        // The receiver is gone if another client has failed.
+        let _ = samples.send(self.sample.replace(Sample::new()));
+        Ok(())
     }
 
     async fn measure(self: &Rc<Self>, samples: &UnboundedSender<Sample>) -> Result<(), Failure> {
@@ -243,7 +258,7 @@ impl Client {
     /// Writes each key that has no value yet, or a value that no benchmark wrote.
     async fn fill_all(self: &Rc<Self>) -> Result<(), Failure> {
         let mut workers = JoinSet::new();
-        for _ in 0..FILL_OUTSTANDING {
+        for _ in 0..FILL_OUTSTANDING.div_ceil(self.shared.op.clients) {
             workers.spawn_local(self.clone().fill());
         }
         while let Some(filled) = workers.join_next().await {

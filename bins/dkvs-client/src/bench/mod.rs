@@ -6,8 +6,8 @@
 //!            data
 //! ```
 //!
-//! Client and servers often share a machine, so the benchmark uses little processor time: each client has one
-//! thread, and the main thread adds up their measurements.
+//! Client and servers often share a machine, so the benchmark uses little processor time: the clients share one
+//! thread for each core, and the main thread adds up their measurements.
 //!
 //! Latencies cover successful operations only. Failed ones are counted by kind.
 
@@ -40,13 +40,19 @@ use crate::args::bench::BenchOp;
 use crate::failure::Failure;
 use crate::output::Output;
 
+/// The threads wait for each other, and Tokio runs at most 512 blocking tasks at a time.
+const THREADS_MAX: usize = 256;
+
 pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let shared = Arc::new(Shared::new(op, common));
     let (sender, mut samples) = mpsc::unbounded_channel();
     let mut clients = JoinSet::new();
-    for _ in 0..op.clients {
+    let threads =
+        std::thread::available_parallelism().map_or(1, usize::from).min(op.clients).min(THREADS_MAX);
+    for thread in 0..threads {
+        let count = (thread..op.clients).step_by(threads).len();
         let (shared, sender) = (shared.clone(), sender.clone());
-        clients.spawn_blocking(move || client::run(&shared, &sender));
+        clients.spawn_blocking(move || client::run(&shared, count, &sender));
     }
     tokio::spawn(stop_on_ctrl_c(shared.clone()));
 
