@@ -121,6 +121,6 @@ fn unavailable(report: &QuorumReport) -> String {
     match report.kind {
         _ if report.has_full_disk() => format!("OOM {report}"),
         QuorumKind::Read => format!("CLUSTERDOWN {report}"),
-        QuorumKind::Write | QuorumKind::Coordinator => format!("TRYAGAIN {report}"),
+        QuorumKind::Write | QuorumKind::Coordinator | QuorumKind::NotSent => format!("TRYAGAIN {report}"),
     }
 }

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, no_server};
 use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
+use crate::window::Window;
 
 /// The part of an operation's time that a silent server has. Then the client asks the next one.
 pub(crate) const SILENCE_SHARE: u32 = 4;
@@ -81,6 +82,9 @@ struct Inner<S: Socket> {
     asked: tokio::sync::Mutex<Option<Asked>>,
     endpoint: Endpoint<S>,
     config: ClientConfig,
+    /// Reads do not wait behind writes.
+    read_window: Window,
+    write_window: Window,
     client_id: u64,
     operations: AtomicU64,
     /// Number of gets so far. It decides which owners a get asks, so that they take turns.
@@ -124,6 +128,8 @@ impl<S: Socket> Client<S> {
             snapshot: RwLock::new(Arc::new(snapshot)),
             asked: tokio::sync::Mutex::default(),
             endpoint,
+            read_window: Window::new(config.operations_max)?,
+            write_window: Window::new(config.operations_max)?,
             config,
             client_id: random.next_u64(),
             operations: AtomicU64::new(0),
@@ -201,6 +207,10 @@ impl<S: Socket> Client<S> {
 
     pub(crate) fn endpoint(&self) -> &Endpoint<S> {
         &self.inner.endpoint
+    }
+
+    pub(crate) fn window(&self, kind: QuorumKind) -> &Window {
+        if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
     }
 
     pub(crate) fn reads(&self) -> &AtomicUsize {

@@ -22,6 +22,9 @@ pub struct ClientConfig {
     /// After this silence, or a quarter of the timeout, the client asks the next server. A server must begin
     /// a put within this time. So raise it if the network's round trip takes nearly as long.
     pub silence_max: Duration,
+    /// Writes that are at the servers at one time, and as many reads. Further ones wait in the client for up to half
+    /// of their timeout, and then fail without any effect. Raise it if the servers are far away.
+    pub operations_max: usize,
     /// Longest value that the client sends, in bytes. The servers have a limit of their own.
     pub value_len_max: usize,
     /// The transport.
@@ -40,6 +43,7 @@ impl Default for ClientConfig {
             sloppy: None,
             timeout: Duration::from_secs(1),
             silence_max: Duration::from_millis(250),
+            operations_max: 512,
             value_len_max: VALUE_LEN_MAX_DEFAULT,
             endpoint: EndpointConfig::default(),
             seed: None,

@@ -168,6 +168,8 @@ pub enum QuorumKind {
     Read,
     /// No server could be found to coordinate.
     Coordinator,
+    /// The operation never left the client, because earlier ones took too long.
+    NotSent,
 }
 
 /// The answer of one server.
@@ -218,6 +220,9 @@ impl fmt::Display for QuorumReport {
             QuorumKind::Write => write!(f, "the write needs {needed} servers, and {acked} confirmed it")?,
             QuorumKind::Read => write!(f, "the read needs {needed} servers, and {acked} answered")?,
             QuorumKind::Coordinator => write!(f, "no server answered")?,
+            QuorumKind::NotSent => {
+                write!(f, "overloaded: the servers are busy with earlier requests; try again later")?;
+            }
         }
         for (place, (server, report)) in self.owners.iter().enumerate() {
             f.write_str(if place == 0 { " (" } else { ", " })?;

@@ -73,6 +73,7 @@ mod read;
 mod read_many;
 mod request;
 mod snapshot;
+mod window;
 
 pub use client::Client;
 pub use cluster::{ClusterStatus, Member};

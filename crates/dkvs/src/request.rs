@@ -361,6 +361,7 @@ impl<S: Socket> Put<S> {
             | ClientAnswer::Failed(_) => None,
         };
         let task = Task { key: &self.key, kind: QuorumKind::Write, chosen, sloppy: self.sloppy, deadline };
+        let _place = self.client.window(QuorumKind::Write).enter(self.timeout).await?;
         let Done { answer, is_repeated, snapshot } = self.client.coordinate(task, request, read).await?;
         let PutDone { acked, context, stand_ins } = answer;
         let (acked, stand_ins) = (snapshot.names(acked), snapshot.stand_ins(stand_ins));
@@ -405,6 +406,7 @@ impl<S: Socket> Get<S> {
         let deadline = start + self.timeout;
         check_key(&self.key)?;
         let chosen = self.client.chosen(self.n, self.r, None);
+        let _place = self.client.window(QuorumKind::Read).enter(self.timeout).await?;
         loop {
             let snapshot = self.client.snapshot();
             if self.client.is_sloppy(self.sloppy, &snapshot) {

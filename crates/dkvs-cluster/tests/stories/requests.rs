@@ -1,11 +1,12 @@
 //! The rules for requests on a server's one thread (docs/decisions/0014).
 
+use dkvs::ClientConfig;
 use dkvs_storage::Keyspace;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::network::Link;
-use crate::stage::{A_MOMENT, CALLER, LONG, key_of, layout, merge, name, play, play_with};
+use crate::stage::{A_MOMENT, CALLER, CLIENT, LONG, key_of, layout, merge, name, play, play_with};
 
 #[test]
 fn a_get_does_not_believe_an_owner_that_differs_from_the_others() {
@@ -102,5 +103,31 @@ fn a_dead_owner_delays_few_operations_and_is_asked_again_when_it_is_back() {
         sleep(LONG).await;
         let got = client.get(key).await.unwrap();
         assert!(got.answered().contains(&name('A')), "{got:?}");
+    });
+}
+
+#[test]
+fn puts_beyond_the_window_wait_in_the_client_and_fail_there_without_effect() {
+    play(layout(1, "A"), async |stage| {
+        let (client, window) = (stage.client(), ClientConfig::default().operations_max);
+        client.get("k").await.unwrap();
+        // A round trip takes 110 ms, so five windows leave within half of the timeout.
+        stage.link(CLIENT, "A", Link::Slow(A_MOMENT * 55 / 100));
+        let timeout = A_MOMENT * 10;
+        let puts = (0..7 * window).map(|key| client.put(key.to_string(), "v").timeout(timeout).into_future());
+        let get = async {
+            sleep(A_MOMENT).await;
+            client.get("k").await
+        };
+        let (puts, got) = tokio::join!(join_all(puts), get);
+        got.expect("a get does not wait behind puts");
+        let errors: Vec<_> = puts.into_iter().filter_map(Result::err).collect();
+        assert!(
+            errors.iter().all(|error| error.to_string().starts_with("overloaded")),
+            "{:?}",
+            errors.first()
+        );
+        assert!(errors.iter().all(dkvs::Error::nothing_was_written));
+        assert_eq!((errors.len(), stage.disk('A').entries(Keyspace::Records)), (2 * window, 5 * window));
     });
 }
