@@ -160,7 +160,7 @@ impl Run {
     }
 
     fn finish(mut self) -> (Duration, Vec<Violation>) {
-        let is_quiet = self.chaos() && self.calm();
+        let is_quiet = self.chaos() && self.calm() && self.damage_goes();
         if is_quiet {
             self.census();
         }
@@ -257,6 +257,13 @@ impl Run {
         self.until_none("owners_agree_with_nobody_reading", longest, disagreement)
     }
 
+    /// Waits until the scrub has found all damage, in runs that have one. Reads do not find it while the server has the
+    /// record in memory.
+    fn damage_goes(&mut self) -> bool {
+        let longest = self.shared.plan.patience(WIND_UP) + self.scrub_takes();
+        self.shared.plan.scrub.0 == 0 || self.until_none("no_damaged_record_stays", longest, unreadable)
+    }
+
     /// Returns the longest time that a scrub needs to find all damage.
     fn scrub_takes(&self) -> Duration {
         let (bytes_per_s, pause) = self.shared.plan.scrub;
@@ -315,19 +322,8 @@ impl Run {
         for (server, parts) in self.shared.members() {
             let (records, damaged) = parts.disk.census();
             self.shared.recorder.with(|history| history.disks.insert(server, records));
-            let violation = |key| Violation {
-                invariant: "no_damaged_record_stays",
-                what: format!("{server}'s copy of {key} cannot be read"),
-            };
-            // Initial pairs may lie on servers that do not own the key, where they are never read.
-            let owns = |key: &String| {
-                let owners = self.shared.plan.keys.iter().find(|plan| plan.name == *key);
-                owners.is_some_and(|plan| self.shared.owners(key, plan.n_max()).contains(&server))
-            };
             // Without a scrub, a server may have the record in memory and never look at the disk.
-            if self.shared.plan.scrub.0 > 0 {
-                self.violations.extend(damaged.into_iter().filter(owns).map(violation));
-            } else {
+            if self.shared.plan.scrub.0 == 0 {
                 let damaged = damaged.into_iter().map(|key| (server, key));
                 self.shared.recorder.with(|history| history.damaged.extend(damaged));
             }
@@ -379,6 +375,16 @@ fn left(shared: &Shared) -> Option<String> {
         // Each server drops expired values in its own time.
         let is_left = !held.is_empty() && held.iter().all(|(_, record)| record.is_deleted(0));
         is_left.then(|| format!("there are tombstones of {}: {held:?}", key.name))
+    })
+}
+
+/// Names a damaged copy at one of its key's owners. Initial pairs may lie on other servers, where they are never read.
+fn unreadable(shared: &Shared) -> Option<String> {
+    shared.members().find_map(|(server, parts)| {
+        let (_, damaged) = parts.disk.census();
+        let mut keys = shared.plan.keys.iter().filter(|key| damaged.contains(&key.name));
+        let key = keys.find(|key| shared.owners(&key.name, key.n_max()).contains(&server))?;
+        Some(format!("{server}'s copy of {} cannot be read", key.name))
     })
 }
 
