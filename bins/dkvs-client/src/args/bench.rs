@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use dkvs::{ClientConfig, EndpointConfig};
+use dkvs::ClientConfig;
 
 use super::numbers::{count, run_time};
 use crate::failure::Failure;
@@ -31,7 +31,7 @@ With --json, all latencies are in microseconds. \"get\" or \"put\" is null if th
    \"all\":{\"ops\":100000,\"ops_per_s\":10000.0,\"mean_us\":90.1,\"p50_us\":85.0,\"p95_us\":120.0,\"p99_us\":150.0,
           \"p999_us\":400.0,\"max_us\":900.0},
    \"get\":{...},\"put\":{...},
-   \"errors\":1,\"error_kinds\":[{\"kind\":\"unavailable\",\"count\":1,\"first\":\"no server answered\"}]}
+   \"errors\":1,\"error_kinds\":[{\"kind\":\"unavailable\",\"count\":1,\"p50_us\":900.0,\"first\":\"no server answered\"}]}
 
 Errors have the same kinds as in other operations with --json, and three more:
   not_found    a get did not find a key that was written before
@@ -44,6 +44,9 @@ Examples:
   dkvs-client bench --workload b --keys 1000000 --clients 2
   dkvs-client bench --workload put --rate 5000 --duration 1m --durability fsync
   dkvs-client bench --workload load --keys 1000000 --outstanding 256 --timeout 20s";
+
+/// Each operation under way has a task of its own, which takes memory.
+const OUTSTANDING_MAX: u64 = 1_000_000;
 
 /// How to load the cluster, and for how long.
 #[derive(Clone, Debug, clap::Args)]
@@ -141,7 +144,7 @@ impl BenchOp {
         at_most("--first-key", self.first_key, KEYS_MAX)?;
         at_most("--keys", self.keys, KEYS_MAX - self.first_key)?;
         at_most("--value-size", self.value_size as u64, ClientConfig::default().value_len_max as u64)?;
-        at_most("--outstanding", self.outstanding() as u64, EndpointConfig::default().calls_max as u64)?;
+        at_most("--outstanding", self.outstanding() as u64, OUTSTANDING_MAX)?;
         at_most("--clients", self.clients as u64, CLIENTS_MAX as u64)
     }
 

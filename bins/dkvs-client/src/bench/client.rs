@@ -1,6 +1,6 @@
-//! One client of the benchmark: a socket, and operations in flight.
+//! The clients of one thread of the benchmark. Each has a socket, and operations in flight.
 //!
-//! Clients share only the count of operations. Each collects its measurements and hands them over once a
+//! Clients share only the count of operations. Each thread collects their measurements and hands them over once a
 //! second, so a measurement costs neither a lock nor a system call.
 
 use std::cell::RefCell;
@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Barrier, Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_local, unconstrained, yield_now};
 use tokio::time::Interval;
 
 use super::data;
@@ -24,17 +26,25 @@ use crate::args::bench::BenchOp;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 
-/// Time between two samples of a client.
+/// Time between two samples of a thread.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
 
 /// Operations in flight while the clients write missing keys.
 const FILL_OUTSTANDING: usize = 64;
+
+/// Clients of one thread that shake hands at the same time.
+const GREETING_MAX: usize = 8;
 
 /// Attempts to write a missing key before the benchmark gives up.
 const FILL_ATTEMPTS: usize = 3;
 
 /// Shortest sleep between operations. Those that become due meanwhile start together.
 const PACE_MIN: Duration = Duration::from_micros(50);
+
+/// A thread that has fallen behind the rate starts so many operations, and so many more for each client. Then it takes
+/// answers again.
+const BURST_MAX: usize = 512;
+const BURST_EACH_MAX: usize = 2;
 
 /// The first tick comes after one [`SAMPLE_TIME`].
 pub(super) fn every_sample_time() -> Interval {
@@ -48,7 +58,7 @@ pub(super) struct Shared {
     schedule: Schedule,
     /// The next key to check before the benchmark starts.
     filling: AtomicU64,
-    /// All clients wait here, so that they start together.
+    /// All threads wait here, so that they start together.
     ready: Barrier,
     /// Start of the first operation.
     start: OnceLock<Instant>,
@@ -61,11 +71,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(op: &BenchOp, common: &Common) -> Self {
+    pub(super) fn new(op: &BenchOp, common: &Common, threads: usize) -> Self {
         Self {
             schedule: Schedule::new(op),
             filling: AtomicU64::new(0),
-            ready: Barrier::new(op.clients),
+            ready: Barrier::new(threads),
             start: OnceLock::new(),
             next: AtomicU64::new(0),
             due: Semaphore::new(0),
@@ -102,8 +112,8 @@ impl Shared {
             }
             self.due.add_permits(permits);
         }
-        // Wake all waiting tasks, so that they find the end.
-        self.due.add_permits(self.op.clients * self.op.outstanding());
+        // Wake all threads, so that they find the end.
+        self.due.add_permits(self.op.clients);
     }
 }
 
@@ -113,129 +123,150 @@ pub(super) fn run(
     count: usize,
     samples: &UnboundedSender<Sample>,
 ) -> Result<(), Failure> {
-    // At a fixed rate, another thread wakes the workers. Tokio would take them one at a time between its own tasks. Each
-    // request would then leave in a datagram of its own, and the client would fall behind.
-    let runtime = Builder::new_current_thread()
-        .global_queue_interval(1)
-        .enable_all()
-        .build_local(LocalOptions::default());
+    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
     let runtime = runtime.map_err(Failure::Runtime)?;
+    let sample = Rc::new(RefCell::new(Sample::new()));
+    // The receiver is gone if a client of another thread has failed.
+    let hand_over = || drop(samples.send(sample.replace(Sample::new())));
+    let mut stop = shared.stop.subscribe();
     let ended = runtime.block_on(async {
-        let mut clients = JoinSet::new();
-        for _ in 0..count {
-            let client = Rc::new(Client::open(shared.clone()).await?);
-            clients.spawn_local(client.run(samples.clone()));
+        let mut measuring = spawn_local(measure(shared.clone(), count, sample.clone()));
+        let mut sampling = every_sample_time();
+        loop {
+            tokio::select! {
+                ended = &mut measuring => return ended.expect("a client does not panic"),
+                _ = sampling.tick() => hand_over(),
+                _ = stop.wait_for(|is_stopped| *is_stopped) => {
+                    sample.borrow_mut().end = Some(Instant::now());
+                    return Ok(());
+                }
+            }
         }
-        while let Some(ended) = clients.join_next().await {
-            ended.expect("a client does not panic")?;
-        }
-        Ok(())
     });
+    hand_over();
     runtime.shutdown_background();
     ended
+}
+
+/// Opens so many clients, writes the missing keys, and runs the operations.
+async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>) -> Result<(), Failure> {
+    let (op, mut clients) = (&shared.op, Vec::new());
+    for _ in 0..count {
+        clients.push(Rc::new(Client::open(shared.clone(), sample.clone()).await?));
+    }
+    // If a server does not answer, the operations will show it.
+    let _ =
+        stream::iter(&clients).map(Ok).try_for_each_concurrent(GREETING_MAX, |client| client.greet()).await;
+    let each = |times| clients.iter().cycle().take(count * times).cloned();
+    if op.workload.gets_percent() > 0 {
+        let mut fillers = JoinSet::new();
+        for client in each(FILL_OUTSTANDING.div_ceil(op.clients)) {
+            fillers.spawn_local(client.fill());
+        }
+        while let Some(filled) = fillers.join_next().await {
+            filled.expect("a worker does not panic")?;
+        }
+    }
+    let is_leader = shared.ready.wait().await.is_leader();
+    let start = *shared.start.get_or_init(Instant::now);
+    if op.rate.is_some() {
+        if is_leader {
+            let shared = shared.clone();
+            std::thread::spawn(move || shared.pace(start));
+        }
+        // Tokio's own limit for one task would keep a thread with many clients below the rate.
+        unconstrained(keep_rate(&shared, &clients, start)).await;
+    } else {
+        let mut workers = JoinSet::new();
+        for client in each(op.outstanding()) {
+            workers.spawn_local(client.work(start));
+        }
+        workers.join_all().await;
+    }
+    // Count the whole time, even if no operation succeeded towards its end.
+    let time_limit = shared.schedule.duration().map(|duration| start + duration);
+    let mut sample = sample.borrow_mut();
+    sample.end = sample.end.max(time_limit.filter(|&end| end <= Instant::now()));
+    Ok(())
+}
+
+/// Starts each operation when it is due, in a task of its own. The clients take turns, and share their places.
+async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
+    let Shared { schedule, next, due, op, common, .. } = shared;
+    let places_max = u32::try_from(clients.len() * op.outstanding()).unwrap_or(u32::MAX);
+    let places = Arc::new(Semaphore::new(places_max as usize));
+    for (turn, client) in clients.iter().cycle().cloned().enumerate() {
+        if turn % (BURST_MAX + BURST_EACH_MAX * clients.len()) == 0 {
+            yield_now().await;
+        }
+        let place = places.clone().acquire_owned().await;
+        due.acquire().await.expect("it stays open").forget();
+        let number = next.fetch_add(1, Ordering::Relaxed);
+        let Some(due) = schedule.due(number) else { break };
+        let elapsed = start.elapsed();
+        let late = elapsed.saturating_sub(due);
+        if !schedule.has(number, elapsed) || late >= common.timeout {
+            client.sample.borrow_mut().fault(&Fault::NotStarted(late), late);
+            continue;
+        }
+        spawn_local(async move {
+            client.operate(number, start + due).await;
+            drop(place);
+        });
+    }
+    // All places are free when the last operation has ended.
+    drop(places.acquire_many(places_max).await);
 }
 
 struct Client {
     shared: Arc<Shared>,
     cluster: Cluster,
     chooser: RefCell<Chooser>,
-    sample: RefCell<Sample>,
+    sample: Rc<RefCell<Sample>>,
 }
 
 impl Client {
-    async fn open(shared: Arc<Shared>) -> Result<Self, Failure> {
+    async fn open(shared: Arc<Shared>, sample: Rc<RefCell<Sample>>) -> Result<Self, Failure> {
         let cluster = Cluster::open(&shared.common).await?;
         let chooser = Chooser::new(&shared.op, cluster.client.id()).into();
-        Ok(Self { shared, cluster, chooser, sample: Sample::new().into() })
+        Ok(Self { shared, cluster, chooser, sample })
     }
 
-    async fn run(self: Rc<Self>, samples: UnboundedSender<Sample>) -> Result<(), Failure> {
-        let mut stop = self.shared.stop.subscribe();
-        tokio::select! {
-            ended = self.measure(&samples) => ended?,
-            _ = stop.wait_for(|is_stopped| *is_stopped) => {
-                self.sample.borrow_mut().end = Some(Instant::now());
-            }
-        }
-        // The receiver is gone if another client has failed.
-        let _ = samples.send(self.sample.replace(Sample::new()));
-        Ok(())
-    }
-
-    async fn measure(self: &Rc<Self>, samples: &UnboundedSender<Sample>) -> Result<(), Failure> {
-        if self.shared.op.workload.gets_percent() > 0 {
-            self.fill_all().await?;
-        }
-        let is_leader = self.shared.ready.wait().await.is_leader();
-        let start = *self.shared.start.get_or_init(Instant::now);
-        if is_leader && self.shared.op.rate.is_some() {
-            let shared = self.shared.clone();
-            std::thread::spawn(move || shared.pace(start));
-        }
-        let mut workers = JoinSet::new();
-        for _ in 0..self.shared.op.outstanding() {
-            workers.spawn_local(self.clone().work(start));
-        }
-        let mut sampling = every_sample_time();
-        loop {
-            tokio::select! {
-                worked = workers.join_next() => match worked {
-                    Some(worked) => worked.expect("a worker does not panic"),
-                    None => break,
-                },
-                _ = sampling.tick() => {
-                    let _ = samples.send(self.sample.replace(Sample::new()));
-                }
-            }
-        }
-        // Count the whole time, even if no operation succeeded towards its end.
-        let time_limit = self.shared.schedule.duration().map(|duration| start + duration);
-        let mut sample = self.sample.borrow_mut();
-        sample.end = sample.end.max(time_limit.filter(|&end| end <= Instant::now()));
-        Ok(())
+    /// Reads a few keys, so that the handshakes are over before the measurement.
+    async fn greet(&self) -> Result<(), dkvs::Error> {
+        let keys = (0..).take(2 * self.cluster.client.ring().servers().len());
+        try_join_all(keys.map(|key| self.cluster.get(&data::key(key)).into_future())).await.map(drop)
     }
 
     /// Runs operations one after the other.
     async fn work(self: Rc<Self>, start: Instant) {
         let mut now = Instant::now();
-        while let Some((number, begun)) = self.next(start, now).await {
-            let action = self.chooser.borrow_mut().choose(number);
-            let done = match action {
-                Action::Get(key) => self.get(key).await,
-                Action::Put(key, version) => self.put(key, version).await.map_err(Fault::from),
-            };
-            now = Instant::now();
-            let mut sample = self.sample.borrow_mut();
-            match (done, action) {
-                (Ok(()), Action::Get(_)) => sample.gets.saturating_record(nanos(now - begun)),
-                (Ok(()), Action::Put(..)) => sample.puts.saturating_record(nanos(now - begun)),
-                (Err(fault), _) => {
-                    sample.fault(&fault);
-                    continue;
-                }
+        loop {
+            let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
+            if !self.shared.schedule.has(number, now - start) {
+                return;
             }
-            sample.end = Some(now);
+            now = self.operate(number, now).await;
         }
     }
 
-    /// Waits until another operation may start. Returns its number and the start of its latency.
-    async fn next(&self, start: Instant, now: Instant) -> Option<(u64, Instant)> {
-        let Shared { schedule, next, due, op, common, .. } = &*self.shared;
-        if op.rate.is_none() {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            return schedule.has(number, now - start).then_some((number, now));
+    /// Runs and measures one operation. Returns the time of its end.
+    async fn operate(&self, number: u64, begun: Instant) -> Instant {
+        let action = self.chooser.borrow_mut().choose(number);
+        let done = match action {
+            Action::Get(key) => self.get(key).await,
+            Action::Put(key, version) => self.put(key, version).await.map_err(Fault::from),
+        };
+        let (now, mut sample) = (Instant::now(), self.sample.borrow_mut());
+        match (&done, action) {
+            (Ok(()), Action::Get(_)) => sample.gets.saturating_record(nanos(now - begun)),
+            (Ok(()), Action::Put(..)) => sample.puts.saturating_record(nanos(now - begun)),
+            (Err(fault), _) => sample.fault(fault, now - begun),
         }
-        loop {
-            due.acquire().await.ok()?.forget();
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            let due = schedule.due(number)?;
-            let elapsed = start.elapsed();
-            let late = elapsed.saturating_sub(due);
-            if schedule.has(number, elapsed) && late < common.timeout {
-                return Some((number, start + due));
-            }
-            self.sample.borrow_mut().fault(&Fault::NotStarted(late));
+        if done.is_ok() {
+            sample.end = Some(now);
         }
+        now
     }
 
     async fn get(&self, key: u64) -> Result<(), Fault> {
@@ -256,17 +287,6 @@ impl Client {
     }
 
     /// Writes each key that has no value yet, or a value that no benchmark wrote.
-    async fn fill_all(self: &Rc<Self>) -> Result<(), Failure> {
-        let mut workers = JoinSet::new();
-        for _ in 0..FILL_OUTSTANDING.div_ceil(self.shared.op.clients) {
-            workers.spawn_local(self.clone().fill());
-        }
-        while let Some(filled) = workers.join_next().await {
-            filled.expect("a worker does not panic")?;
-        }
-        Ok(())
-    }
-
     async fn fill(self: Rc<Self>) -> Result<(), dkvs::Error> {
         loop {
             let key = self.shared.filling.fetch_add(1, Ordering::Relaxed);

@@ -9,7 +9,7 @@
 //! Client and servers often share a machine, so the benchmark uses little processor time: the clients share one
 //! thread for each core, and the main thread adds up their measurements.
 //!
-//! Latencies cover successful operations only. Failed ones are counted by kind.
+//! The table covers successful operations only. Failed ones are counted and timed by kind.
 
 mod workload;
 
@@ -44,11 +44,11 @@ use crate::output::Output;
 const THREADS_MAX: usize = 256;
 
 pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let shared = Arc::new(Shared::new(op, common));
     let (sender, mut samples) = mpsc::unbounded_channel();
     let mut clients = JoinSet::new();
     let threads =
         std::thread::available_parallelism().map_or(1, usize::from).min(op.clients).min(THREADS_MAX);
+    let shared = Arc::new(Shared::new(op, common, threads));
     for thread in 0..threads {
         let count = (thread..op.clients).step_by(threads).len();
         let (shared, sender) = (shared.clone(), sender.clone());

@@ -90,6 +90,7 @@ struct LatenciesJson {
 struct FaultsJson<'a> {
     kind: &'static str,
     count: u64,
+    p50_us: f64,
     first: &'a str,
 }
 
@@ -117,7 +118,7 @@ pub(super) fn show(
     time: Duration,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let wrong_values = sample.faults.get(WRONG_VALUE).map_or(0, |faults| faults.count);
+    let wrong_values = sample.faults.get(WRONG_VALUE).map_or(0, |faults| faults.latencies.len());
     let all = sample.all();
     let ended = if wrong_values > 0 {
         Err(Failure::WrongValues(wrong_values))
@@ -148,7 +149,12 @@ pub(super) fn show(
                 put: some(&sample.puts),
                 errors: sample.fault_count(),
                 error_kinds: faults
-                    .map(|(kind, faults)| FaultsJson { kind, count: faults.count, first: &faults.first })
+                    .map(|(kind, faults)| FaultsJson {
+                        kind,
+                        count: faults.latencies.len(),
+                        p50_us: faults.latencies.value_at_quantile(0.5) as f64 / 1e3,
+                        first: &faults.first,
+                    })
                     .collect(),
             })?;
         }
@@ -180,7 +186,12 @@ fn write_results(
     out.table(&rows, &[1, 2, 3, 4, 5, 6, 7, 8])?;
     out.text(format_args!("{} errors in {:.1} s\n", sample.fault_count(), time.as_secs_f64()))?;
     sample.faults.iter().try_for_each(|(kind, faults)| {
-        out.text(format_args!("{} {kind}, the first: {}\n", faults.count, faults.first))
+        let median = latency(faults.latencies.value_at_quantile(0.5) as f64);
+        out.text(format_args!(
+            "{} {kind} (median {median}), the first: {}\n",
+            faults.latencies.len(),
+            faults.first
+        ))
     })
 }
 

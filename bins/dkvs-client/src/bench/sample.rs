@@ -33,7 +33,8 @@ pub(super) const WRONG_VALUE: &str = "wrong_value";
 /// Faults of one kind.
 #[derive(Clone, Debug)]
 pub(super) struct Faults {
-    pub(super) count: u64,
+    /// Nanoseconds until each operation failed.
+    pub(super) latencies: Histogram<u64>,
     /// The first fault of this kind, in words.
     pub(super) first: String,
 }
@@ -63,22 +64,20 @@ impl Fault {
 
 impl Sample {
     pub(super) fn new() -> Self {
-        let mut latencies = Histogram::new_with_max(nanos(LATENCY_USUAL), DIGITS).expect("valid limits");
-        latencies.auto(true);
-        Self { gets: latencies.clone(), puts: latencies, faults: BTreeMap::new(), end: None }
+        Self { gets: histogram(), puts: histogram(), faults: BTreeMap::new(), end: None }
     }
 
-    pub(super) fn fault(&mut self, fault: &Fault) {
-        let none = || Faults { count: 0, first: fault.to_string() };
-        self.faults.entry(fault.kind()).or_insert_with(none).count += 1;
+    pub(super) fn fault(&mut self, fault: &Fault, latency: Duration) {
+        let none = || Faults { latencies: histogram(), first: fault.to_string() };
+        self.faults.entry(fault.kind()).or_insert_with(none).latencies.saturating_record(nanos(latency));
     }
 
     pub(super) fn add(&mut self, other: Self) {
         self.gets += other.gets;
         self.puts += other.puts;
         for (kind, faults) in other.faults {
-            let sum = self.faults.entry(kind).or_insert(Faults { count: 0, ..faults });
-            sum.count += faults.count;
+            let sum = self.faults.entry(kind).or_insert(Faults { latencies: histogram(), ..faults });
+            sum.latencies += faults.latencies;
         }
         self.end = self.end.max(other.end);
     }
@@ -91,8 +90,14 @@ impl Sample {
     }
 
     pub(super) fn fault_count(&self) -> u64 {
-        self.faults.values().map(|faults| faults.count).sum()
+        self.faults.values().map(|faults| faults.latencies.len()).sum()
     }
+}
+
+fn histogram() -> Histogram<u64> {
+    let mut latencies = Histogram::new_with_max(nanos(LATENCY_USUAL), DIGITS).expect("valid limits");
+    latencies.auto(true);
+    latencies
 }
 
 pub(super) fn nanos(latency: Duration) -> u64 {
