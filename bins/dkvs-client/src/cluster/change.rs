@@ -95,7 +95,7 @@ pub(super) async fn run(
                 note(&format!("to survive more failures: dkvs-client cluster copies {more}"));
             }
             if next.new.is_some() && !is_dry_run {
-                note("the servers copy keys now: 'dkvs-client cluster status --wait' shows how far they are");
+                note("the change has begun: 'dkvs-client cluster status --wait' shows how far it is");
             }
             Ok(())
         }
