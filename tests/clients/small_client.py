@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 HELLO, ANSWER, SEALED = 1, 2, 3
 CLIENT_REQUEST, ADMIN_REQUEST = 0x01, 0x03
-NOTICES = range(0xC0, 0xC4)
+NOTICES = range(0xC0, 0xC5)
 TIMEOUT_MS = 1000
 
 

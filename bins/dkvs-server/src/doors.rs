@@ -26,7 +26,7 @@ const OFF: &str = "off";
 /// How many ports a local cluster tries for a door.
 const PORT_TRIES: u16 = 100;
 
-/// Open files that a process needs beside the connections of Redis clients.
+/// Open files that a process needs beside its streams and the connections of Redis clients.
 const OTHER_FILES: usize = 1_024;
 
 /// The protocols.
@@ -132,6 +132,9 @@ impl Ports {
         let value_len_max = settings.config.value_len_max;
         let redis = redis_settings(settings, is_local);
         let has_redis = listeners.iter().any(|(protocol, _)| *protocol == Protocol::Redis);
+        // A server opens about as many streams as it serves.
+        let connections = 2 * settings.config.streams_max + if has_redis { redis.connections_max } else { 0 };
+        allow_open_files(connections + OTHER_FILES);
         let setup = Setup {
             servers: servers.join(","),
             client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
@@ -144,9 +147,6 @@ impl Ports {
         };
         let mut doors = Doors(Vec::new());
         for (protocol, listener) in listeners {
-            if protocol == Protocol::Redis {
-                allow_open_files(setup.redis.connections_max + OTHER_FILES);
-            }
             let door = Door::open(protocol, listener, setup.clone()).await;
             doors.0.push(door.with_context(|| format!("cannot open the {} door", protocol.name()))?);
         }
@@ -231,7 +231,7 @@ fn allow_open_files(wanted: usize) {
             tracing::warn!(
                 allowed = limit.current,
                 wanted,
-                "the system allows fewer open files than redis_connections_max needs: raise it with ulimit -n"
+                "the system allows fewer open files than streams_max and redis_connections_max need: raise it with ulimit -n"
             );
         }
     }

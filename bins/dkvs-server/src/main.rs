@@ -77,12 +77,7 @@ const KEY_HINT: &str = "key     clients need a credential: dkvs-server keygen --
 const _: () = assert!(KEY_LEN_MAX == 32_768, "the help says how long a key may be");
 
 fn main() -> ExitCode {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        // After a panic the state in memory may be wrong. It is safer to end: a restart loses nothing.
-        std::process::abort();
-    }));
+    end_at_any_panic();
     let (flags, plan) = Args::parse().into_plan().unwrap_or_else(|error| error.exit());
     let ended = match plan {
         Plan::Check(data_dir) => return inspect::run(&data_dir),
@@ -142,4 +137,35 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     // All servers have stopped. Do not wait for the remaining tasks.
     runtime.shutdown_background();
     result
+}
+
+/// Tokio would catch the panic of a task, and the server would go on.
+fn end_at_any_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        // After a panic the state in memory may be wrong. It is safer to end: a restart loses nothing.
+        std::process::abort();
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    /// Tells the test that it runs as its own child process.
+    const CHILD: &str = "DKVS_TEST_PANICS";
+
+    #[tokio::test]
+    async fn a_panic_in_a_task_ends_the_process() {
+        if std::env::var_os(CHILD).is_some() {
+            super::end_at_any_panic();
+            return drop(tokio::spawn(async { panic!("half of a change") }).await);
+        }
+        // The child may leave a core dump in its directory.
+        let directory = tempfile::tempdir().unwrap();
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.args(["a_panic_in_a_task", "--nocapture"]).env(CHILD, "1").current_dir(&directory);
+        let ended = child.output().unwrap();
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("half of a change"), "{ended:?}");
+        assert!(!ended.status.success());
+    }
 }

@@ -67,6 +67,8 @@ impl Source for Metrics {
             "Requests to other servers that were sent again.",
             Value::count(&self.network.retransmitted),
         ));
+        let help = "Answers that asked their callers to slow down, because requests waited in line.";
+        metrics.push(Metric::new("busy_answers", help, Value::count(&self.network.busy)));
         metrics.push(Metric::new(
             "turn_duration_seconds",
             "Time of a turn of the server's thread. All requests wait during a turn.",

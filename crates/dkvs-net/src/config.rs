@@ -49,7 +49,7 @@ impl Default for EndpointConfig {
             calls_max: 16_384,
             requests_max: 8_192,
             sessions_max: 65_536,
-            streams_max: 256,
+            streams_max: 1_024,
             stream_bytes_max: 512 << 20,
             retransmit_min: Duration::from_millis(25),
             retransmit_max: Duration::from_millis(200),

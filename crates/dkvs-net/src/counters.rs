@@ -25,6 +25,8 @@ pub struct Counters {
     pub unsent: AtomicU64,
     /// Requests answered as overloaded.
     pub overloaded: AtomicU64,
+    /// Answers that asked their callers to slow down.
+    pub busy: AtomicU64,
     /// Requests that came too late to be begun.
     pub expired: AtomicU64,
     /// The longest turn, in microseconds.
@@ -43,6 +45,7 @@ impl Default for Counters {
             retransmitted: AtomicU64::new(0),
             unsent: AtomicU64::new(0),
             overloaded: AtomicU64::new(0),
+            busy: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             longest_turn_us: AtomicU64::new(0),
             turns_us: Histogram::new(&TURN_BOUNDS_US),

@@ -78,7 +78,7 @@ impl Datagrams {
             if let (Kind::Expired, Some(clock)) = (frame.kind, frame.body.first_chunk()) {
                 channels.told(from, sender, u64::from_be_bytes(*clock), now);
             }
-            if !peers.heard(from, frame) {
+            if !peers.heard(now, from, frame) {
                 Counters::count(&counters.junk);
             }
             false

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::calling::peers::Peers;
-use crate::calling::room::{IdleStreams, answer_room_len, answer_room_units};
+use crate::calling::room::{IdleStreams, StreamPermits, answer_room_len, answer_room_units};
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::credential::Keys;
@@ -63,7 +63,7 @@ impl<S: Socket> Endpoint<S> {
         let shared = endpoint.shared.clone();
         tokio::spawn(async move {
             // A port that only calls is asked for nothing.
-            shared.take_turns(|_, _| Counters::count(&shared.counters.junk)).await;
+            shared.take_turns(|_, _| Counters::count(&shared.counters.junk), |_, _| false).await;
         });
         endpoint
     }
@@ -88,6 +88,7 @@ impl<S: Socket> Endpoint<S> {
         let shared = Arc::new(Shared {
             datagrams: Mutex::new(datagrams),
             counters: Arc::default(),
+            stream_permits: StreamPermits::default(),
             idle_streams: IdleStreams::default(),
             answer_room: Semaphore::new(answer_room_units(&config)),
             answer_bytes: Gauge::new(answer_room_len(&config)),

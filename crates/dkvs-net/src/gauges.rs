@@ -45,6 +45,11 @@ impl Gauge {
         self.limit
     }
 
+    /// The present level.
+    pub(crate) fn now(&self) -> u64 {
+        self.now.load(Ordering::Relaxed)
+    }
+
     /// Sets the present level.
     pub fn set(&self, now: usize) {
         let now = to_u64(now);

@@ -28,8 +28,8 @@
 //! `datagrams`, `turns`, [`endpoint`], [`calling`], [`serving`]; then [`port`] (real sockets), [`addresses`] (where
 //! servers are), [`faults`] and [`scripted`] (bad networks and bad peers for tests).
 //!
-//! It leaves out congestion control. A server answers each request, and callers are bounded; a path
-//! narrower than that shows as loss, and callers repeat more slowly.
+//! It leaves out congestion control for the network. A busy server asks its callers to slow down, but a narrow path
+//! shows only as loss, and callers repeat more slowly.
 
 pub mod config;
 

@@ -24,7 +24,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::calling::room::IdleStreams;
+use crate::calling::room::{IdleStreams, StreamPermits};
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::datagrams::{Datagrams, Leaving, Requests, Taken};
@@ -56,6 +56,7 @@ pub(crate) struct Shared<S: Socket> {
     pub(crate) config: EndpointConfig,
     pub(crate) counters: Arc<Counters>,
     pub(crate) datagrams: Mutex<Datagrams>,
+    pub(crate) stream_permits: StreamPermits,
     pub(crate) idle_streams: IdleStreams<SealedStream<S::Stream>>,
     /// Room for the answers that are read from streams.
     pub(crate) answer_room: Semaphore,
@@ -94,17 +95,25 @@ impl<S: Socket> Shared<S> {
     /// Takes one turn after the other until the port is closed: waits until there is something to do, hands
     /// the requests of each datagram to `requested`, lets the tasks run that this has woken, and sends their
     /// messages. Closes the port if dropped earlier.
-    pub(crate) async fn take_turns(&self, mut requested: impl FnMut(Instant, &Requests<'_>)) {
+    ///
+    /// `all_taken` is called once in a turn, after `requested`, and learns whether the socket is empty. It returns whether
+    /// it has work left. Then the next turn does not wait.
+    pub(crate) async fn take_turns(
+        &self,
+        mut requested: impl FnMut(Instant, &Requests<'_>),
+        mut all_taken: impl FnMut(Instant, bool) -> bool,
+    ) {
         let _closing = Closing(self);
         let mut tick = pin!(sleep_until(Instant::now() + TICK));
-        let mut waited = Instant::now();
+        let (mut waited, mut has_work) = (Instant::now(), false);
         loop {
-            let has_waited = self.something_to_do(tick.as_mut()).await;
+            let has_waited = !has_work && self.something_to_do(tick.as_mut()).await;
             if self.closed.is_cancelled() {
                 return;
             }
             let began = Instant::now();
             let is_emptied = self.receive(began, &mut requested);
+            has_work = all_taken(began, is_emptied);
             let due = tick.deadline();
             if began >= due && (is_emptied || began >= due + TICK_LATE_MAX) {
                 let repeated = self
@@ -116,8 +125,8 @@ impl<S: Socket> Shared<S> {
                 waited = began;
             }
             // Tokio looks at timers and streams when no task is ready. A server that always has work must
-            // leave it such moments.
-            if began - waited < TURN_MAX {
+            // leave it such moments. With work left, Tokio must also notice new datagrams.
+            if began - waited < TURN_MAX && !has_work {
                 others_first().await;
             } else {
                 waited = began;

@@ -382,7 +382,7 @@ async fn a_server_with_too_much_to_do_says_so_and_does_nothing() {
     service.has_started(1).await;
     for request in [put(2, "second"), put(3, vec![0; 100_000])] {
         let refused = caller.call(to, &request, patience()).await;
-        assert!(matches!(refused, Err(CallError::Overloaded { repeated: false })), "{refused:?}");
+        assert!(matches!(refused, Err(CallError::Overloaded { repeated: false, .. })), "{refused:?}");
     }
     service.permits.add_permits(1);
     assert_eq!(answered_value(first.await.unwrap()), "first");
@@ -603,7 +603,7 @@ impl Raw {
         buffer
     }
 
-    /// The kind and the id of the next message to any session.
+    /// The kind and the id of the next message to any session, apart from Busy.
     async fn hears(&mut self) -> (Kind, u64) {
         let datagram = self.hears_bytes().await;
         let heard = self.sessions.values_mut().map(|caller| caller.hears(self.to, &datagram));
@@ -611,7 +611,7 @@ impl Raw {
             Heard::Messages(messages) => Some(messages),
             Heard::Hello(_) | Heard::Answer | Heard::Nothing => None,
         });
-        let messages = messages.flatten().collect::<Vec<_>>();
+        let messages = messages.flatten().filter(|message| message.kind != Kind::Busy).collect::<Vec<_>>();
         let [Message { kind, id, .. }] = messages[..] else { panic!("{messages:?}") };
         (kind, id)
     }
@@ -844,7 +844,7 @@ async fn a_restarted_server_gets_requests_under_new_ids() {
     server.socket.send_to(&late, from).await.unwrap();
     let (kind, body) = answer("of this one");
     server.says(from, kind, second.id, &body).await;
-    let Answered { answer, maybe_done_before } = call.await.unwrap().unwrap();
+    let Answered { answer, maybe_done_before, .. } = call.await.unwrap().unwrap();
     assert_eq!(answered_value(Ok(answer)), "of this one");
     assert!(maybe_done_before, "the process before may have executed it too");
 }
@@ -860,7 +860,7 @@ async fn a_request_that_a_restarted_server_refuses_may_go_to_another_one() {
     let (asked, from) = server.hears().await;
     server.says(from, Kind::Overloaded, asked.id, &[]).await;
     let error = call.await.unwrap().unwrap_err();
-    assert!(matches!(error, CallError::Overloaded { repeated: true }), "{error:?}");
+    assert!(matches!(error, CallError::Overloaded { repeated: true, .. }), "{error:?}");
     assert!(!error.nothing_was_done() && !error.may_begin_later());
 }
 
@@ -1051,7 +1051,7 @@ async fn a_server_that_stops_answers_the_requests_it_has_and_refuses_others() {
         assert!(futures::poll!(&mut finished).is_pending());
         for refused in [Bytes::from("short"), Bytes::from(vec![b'x'; 100_000])] {
             let refused = ask(refused).await.unwrap();
-            assert!(matches!(refused, Err(CallError::Overloaded { repeated: false })), "{refused:?}");
+            assert!(matches!(refused, Err(CallError::Overloaded { repeated: false, .. })), "{refused:?}");
         }
         asked.into_iter().for_each(answer_put);
         finished.await;
@@ -1295,4 +1295,43 @@ async fn a_request_sent_on_a_connection_that_broke_may_have_been_executed() {
         assert!(error.to_string().starts_with("closed the connection"), "{error}");
         assert_eq!(error.may_begin_later(), !has_ended, "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_caller_tells_that_a_server_is_busy_and_repeats_its_requests_later() {
+    let mut server = Faked::start(1).await;
+    let (caller, to, request) = (caller().await, server.address(), put(1, "v"));
+    let call = tokio::spawn(caller.ask(to, &request, patience()));
+    let (first, from) = server.hears().await;
+    let ((kind, body), start) = (put_done("v").encode(), Instant::now());
+    server.says(from, Kind::Busy, first.id, &[]).await;
+    server.says(from, kind, first.id, &body).await;
+    assert!(call.await.unwrap().unwrap().is_busy);
+
+    tokio::spawn(caller.ask(to, &request, patience()));
+    for _ in 0..2 {
+        while server.hears().await.0.id == first.id {}
+    }
+    assert!(start.elapsed() > EndpointConfig::default().retransmit_max / 2);
+}
+
+#[tokio::test]
+async fn long_requests_share_a_few_connections_and_those_of_servers_do_not_wait_for_them() {
+    let service = Counting::new(0);
+    let server = server(service.clone(), EndpointConfig::default()).await;
+    let (caller, to) = (caller().await, server.local_addr());
+    let long_put = |number| put(number, vec![b'v'; 5_000]);
+    let ask = |request| tokio::spawn(caller.ask(to, &request, patience()));
+    let mut calls: Vec<_> = (0..100).map(long_put).map(ask).collect();
+    service.has_started(8).await;
+    calls.push(ask(long_fetch()));
+    timeout(PATIENCE, service.has_started(9)).await.unwrap();
+
+    let soon = Patience::until(Instant::now() + Duration::from_secs(1));
+    assert!(caller.call(to, &long_put(100), soon).await.is_err());
+    service.permits.add_permits(100);
+    let answers = futures::future::try_join_all(calls).await.unwrap();
+    let busy = answers.into_iter().filter(|answer| answer.as_ref().unwrap().is_busy);
+    assert_ne!(busy.count(), 0);
+    assert_eq!((service.executed().len(), server.level("streams").await.peak), (100, 9));
 }

@@ -49,6 +49,8 @@ pub enum Kind {
     UseStream = 0xC2,
     /// "Too much to do." Nothing was done, and nothing will be. No body.
     Overloaded = 0xC3,
+    /// "Requests wait in line here, so send fewer at a time." It comes right before the answer. No body.
+    Busy = 0xC4,
 }
 
 impl Kind {
@@ -57,7 +59,7 @@ impl Kind {
 
     fn from_byte(byte: u8) -> Option<Self> {
         use Kind::{
-            AdminAnswer, AdminRequest, ClientAnswer, ClientRequest, Expired, Overloaded, ReplicaAnswer,
+            AdminAnswer, AdminRequest, Busy, ClientAnswer, ClientRequest, Expired, Overloaded, ReplicaAnswer,
             ReplicaRequest, UseStream, Working,
         };
         [
@@ -71,6 +73,7 @@ impl Kind {
             Working,
             UseStream,
             Overloaded,
+            Busy,
         ]
         .into_iter()
         .find(|&kind| kind as u8 == byte)
@@ -87,7 +90,8 @@ impl Kind {
             | Self::Expired
             | Self::Working
             | Self::UseStream
-            | Self::Overloaded => false,
+            | Self::Overloaded
+            | Self::Busy => false,
         }
     }
 }

@@ -79,7 +79,8 @@ impl Request {
             | Kind::Expired
             | Kind::Working
             | Kind::UseStream
-            | Kind::Overloaded => None,
+            | Kind::Overloaded
+            | Kind::Busy => None,
         }
     }
 
@@ -175,7 +176,8 @@ impl Answer {
             | Kind::Expired
             | Kind::Working
             | Kind::UseStream
-            | Kind::Overloaded => None,
+            | Kind::Overloaded
+            | Kind::Busy => None,
         }
     }
 }

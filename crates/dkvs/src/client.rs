@@ -83,8 +83,8 @@ struct Inner<S: Socket> {
     endpoint: Endpoint<S>,
     config: ClientConfig,
     /// Reads do not wait behind writes.
-    read_window: Window,
-    write_window: Window,
+    read_window: Arc<Window>,
+    write_window: Arc<Window>,
     client_id: u64,
     operations: AtomicU64,
     /// Number of gets so far. It decides which owners a get asks, so that they take turns.
@@ -209,7 +209,7 @@ impl<S: Socket> Client<S> {
         &self.inner.endpoint
     }
 
-    pub(crate) fn window(&self, kind: QuorumKind) -> &Window {
+    pub(crate) fn window(&self, kind: QuorumKind) -> &Arc<Window> {
         if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
     }
 
@@ -295,6 +295,7 @@ impl<S: Socket> Client<S> {
                 Ok(to) => self.inner.endpoint.ask(to, &request, patience).await,
                 Err(error) => Err(CallError::NoAddress(error)),
             };
+            self.window(kind).heard(&answered);
             let maybe_done_before = answered.as_ref().is_ok_and(|answered| answered.maybe_done_before);
             let report = match answered.map(|answered| answered.answer) {
                 Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
@@ -328,7 +329,10 @@ impl<S: Socket> Client<S> {
                     OwnerReport::Failed(NONSENSE.into())
                 }
                 Err(error) => {
-                    snapshot.suspect(server);
+                    // A busy server keeps its keys. Writes of one key through two coordinators make more work.
+                    if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
+                        snapshot.suspect(server);
+                    }
                     let (maybe_done, may_begin) = (!error.nothing_was_done(), error.may_begin_later());
                     route.heard(Reply::Unanswered { maybe_done, may_begin }, maybe_done_before);
                     silent(&error)

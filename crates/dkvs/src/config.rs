@@ -23,7 +23,8 @@ pub struct ClientConfig {
     /// a put within this time. So raise it if the network's round trip takes nearly as long.
     pub silence_max: Duration,
     /// Writes that are at the servers at one time, and as many reads. Further ones wait in the client for up to half
-    /// of their timeout, and then fail without any effect. Raise it if the servers are far away.
+    /// of their timeout, and then fail without any effect. The client sends fewer while servers say that they are busy.
+    /// Raise it if the servers are far away.
     pub operations_max: usize,
     /// Longest value that the client sends, in bytes. The servers have a limit of their own.
     pub value_len_max: usize,

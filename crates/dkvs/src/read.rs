@@ -105,6 +105,7 @@ impl<S: Socket> Client<S> {
         while !under_way.is_empty() {
             let ((owner, with_values, answer), _, others) = select_all(under_way).await;
             under_way = others;
+            self.window(QuorumKind::Read).heard(&answer);
             match heard(snapshot, owner, answer)? {
                 Heard::Copy(copy) => copies.add(owner, with_values, copy),
                 Heard::InVain { report, is_overloaded } => {

@@ -315,7 +315,8 @@ impl<S: Socket> Put<S> {
     }
 
     async fn send(self) -> Result<Written, Error> {
-        let deadline = Instant::now() + self.timeout;
+        let start = Instant::now();
+        let deadline = start + self.timeout;
         check_key(&self.key)?;
         if let PutBody::Value(value) = &self.body {
             let len_max = self.client.config().value_len_max;
@@ -361,8 +362,10 @@ impl<S: Socket> Put<S> {
             | ClientAnswer::Failed(_) => None,
         };
         let task = Task { key: &self.key, kind: QuorumKind::Write, chosen, sloppy: self.sloppy, deadline };
-        let _place = self.client.window(QuorumKind::Write).enter(self.timeout).await?;
-        let Done { answer, is_repeated, snapshot } = self.client.coordinate(task, request, read).await?;
+        let _place = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        // Boxed, so that a put takes little memory while it waits for its place.
+        let Done { answer, is_repeated, snapshot } =
+            Box::pin(self.client.coordinate(task, request, read)).await?;
         let PutDone { acked, context, stand_ins } = answer;
         let (acked, stand_ins) = (snapshot.names(acked), snapshot.stand_ins(stand_ins));
         Ok(Written { acked, stand_ins, context: Context(context.0), is_repeated })
@@ -406,7 +409,7 @@ impl<S: Socket> Get<S> {
         let deadline = start + self.timeout;
         check_key(&self.key)?;
         let chosen = self.client.chosen(self.n, self.r, None);
-        let _place = self.client.window(QuorumKind::Read).enter(self.timeout).await?;
+        let _place = self.client.window(QuorumKind::Read).enter(start, self.timeout).await?;
         loop {
             let snapshot = self.client.snapshot();
             if self.client.is_sloppy(self.sloppy, &snapshot) {

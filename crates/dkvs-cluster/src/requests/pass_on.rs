@@ -56,7 +56,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
                 peers.learn(owner, began, None);
             }
             let (reply, maybe_done_before, part) = match answer {
-                Ok(Answered { answer: Answer::Client(answer), maybe_done_before }) => {
+                Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
                     let (reply, part) = match &answer {
                         ClientAnswer::Failed(Failure::Refused(refusal)) => {
                             (Reply::Refused, OwnerAnswer::Refused(refusal.clone()))
@@ -75,7 +75,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
                     tried.push((owner, part));
                     continue;
                 }
-                Ok(Answered { answer: Answer::Replica(_) | Answer::Admin(_), maybe_done_before }) => {
+                Ok(Answered { answer: Answer::Replica(_) | Answer::Admin(_), maybe_done_before, .. }) => {
                     (Reply::Nonsense, maybe_done_before, OwnerAnswer::TimedOut)
                 }
                 Err(error) => {

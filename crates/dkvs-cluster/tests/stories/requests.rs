@@ -131,3 +131,22 @@ fn puts_beyond_the_window_wait_in_the_client_and_fail_there_without_effect() {
         assert_eq!((errors.len(), stage.disk('A').entries(Keyspace::Records)), (2 * window, 5 * window));
     });
 }
+
+#[test]
+fn a_server_refuses_puts_beyond_its_line_and_the_client_slows_down() {
+    play(layout(1, "A"), async |stage| {
+        let burst = 4_000;
+        let client = stage.client_with(ClientConfig { operations_max: burst, ..ClientConfig::default() });
+        client.get("k").await.unwrap();
+        let errors = async || {
+            let puts = (0..burst).map(|key| client.put(key.to_string(), "v").into_future());
+            join_all(puts).await.into_iter().filter_map(Result::err).collect::<Vec<_>>()
+        };
+        let refused = errors().await;
+        assert!(refused.len() > 1_000, "{}", refused.len());
+        assert!(refused.iter().all(dkvs::Error::nothing_was_written));
+        assert_eq!(stage.disk('A').entries(Keyspace::Records), burst - refused.len());
+        let refused_again = errors().await.len();
+        assert!(refused_again < refused.len() / 4, "{refused_again} after {}", refused.len());
+    });
+}

@@ -128,10 +128,13 @@ impl Stage {
 
     /// A client that knows the first layout. It takes the place of any earlier one.
     pub(crate) fn client(&self) -> Client<Port> {
+        self.client_with(ClientConfig::default())
+    }
+
+    pub(crate) fn client_with(&self, config: ClientConfig) -> Client<Port> {
         let ring = Ring::of_layout(self.first.clone());
         let (port, addresses, quorum) = (self.network.port(address(CLIENT)), addresses(&ring), quorum(&ring));
-        let config =
-            ClientConfig { endpoint: endpoint(), seed: Some(self.number()), ..ClientConfig::default() };
+        let config = ClientConfig { endpoint: endpoint(), seed: Some(self.number()), ..config };
         Client::with_socket(port, ring, addresses, Some(quorum), config).unwrap()
     }
 

@@ -46,6 +46,8 @@ pub struct Answered {
     /// Whether the request may have been executed, or may still be, under an id that it had before: by a
     /// process of the server that has ended since, it seems.
     pub maybe_done_before: bool,
+    /// Whether the server asks for fewer requests at a time.
+    pub is_busy: bool,
 }
 
 /// Why a call has no answer. The variants differ in the effects that the request may have had.
@@ -61,6 +63,8 @@ pub enum CallError {
     Overloaded {
         /// Whether it had been sent more than once.
         repeated: bool,
+        /// Whether the server asks for fewer requests at a time.
+        is_busy: bool,
     },
     /// The request is longer than any message may be. Nothing was sent.
     #[error("the request has {len} bytes; at most {BODY_LEN_MAX} can be sent")]
@@ -115,12 +119,12 @@ impl CallError {
     pub fn nothing_was_done(&self) -> bool {
         match self {
             Self::Full
-            | Self::Overloaded { repeated: false }
+            | Self::Overloaded { repeated: false, .. }
             | Self::TooLong { .. }
             | Self::NoAddress(_)
             | Self::NoStream { was_sent: false, .. }
             | Self::Absent(_) => true,
-            Self::Overloaded { repeated: true }
+            Self::Overloaded { repeated: true, .. }
             | Self::NoStream { was_sent: true, .. }
             | Self::Ended
             | Self::Restarted
@@ -182,6 +186,8 @@ pub(crate) struct Copies {
     pub(crate) unanswered_on_stream: bool,
     /// An earlier process of the server may have executed one.
     elsewhere: bool,
+    /// The server has said to one that it is busy, or all connections to it were in use for long.
+    is_busy: bool,
 }
 
 impl Copies {
@@ -191,11 +197,18 @@ impl Copies {
 
     /// The server had no room for the request. That speaks for its present process.
     pub(crate) fn refused(&self) -> CallError {
-        CallError::Overloaded { repeated: self.by_datagram > 1 || self.unanswered_on_stream }
+        CallError::Overloaded {
+            repeated: self.by_datagram > 1 || self.unanswered_on_stream,
+            is_busy: self.is_busy,
+        }
     }
 
     pub(crate) fn answered(&self, answer: Answer) -> Answered {
-        Answered { answer, maybe_done_before: self.elsewhere || self.unanswered_on_stream }
+        Answered {
+            answer,
+            maybe_done_before: self.elsewhere || self.unanswered_on_stream,
+            is_busy: self.is_busy,
+        }
     }
 
     /// No connection to a server that answers by datagram.
@@ -307,7 +320,8 @@ impl<S: Socket> Future for Calling<S> {
         }
         let ended = ready!(Pin::new(&mut *call).poll(cx));
         if let End::Heard(Heard::Answer(kind, body)) = ended.end {
-            return Poll::Ready(read_answer(kind, &body).map(|answer| Copies::default().answered(answer)));
+            let answered = |answer| Answered { answer, maybe_done_before: false, is_busy: ended.is_busy };
+            return Poll::Ready(read_answer(kind, &body).map(answered));
         }
         let idle = InFlight { shared: call.shared.clone(), to: call.to, id: None };
         let begun = std::mem::replace(call, idle);
@@ -367,7 +381,8 @@ impl<S: Socket> InFlight<S> {
         let mut copies = Copies::default();
         let mut has_expired = false;
         loop {
-            let Ended { end, times_sent } = ended;
+            let Ended { end, times_sent, is_busy } = ended;
+            copies.is_busy |= is_busy;
             if !question.is_announced {
                 copies.by_datagram += times_sent;
             }

@@ -36,6 +36,12 @@ pub(crate) const PEERS_MAX: usize = 1_024;
 /// not know the channel.
 const PAUSES_UNHEARD_MAX: u32 = 2;
 
+/// The same for a busy server. Its answers are late, and hellos would add to its work.
+const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
+
+/// A server counts as busy for this long after it has said so.
+const BUSY_MEMORY: Duration = Duration::from_secs(1);
+
 /// An answer or a notice that ends a call.
 #[derive(Debug)]
 pub(crate) enum Heard {
@@ -77,6 +83,8 @@ pub(crate) struct Call {
     times_sent: u32,
     /// Whether the server has shown that it got the request.
     sign_of_life: bool,
+    /// Whether the server has said that it is busy.
+    is_busy: bool,
     state: State,
 }
 
@@ -97,6 +105,8 @@ struct Peer {
     unheard: Option<Instant>,
     /// How long ago that was at the last tick.
     silence: Duration,
+    /// Until this time, requests without an answer wait in the server's socket. They are probably not lost.
+    busy_until: Option<Instant>,
     /// Boxed, as a map moves its values often.
     calls: BTreeMap<u64, Box<Call>>,
 }
@@ -106,6 +116,7 @@ struct Peer {
 pub(crate) struct Ended {
     pub(crate) end: End,
     pub(crate) times_sent: u32,
+    pub(crate) is_busy: bool,
 }
 
 /// All servers that were called, and the calls in flight.
@@ -182,6 +193,7 @@ impl Peers {
             pause,
             times_sent: 0,
             sign_of_life: false,
+            is_busy: false,
             state: State::Waiting(waker.cloned()),
         });
         if self.is_closed {
@@ -225,13 +237,13 @@ impl Peers {
         let call = place.get_mut();
         match std::mem::replace(&mut call.state, State::Over) {
             State::Ended(end) => {
-                let times_sent = call.times_sent;
+                let Call { times_sent, is_busy, .. } = **call;
                 if let End::Heard(Heard::Answer(..)) = end {
                     place.remove();
                     self.in_flight -= 1;
                     self.calls_gauge.set(self.in_flight);
                 }
-                Poll::Ready(Ended { end, times_sent })
+                Poll::Ready(Ended { end, times_sent, is_busy })
             }
             State::Waiting(Some(waker)) if waker.will_wake(cx.waker()) => {
                 call.state = State::Waiting(Some(waker));
@@ -271,14 +283,18 @@ impl Peers {
     }
 
     /// Takes a frame that is not a request. Returns whether it was expected.
-    pub(crate) fn heard(&mut self, from: SocketAddr, frame: &Frame<'_>) -> bool {
+    pub(crate) fn heard(&mut self, now: Instant, from: SocketAddr, frame: &Frame<'_>) -> bool {
         let woken = &mut self.woken;
         let Some(peer) = self.peers.get_mut(&from) else { return false };
         (peer.unheard, peer.silence) = (None, Duration::ZERO);
+        if frame.kind == Kind::Busy {
+            peer.busy_until = Some(now + BUSY_MEMORY);
+        }
         let Some(call) = peer.calls.get_mut(&frame.id) else { return false };
         call.sign_of_life = true;
         match frame.kind {
             Kind::Expired | Kind::Working => {}
+            Kind::Busy => call.is_busy = true,
             Kind::UseStream => call.end(End::Heard(Heard::UseStream), woken),
             Kind::Overloaded => call.end(End::Heard(Heard::Overloaded), woken),
             Kind::ClientAnswer | Kind::ReplicaAnswer | Kind::AdminAnswer => {
@@ -333,6 +349,8 @@ impl Peers {
             *longest_silence = peer.silence.max(*longest_silence);
             let before = repeated;
             let way = channels.way(to, now);
+            // Repetitions would make a busy server's line longer.
+            let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };
             for (&id, call) in &mut peer.calls {
                 if !matches!(call.state, State::Waiting(_)) {
                     continue;
@@ -341,7 +359,7 @@ impl Peers {
                     call.end(End::TimedOut(now - call.began), woken);
                 } else if now >= call.silent_at && !call.sign_of_life {
                     call.end(End::Silent(now - call.began), woken);
-                } else if now >= call.repeat_at {
+                } else if now >= call.repeat_at + delay {
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));
                     repeated += u64::from(call.times_sent > 0);
@@ -365,10 +383,15 @@ impl Peers {
 }
 
 impl Peer {
+    fn is_busy(&self, now: Instant) -> bool {
+        self.busy_until.is_some_and(|until| now < until)
+    }
+
     /// A request has left.
     fn wait(&mut self, now: Instant, to: SocketAddr, pause_min: Duration, outbox: &mut Outbox) {
         let since = *self.unheard.get_or_insert(now);
-        if now - since >= pause_min * PAUSES_UNHEARD_MAX {
+        let pauses = if self.is_busy(now) { BUSY_PAUSES_UNHEARD_MAX } else { PAUSES_UNHEARD_MAX };
+        if now - since >= pause_min * pauses {
             outbox.greet(to);
         }
     }

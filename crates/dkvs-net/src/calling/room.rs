@@ -1,25 +1,52 @@
-//! Limits of calls by stream: connections that wait for their next request, and room for answers.
+//! Limits of calls by stream: connections in use, connections that wait for their next request, and room for answers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, Weak};
 
+use dkvs_proto::frame::Kind;
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::Semaphore;
 
 use super::peers::PEERS_MAX;
 use crate::config::EndpointConfig;
 use crate::gauges::Gauge;
 use crate::lock;
 
+/// Connections to one server that clients' requests use at one time. Further requests wait for one of them: a new
+/// connection costs as much as several requests, and the server has only so many places for all its callers.
+const CLIENT_STREAMS_MAX: usize = 8;
+
+/// The same for other requests. They must not wait behind clients' requests, because those wait for them.
+const OTHER_STREAMS_MAX: usize = 32;
+
 /// Unused connections kept for one server. One more is closed instead.
-const IDLE_PER_PEER_MAX: usize = 8;
+const IDLE_PER_PEER_MAX: usize = OTHER_STREAMS_MAX;
 
 /// Connections kept for all servers. One more is closed instead.
-const IDLE_MAX: usize = IDLE_PER_PEER_MAX * PEERS_MAX;
+const IDLE_MAX: usize = 8 * PEERS_MAX;
 
 /// The unit in which room for answers is counted, in bytes.
 pub(super) const ROOM_UNIT_LEN: usize = 1_024;
+
+/// Limits the connections in use. The key is a server, and whether the requests are from clients.
+#[derive(Default)]
+pub(crate) struct StreamPermits(Mutex<BTreeMap<(SocketAddr, bool), Weak<Semaphore>>>);
+
+impl StreamPermits {
+    /// The permits for requests of this kind to one server. They exist while calls use them.
+    pub(super) fn of(&self, to: SocketAddr, kind: Kind) -> Arc<Semaphore> {
+        let (mut all, is_client) = (lock(&self.0), kind == Kind::ClientRequest);
+        all.get(&(to, is_client)).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let permits =
+                Arc::new(Semaphore::new(if is_client { CLIENT_STREAMS_MAX } else { OTHER_STREAMS_MAX }));
+            all.retain(|_, permits| permits.strong_count() > 0);
+            all.insert((to, is_client), Arc::downgrade(&permits));
+            permits
+        })
+    }
+}
 
 /// Connections that wait for their next request.
 pub(crate) struct IdleStreams<T> {

@@ -30,6 +30,9 @@ use crate::turns::Shared;
 /// Pause before asking again about a request that is being executed.
 pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
 
+/// A server counts as busy if a request has waited this long for a connection.
+const BUSY_WAIT: Duration = Duration::from_millis(50);
+
 /// The outcome of a call by stream.
 pub(crate) enum OnStream {
     Answered(Answered),
@@ -82,6 +85,10 @@ impl<S: Socket> Shared<S> {
         patience: &Patience,
         copies: &mut Copies,
     ) -> Result<OnStream, CallError> {
+        let (start, permits) = (Instant::now(), self.stream_permits.of(to, frame.kind));
+        let permit = timeout_at(halfway(patience.deadline), permits.acquire()).await;
+        copies.is_busy |= start.elapsed() >= BUSY_WAIT;
+        let _permit = permit.map_err(|_| copies.refused())?;
         let mut has_new_one_broken = false;
         loop {
             // The server has just answered by datagram.
@@ -143,9 +150,7 @@ impl<S: Socket> Shared<S> {
     async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {
         // The server has just answered by datagram. If TCP takes long, a firewall drops it, and another
         // server can still be asked.
-        let now = Instant::now();
-        let soon = now + deadline.saturating_duration_since(now) / 2;
-        let connected = timeout_at(soon, self.socket.connect(to)).await;
+        let connected = timeout_at(halfway(deadline), self.socket.connect(to)).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
@@ -184,6 +189,7 @@ impl<S: Socket> Shared<S> {
                 | Kind::ClientRequest
                 | Kind::ReplicaRequest
                 | Kind::AdminRequest
+                | Kind::Busy
                 | Kind::UseStream => return Ok(Exchanged::Answered(header.kind, body)),
             }
         }
@@ -199,4 +205,10 @@ impl<S: Socket> Shared<S> {
         let permit = room.acquire_many(u32::try_from(share).unwrap_or(u32::MAX)).await.ok()?;
         Some((permit, Gauge::hold(gauge, share * ROOM_UNIT_LEN)))
     }
+}
+
+/// The time at which half of the rest is over.
+fn halfway(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(now) / 2
 }

@@ -42,6 +42,10 @@ const HELLOS_PER_SECOND_MAX: u32 = 1_000;
 /// The part of them that is kept for addresses with a channel.
 const HELLOS_PER_SECOND_KEPT: u32 = 200;
 
+/// The part of them for callers that have a good channel. All callers of a slow server suspect a restart, and their
+/// handshakes would make it slower.
+const NEEDLESS_HELLOS_PER_SECOND_MAX: u32 = 50;
+
 /// Channels at one time. There is room for all that can be made within the life of one.
 const CHANNELS_MAX: usize = 65_536;
 
@@ -122,18 +126,33 @@ pub(crate) struct Greeted {
 struct Budget {
     second: Instant,
     in_second: u32,
+    needless: u32,
     in_turn: u32,
 }
 
+/// How much a caller needs the channel that it asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Its address has none.
+    First,
+    /// Its channel is old, or of another process or credential.
+    Next,
+    /// It has a good one. It asks because answers were late.
+    None,
+}
+
 impl Budget {
-    fn take(&mut self, is_known: bool, now: Instant) -> bool {
+    fn take(&mut self, need: Need, now: Instant) -> bool {
         if now - self.second >= Duration::from_secs(1) {
-            (self.second, self.in_second) = (now, 0);
+            (self.second, self.in_second, self.needless) = (now, 0, 0);
         }
-        let kept = if is_known { 0 } else { HELLOS_PER_SECOND_KEPT };
-        let has_room = self.in_turn < HELLOS_PER_TURN_MAX && self.in_second < HELLOS_PER_SECOND_MAX - kept;
+        let kept = if need == Need::First { HELLOS_PER_SECOND_KEPT } else { 0 };
+        let has_room = self.in_turn < HELLOS_PER_TURN_MAX
+            && self.in_second < HELLOS_PER_SECOND_MAX - kept
+            && (need != Need::None || self.needless < NEEDLESS_HELLOS_PER_SECOND_MAX);
         self.in_turn += u32::from(has_room);
         self.in_second += u32::from(has_room);
+        self.needless += u32::from(has_room && need == Need::None);
         has_room
     }
 }
@@ -180,7 +199,7 @@ impl Channels {
             outgoing: BTreeMap::new(),
             asked: BTreeMap::new(),
             half_open: VecDeque::new(),
-            budget: Budget { second: now, in_second: 0, in_turn: 0 },
+            budget: Budget { second: now, in_second: 0, needless: 0, in_turn: 0 },
             swept: now,
             channels_gauge: Gauge::new(CHANNELS_MAX),
             half_open_gauge: Gauge::new(HALF_OPEN_MAX),
@@ -313,8 +332,14 @@ impl Channels {
             return Ok(answered.answer.clone());
         }
         let (heard, credential) = self.trust(hello)?;
-        let is_known = self.outgoing.get(&from).is_some_and(|outgoing| outgoing.lives(now));
-        if self.incoming.len() >= CHANNELS_MAX || !self.budget.take(is_known, now) {
+        let is_same =
+            |it: &Outgoing| it.session == heard.peer.session && it.credential.key() == credential.key();
+        let need = match self.outgoing.get(&from).filter(|outgoing| outgoing.lives(now)) {
+            None => Need::First,
+            Some(outgoing) if is_same(outgoing) && now - outgoing.made < RENEWED_AFTER => Need::None,
+            Some(_) => Need::Next,
+        };
+        if self.incoming.len() >= CHANNELS_MAX || !self.budget.take(need, now) {
             self.channels_gauge.was_full();
             return Err(Junk::Busy);
         }

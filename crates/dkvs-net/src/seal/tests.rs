@@ -482,3 +482,23 @@ fn a_simulated_port_opens_no_channel_with_a_real_one() {
         assert_eq!(hello.answered(&answer).is_some(), caller == server);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_have_a_channel_get_few_handshakes_and_keep_no_other_out() {
+    let mut server = Port::server(1, 1);
+    let mut is_answered = |client: &mut Port| {
+        server.channels.begin_turn();
+        let hello = client.hello(&server);
+        let Ok(answer) = server.answer(client.address, &hello) else { return false };
+        client.hear_answer(&server, &answer).unwrap();
+        let first = client.seal(&server, b"here");
+        server.open(client, &first).is_ok()
+    };
+    let mut impatient = Port::client(2, 2);
+    assert!(is_answered(&mut impatient));
+    assert_eq!((0..100).filter(|_| is_answered(&mut impatient)).count(), 50);
+    assert!(is_answered(&mut Port::client(3, 3)), "a new caller");
+    assert!(is_answered(&mut Port::client(3, 4)), "a restarted caller");
+    tokio::time::advance(SECOND).await;
+    assert!(is_answered(&mut impatient));
+}

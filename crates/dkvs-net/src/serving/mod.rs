@@ -1,7 +1,7 @@
 //! Requests that arrive: puts run at most once, and the service answers now or later.
 //!
 //! ```text
-//!   datagram ─┬─> expired? repeated? room? ──> Service ──> Reply ──> outbox, or the stream
+//!   datagram ─┬─> expired? repeated? room? ──> line ──> Service ──> Reply ──> outbox, or the stream
 //!   stream ───┘
 //! ```
 //! A server is one thread. [`Server::run`] takes its turns; the service handles a request within the turn, or
@@ -10,6 +10,8 @@
 //! requests would refuse each other the requests that these wait for, and none would end.
 
 mod sessions;
+
+mod line;
 
 mod stream_places;
 
@@ -29,12 +31,13 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use self::line::Line;
 use self::sessions::{Admission, Sessions};
 use self::stream_places::StreamPlaces;
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::credential::Role;
-use crate::datagrams::Requests;
+use crate::datagrams::{Datagrams, Requests};
 use crate::endpoint::Endpoint;
 use crate::gauges::{Gauge, Held, Level};
 use crate::outbox::Pushed;
@@ -46,6 +49,13 @@ use crate::validity::{ExpiryClock, Validity};
 /// Clients' long requests may take this part of the room for long requests: for each of them the server asks
 /// others, and holds copies.
 const CLIENTS_PART: usize = 8;
+
+/// A server is busy if clients' requests take this part of their places. Servers' requests do not count: they pile up at
+/// one slow disk, which a quorum does not need.
+const BUSY_PART: u64 = 3;
+
+/// With more requests on streams, a server is busy for long requests. Its own requests then wait for connections.
+const BUSY_STREAMS: usize = 64;
 
 /// A request as it arrived.
 #[derive(Debug)]
@@ -168,12 +178,15 @@ pub struct Server<S: Socket, V> {
 struct Serving<S: Socket> {
     shared: Arc<Shared<S>>,
     sessions: RefCell<Sessions>,
+    line: RefCell<Line<(Arrived, Reply)>>,
     clock: ExpiryClock,
     clients: Rc<Budget>,
     servers: Rc<Budget>,
     streams: Rc<StreamPlaces>,
     /// Requests that have no answer yet, and answers that are being written to a stream.
     open: Cell<usize>,
+    /// Streams whose requests have no answer yet.
+    on_streams: Cell<usize>,
     /// Takes no new requests.
     is_closing: Cell<bool>,
     all_served: Notify,
@@ -208,11 +221,13 @@ impl<S: Socket, V: Service> Server<S, V> {
         let serving = Serving {
             shared: endpoint.shared.clone(),
             sessions: RefCell::new(Sessions::new(config.sessions_max)),
+            line: RefCell::new(Line::new()),
             clock,
             clients: Rc::new(Budget::new(config.requests_max, config.stream_bytes_max / CLIENTS_PART)),
             servers: Rc::new(Budget::new(config.requests_max, config.stream_bytes_max)),
             streams: StreamPlaces::new(config.streams_max, config.stream_idle_max),
             open: Cell::new(0),
+            on_streams: Cell::new(0),
             is_closing: Cell::new(false),
             all_served: Notify::new(),
         };
@@ -226,7 +241,8 @@ impl<S: Socket, V: Service> Server<S, V> {
         tokio::task::spawn_local(streams::accept(serving.clone(), service.clone()));
         let shared = &serving.shared;
         let requested = |now, requests: &Requests<'_>| serving.received(now, requests, service);
-        shared.take_turns(requested).await;
+        let _clearing = Clearing(serving);
+        shared.take_turns(requested, |now, is_emptied| serving.begin_waiting(now, is_emptied, service)).await;
     }
 
     /// The address of the port.
@@ -249,6 +265,7 @@ impl<S: Socket, V: Service> Server<S, V> {
         let mut levels = self.endpoint.levels();
         levels.extend([
             clients.requests.level("client_requests"),
+            self.serving.line.borrow().gauge.level("waiting_requests"),
             servers.requests.level("other_requests"),
             clients.stream_bytes.level("client_bytes"),
             servers.stream_bytes.level("server_bytes"),
@@ -285,6 +302,15 @@ impl<S: Socket, V: Service> Server<S, V> {
     }
 }
 
+/// Clears the line when the turns end. Its requests would keep the server's state and its port alive.
+struct Clearing<'a, S: Socket>(&'a Serving<S>);
+
+impl<S: Socket> Drop for Clearing<'_, S> {
+    fn drop(&mut self) {
+        self.0.line.replace(Line::new());
+    }
+}
+
 impl<S: Socket> Serving<S> {
     fn received<V: Service>(self: &Rc<Self>, now: Instant, requests: &Requests<'_>, service: &Rc<V>) {
         let Requests { from, sender, oldest, frames } = requests;
@@ -296,6 +322,15 @@ impl<S: Socket> Serving<S> {
                 self.take(now, *from, *sender, frame, Caller::Datagram(*from), service);
             }
         }
+    }
+
+    /// Begins this turn's part of the line. Returns whether requests are left.
+    fn begin_waiting<V: Service>(&self, now: Instant, is_emptied: bool, service: &Rc<V>) -> bool {
+        self.line.borrow_mut().turn(now, is_emptied);
+        for (arrived, reply) in std::iter::from_fn(|| self.line.borrow_mut().next()) {
+            service.handle(arrived, reply);
+        }
+        !self.line.borrow().is_empty()
     }
 
     /// A caller announces a long request.
@@ -349,7 +384,10 @@ impl<S: Socket> Serving<S> {
             validity
         };
         let budget = self.budget(frame.kind).clone();
-        let room = if self.is_closing.get() { None } else { Gauge::try_hold(RequestBudget(budget), 1) };
+        // Streams have limits of their own.
+        let waits = is_known && frame.kind == Kind::ClientRequest && matches!(caller, Caller::Datagram(_));
+        let is_refused = self.is_closing.get() || waits && !self.line.borrow().has_room();
+        let room = if is_refused { None } else { Gauge::try_hold(RequestBudget(budget), 1) };
         let Some(room) = room else {
             Counters::count(&self.shared.counters.overloaded);
             if is_known {
@@ -362,7 +400,12 @@ impl<S: Socket> Serving<S> {
         let server: Rc<dyn Answering> = self.clone();
         let reply =
             Reply { server, caller: Some(caller), session, id: frame.id, is_known, is_put, _room: room };
-        service.handle(Arrived { from, role, request, validity }, reply);
+        let arrived = Arrived { from, role, request, validity };
+        if waits {
+            self.line.borrow_mut().push((arrived, reply));
+        } else {
+            service.handle(arrived, reply);
+        }
     }
 
     /// A request came too late to be begun, by this server's clock. Its sender may not know that clock well
@@ -389,9 +432,19 @@ impl<S: Socket> Serving<S> {
         if kind == Kind::ClientRequest { &self.clients } else { &self.servers }
     }
 
+    /// Whether the receiver of such an answer should slow down.
+    fn is_busy(&self, answer: Kind) -> bool {
+        self.line.borrow().is_busy()
+            || self.clients.requests.now() > self.clients.requests.limit() / BUSY_PART
+            || answer == Kind::UseStream && self.on_streams.get() > BUSY_STREAMS
+    }
+
     fn push(&self, to: SocketAddr, kind: Kind, id: u64, write_body: impl FnOnce(&mut Vec<u8>)) {
-        let pushed = self.shared.with(|datagrams| {
-            let outbox = &mut datagrams.outbox;
+        let pushed = self.shared.with(|Datagrams { outbox, .. }| {
+            if self.is_busy(kind) {
+                Counters::count(&self.shared.counters.busy);
+                outbox.push_answer(to, Kind::Busy, id, |_| {});
+            }
             match outbox.push_answer(to, kind, id, write_body) {
                 Pushed::TooLong => outbox.push_answer(to, Kind::UseStream, id, |_| {}),
                 pushed @ (Pushed::Queued | Pushed::Lost) => pushed,

@@ -71,12 +71,14 @@ struct Unanswered<'a, S: Socket>(&'a Serving<S>);
 impl<'a, S: Socket> Unanswered<'a, S> {
     fn begin(serving: &'a Serving<S>) -> Self {
         serving.begun();
+        serving.on_streams.set(serving.on_streams.get() + 1);
         Self(serving)
     }
 }
 
 impl<S: Socket> Drop for Unanswered<'_, S> {
     fn drop(&mut self) {
+        self.0.on_streams.set(self.0.on_streams.get() - 1);
         self.0.served();
     }
 }

@@ -9,7 +9,7 @@ use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::{codec, record as layout};
 use proptest::prelude::*;
 
-const KINDS: [Kind; 10] = [
+const KINDS: [Kind; 11] = [
     Kind::ClientRequest,
     Kind::ReplicaRequest,
     Kind::AdminRequest,
@@ -20,6 +20,7 @@ const KINDS: [Kind; 10] = [
     Kind::Working,
     Kind::UseStream,
     Kind::Overloaded,
+    Kind::Busy,
 ];
 
 proptest! {
@@ -143,7 +144,7 @@ fn frame(kind: Kind, id: u64, expires: u64, body: &[u8]) -> Frame<'_> {
 
 #[test]
 fn notices_are_neither_requests_nor_answers() {
-    for kind in [Kind::Expired, Kind::Working, Kind::UseStream, Kind::Overloaded] {
+    for kind in [Kind::Expired, Kind::Working, Kind::UseStream, Kind::Overloaded, Kind::Busy] {
         assert_eq!(Request::decode(kind, &[]), None, "{kind:?}");
         assert_eq!(Answer::decode(kind, &[]), None, "{kind:?}");
         assert!(!kind.is_request(), "{kind:?}");
