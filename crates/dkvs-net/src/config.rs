@@ -26,7 +26,8 @@ pub struct EndpointConfig {
     /// Callers whose puts are remembered so that none is executed twice.
     pub sessions_max: usize,
     /// Streams served at one time. If all are taken, the one that has been silent longest gives way to a new
-    /// one.
+    /// one. A client uses 1/128 of this number for long puts to one server, at least 8, and as many for long gets. A
+    /// server uses four times that. Raise it if long values travel far.
     pub streams_max: usize,
     /// Bytes of other servers' long requests and answers held at one time; clients' may take a part of that.
     /// One more is answered as overloaded. A caller reads as many bytes of answers at one time.

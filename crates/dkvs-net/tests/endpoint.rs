@@ -1335,3 +1335,23 @@ async fn long_requests_share_a_few_connections_and_those_of_servers_do_not_wait_
     assert_ne!(busy.count(), 0);
     assert_eq!((service.executed().len(), server.level("streams").await.peak), (100, 9));
 }
+
+#[tokio::test]
+async fn a_put_whose_long_answer_finds_no_room_is_not_said_to_have_no_effect() {
+    let service = Counting::new(0);
+    let config = EndpointConfig { datagram_len_max: 600, stream_bytes_max: 8, ..Default::default() };
+    let (server, caller) = (server(service.clone(), config).await, caller_without_repetitions().await);
+    let ask = |request| tokio::spawn(caller.ask(server.local_addr(), &request, patience()));
+    let short = ask(put(1, vec![b'v'; 900]));
+    service.has_started(1).await;
+    server.with(|_| async {}).await;
+    // The permit goes to the short put, and then stays here. So the long put keeps all room.
+    let mut next = pin!(service.permits.acquire());
+    assert!(futures::poll!(&mut next).is_pending());
+    let _long = ask(put(2, vec![b'v'; 5_000]));
+    service.has_started(2).await;
+    service.permits.add_permits(1);
+    let error = short.await.unwrap().unwrap_err();
+    assert_eq!(service.executed(), [1]);
+    assert!(!error.nothing_was_done(), "{error:?}");
+}

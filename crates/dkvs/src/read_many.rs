@@ -10,7 +10,6 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use dkvs_core::quorum::Quorum;
 use dkvs_core::servers::ServerIndex;
 use dkvs_net::{Patience, Socket};
 use dkvs_proto::limits::{COPIES_LEN_MAX, DATAGRAM_LEN_DEFAULT};
@@ -59,28 +58,19 @@ impl<S: Socket> Client<S> {
         let snapshot = &*self.snapshot();
         let is_possible = keys.len() > 1 && !self.is_sloppy(None, snapshot) && !snapshot.ring.is_changing();
         let quorum = snapshot.quorum(self.chosen(n, r, None)).ok().filter(|_| is_possible);
-        let Some(quorum) = quorum else { return vec![None; keys.len()] };
-        let start = Instant::now();
-        let Ok(_place) = self.window(QuorumKind::Read).enter(start, self.config().timeout).await else {
-            return vec![None; keys.len()];
-        };
-        let heard = self.ask_for_many(snapshot, &keys, quorum, start).await;
+        let Some(quorum) = quorum else { return keys.iter().map(|_| None).collect() };
+        let heard = self.ask_for_many(snapshot, &keys, quorum.n(), quorum.r()).await;
         let settled = |heard: Copies| Some(Got::new(snapshot, heard.agreed(quorum.r())?));
         heard.into_iter().map(settled).collect()
     }
 
-    async fn ask_for_many(
-        &self,
-        snapshot: &Snapshot,
-        keys: &[Bytes],
-        quorum: Quorum,
-        start: Instant,
-    ) -> Vec<Copies> {
-        let deadline = start + self.config().timeout;
+    async fn ask_for_many(&self, snapshot: &Snapshot, keys: &[Bytes], n: usize, r: usize) -> Vec<Copies> {
+        let now = Instant::now();
+        let deadline = now + self.config().timeout;
         let share = self.config().timeout / SILENCE_SHARE;
         let patience =
             Patience { silence: Some(share.min(self.config().silence_max)), ..Patience::until(deadline) };
-        let asked = self.parts(snapshot, keys, quorum.n(), quorum.r()).into_iter().filter_map(|part| {
+        let asked = self.parts(snapshot, keys, n, r).into_iter().filter_map(|part| {
             let Part { owner, with_values, places, keys, .. } = part;
             let to = snapshot.address_of(owner).ok()?;
             let (ring, count) = (snapshot.ring.id(), keys.len());
@@ -89,7 +79,6 @@ impl<S: Socket> Client<S> {
             let calling = self.endpoint().ask(to, &request, patience.clone());
             Some(async move {
                 let answered = calling.await;
-                self.window(QuorumKind::Read).heard(&answered);
                 if answered.is_err() {
                     snapshot.suspect(owner);
                 }

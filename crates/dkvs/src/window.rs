@@ -13,7 +13,7 @@
 //! a cluster without knowing of each other, much as in DCTCP (Alizadeh et al. 2010).
 //!
 //! The line takes any burst. But once an operation has waited in vain, the line refuses at once the operations that
-//! would wait too long, until it is empty.
+//! would wait too long, until one finds a free place.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -66,7 +66,7 @@ struct State {
     line: VecDeque<Waiting>,
     /// The time in which the line has lately moved by one operation.
     pace: Duration,
-    /// Whether an operation has waited in vain since the line was empty.
+    /// Whether an operation has waited in vain since one found a free place.
     is_overloaded: bool,
     /// Whether a task looks for operations that have waited too long.
     is_watched: bool,
@@ -132,9 +132,7 @@ impl Window {
 
     fn try_enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Entered {
         let mut state = self.state();
-        if state.busy_at.take_if(|busy_at| now - *busy_at >= BUSY_MEMORY).is_some() {
-            state.size = state.size_max;
-        }
+        state.forget_busy(now);
         if state.line.is_empty() && state.has_room() {
             state.taken += 1;
             state.is_overloaded = false;
@@ -158,6 +156,11 @@ impl Window {
         let mut state = self.state();
         state.taken -= 1;
         state.grow();
+        self.admit(state);
+    }
+
+    /// Lets operations in while there is room.
+    fn admit<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
         while let Some(next) = state.next() {
             // The woken operation may need the lock.
             drop(state);
@@ -179,7 +182,10 @@ impl Window {
             let late = state.take_late(Instant::now());
             let is_watched = !state.line.is_empty();
             state.is_watched = is_watched;
-            drop((state, late));
+            // All places of a small window may wait for a server that has died.
+            state.forget_busy(Instant::now());
+            self.admit(state);
+            drop(late);
             if !is_watched {
                 return;
             }
@@ -207,6 +213,12 @@ impl State {
         let smaller = self.size.min(f64::from(self.taken) + 1.0) - SHRINKING - self.growth();
         self.size = smaller.max(SIZE_MIN).min(self.size_max);
         self.busy_at = Some(now);
+    }
+
+    fn forget_busy(&mut self, now: Instant) {
+        if self.busy_at.take_if(|busy_at| now - *busy_at >= BUSY_MEMORY).is_some() {
+            self.size = self.size_max;
+        }
     }
 
     fn grow(&mut self) {
@@ -297,6 +309,14 @@ mod tests {
         assert!(refused.iter().all(|(_, waited)| waited.is_zero()), "{refused:?}");
         let burst = futures::future::try_join_all([0; 200].map(operation)).await.unwrap();
         assert!(burst.iter().all(|(is_ok, _)| *is_ok));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_window_opens_again_though_its_operations_hang() {
+        let window = Window::new(100).unwrap();
+        window.state().shrink(Instant::now());
+        let _hanging = take_all(&window);
+        assert!(window.enter(Instant::now(), 20 * TIMEOUT).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

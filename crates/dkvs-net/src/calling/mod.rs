@@ -61,7 +61,7 @@ pub enum CallError {
     /// that has restarted since.
     #[error("overloaded")]
     Overloaded {
-        /// Whether it had been sent more than once.
+        /// Whether it had been sent more than once, or only its long answer was missing.
         repeated: bool,
         /// Whether the server asks for fewer requests at a time.
         is_busy: bool,
@@ -186,6 +186,8 @@ pub(crate) struct Copies {
     pub(crate) unanswered_on_stream: bool,
     /// An earlier process of the server may have executed one.
     elsewhere: bool,
+    /// The server has executed one, and its answer did not fit a datagram.
+    was_executed: bool,
     /// The server has said to one that it is busy, or all connections to it were in use for long.
     is_busy: bool,
 }
@@ -198,7 +200,7 @@ impl Copies {
     /// The server had no room for the request. That speaks for its present process.
     pub(crate) fn refused(&self) -> CallError {
         CallError::Overloaded {
-            repeated: self.by_datagram > 1 || self.unanswered_on_stream,
+            repeated: self.by_datagram > 1 || self.unanswered_on_stream || self.was_executed,
             is_busy: self.is_busy,
         }
     }
@@ -392,6 +394,7 @@ impl<S: Socket> InFlight<S> {
                 }
                 End::Heard(Heard::Overloaded) => return Err(copies.refused()),
                 End::Heard(Heard::UseStream) => {
+                    copies.was_executed |= !question.is_announced;
                     let Question { kind, body, patience, .. } = question.clone();
                     match self.ask_by_stream(kind, body, patience, &mut copies).await? {
                         OnStream::Answered(answered) => return Ok(answered),

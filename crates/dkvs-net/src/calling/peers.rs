@@ -349,7 +349,7 @@ impl Peers {
             *longest_silence = peer.silence.max(*longest_silence);
             let before = repeated;
             let way = channels.way(to, now);
-            // Repetitions would make a busy server's line longer.
+            // Repetitions would make a busy server's line longer. But after a sign of life they extend the expiry.
             let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };
             for (&id, call) in &mut peer.calls {
                 if !matches!(call.state, State::Waiting(_)) {
@@ -359,7 +359,7 @@ impl Peers {
                     call.end(End::TimedOut(now - call.began), woken);
                 } else if now >= call.silent_at && !call.sign_of_life {
                     call.end(End::Silent(now - call.began), woken);
-                } else if now >= call.repeat_at + delay {
+                } else if now >= call.repeat_at && (call.sign_of_life || now >= call.repeat_at + delay) {
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));
                     repeated += u64::from(call.times_sent > 0);

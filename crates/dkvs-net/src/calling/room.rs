@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 
-use dkvs_proto::frame::Kind;
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
@@ -14,35 +13,43 @@ use crate::config::EndpointConfig;
 use crate::gauges::Gauge;
 use crate::lock;
 
-/// Connections to one server that clients' requests use at one time. Further requests wait for one of them: a new
-/// connection costs as much as several requests, and the server has only so many places for all its callers.
-const CLIENT_STREAMS_MAX: usize = 8;
-
-/// The same for other requests. They must not wait behind clients' requests, because those wait for them.
-const OTHER_STREAMS_MAX: usize = 32;
-
-/// Unused connections kept for one server. One more is closed instead.
-const IDLE_PER_PEER_MAX: usize = OTHER_STREAMS_MAX;
-
 /// Connections kept for all servers. One more is closed instead.
 const IDLE_MAX: usize = 8 * PEERS_MAX;
 
 /// The unit in which room for answers is counted, in bytes.
 pub(super) const ROOM_UNIT_LEN: usize = 1_024;
 
-/// Limits the connections in use. The key is a server, and whether the requests are from clients.
+/// Calls of different purposes do not wait for each other's connections.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    /// A client's long request, usually a put.
+    LongRequest,
+    /// The long answer to a client's request, usually a get.
+    LongAnswer,
+    /// A request between servers, or of an operator. Clients' requests wait for these.
+    Other,
+}
+
+impl Purpose {
+    /// Connections to one server that are in use at one time. A server has room for dozens of such callers.
+    fn streams_max(self, config: &EndpointConfig) -> usize {
+        let of_client = (config.streams_max / 128).max(8);
+        if self == Self::Other { 4 * of_client } else { of_client }
+    }
+}
+
+/// Limits the connections in use. Further calls wait for one, because a new connection costs as much as several calls.
 #[derive(Default)]
-pub(crate) struct StreamPermits(Mutex<BTreeMap<(SocketAddr, bool), Weak<Semaphore>>>);
+pub(crate) struct StreamPermits(Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Semaphore>>>);
 
 impl StreamPermits {
-    /// The permits for requests of this kind to one server. They exist while calls use them.
-    pub(super) fn of(&self, to: SocketAddr, kind: Kind) -> Arc<Semaphore> {
-        let (mut all, is_client) = (lock(&self.0), kind == Kind::ClientRequest);
-        all.get(&(to, is_client)).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let permits =
-                Arc::new(Semaphore::new(if is_client { CLIENT_STREAMS_MAX } else { OTHER_STREAMS_MAX }));
+    /// The permits for one server and purpose. They exist while calls use them.
+    pub(super) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Semaphore> {
+        let mut all = lock(&self.0);
+        all.get(&(to, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(purpose.streams_max(config)));
             all.retain(|_, permits| permits.strong_count() > 0);
-            all.insert((to, is_client), Arc::downgrade(&permits));
+            all.insert((to, purpose), Arc::downgrade(&permits));
             permits
         })
     }
@@ -93,8 +100,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
 
     pub(super) fn keep(&self, to: SocketAddr, stream: T) {
         let mut kept = lock(&self.kept);
-        let of_peer = kept.by_peer.get(&to).map_or(0, Vec::len);
-        if of_peer >= IDLE_PER_PEER_MAX || kept.count >= IDLE_MAX {
+        if kept.count >= IDLE_MAX {
             return self.gauge.was_full();
         }
         kept.by_peer.entry(to).or_default().push(stream);

@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::room::{ROOM_UNIT_LEN, answer_room_units};
+use super::room::{Purpose, ROOM_UNIT_LEN, answer_room_units};
 use super::{Answered, CallError, Copies, InFlight, Patience, read_answer};
 use crate::datagrams::Datagrams;
 use crate::framing::{Head, malformed, read_answer_body, read_head, write_frame};
@@ -85,7 +85,9 @@ impl<S: Socket> Shared<S> {
         patience: &Patience,
         copies: &mut Copies,
     ) -> Result<OnStream, CallError> {
-        let (start, permits) = (Instant::now(), self.stream_permits.of(to, frame.kind));
+        let of_client = if copies.was_executed { Purpose::LongAnswer } else { Purpose::LongRequest };
+        let purpose = if frame.kind == Kind::ClientRequest { of_client } else { Purpose::Other };
+        let (start, permits) = (Instant::now(), self.stream_permits.of(to, purpose, &self.config));
         let permit = timeout_at(halfway(patience.deadline), permits.acquire()).await;
         copies.is_busy |= start.elapsed() >= BUSY_WAIT;
         let _permit = permit.map_err(|_| copies.refused())?;
