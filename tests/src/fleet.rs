@@ -260,6 +260,17 @@ impl Fleet {
         kib / 1_024
     }
 
+    /// The bytes that a running server has read from files so far, cached or not.
+    ///
+    /// # Panics
+    /// When the system does not say.
+    #[must_use]
+    pub fn bytes_read(&self, server: usize) -> u64 {
+        let id = self.members[server].running.as_ref().expect("it runs").id();
+        let counters = fs::read_to_string(format!("/proc/{id}/io")).expect("Linux");
+        counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("a number")
+    }
+
     /// A server's address.
     #[must_use]
     pub fn address(&self, server: usize) -> SocketAddr {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Partition};
-use dkvs_storage::{Contents, DataDir, DiskConfig, DiskStore, Keyspace};
+use dkvs_storage::{Contents, DataDir, DiskConfig, DiskStore, HEAD_LEN, Keyspace};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
 use dkvs_tests::sandbox::say;
@@ -39,13 +39,15 @@ const LAGGING: usize = 2;
 const PLACES: usize = 3;
 /// With short logs, little data makes many tables.
 const SHORT_LOGS: &str = "log_bytes_max = 65536";
-/// With these logs there are only a few tables. The engine merges four, and a merge that meets the damage
+/// With these logs there are only a few tables. The engine merges eight, and a merge that meets the damage
 /// would end all writes.
 const LONGER_LOGS: &str = "log_bytes_max = 200000";
 /// Number of keys that are in tables when the servers stop, and of keys whose latest value only two servers
 /// have.
 const KEYS: usize = 300;
 const RECENT_PER_CASE: usize = 4;
+/// Number of keys with values in blob files.
+const LONG: usize = 10;
 /// Number of keys that are written last.
 const LAST: usize = 10;
 /// Number of those [`KEYS`] that the test reads after each start.
@@ -64,15 +66,16 @@ const KINDS: [(&str, &str); 12] = [
     ("CLEAN", ""),
     ("RING", ""),
     ("store/log/", ".log"),
-    ("store/engine/lock", ""),
-    ("store/engine/version", ""),
-    ("store/engine/", ".jnl"),
-    ("store/engine/keyspaces/", "/current"),
-    ("store/engine/keyspaces/", "/v"),
+    ("store/log/SYNCED", ""),
+    ("store/MANIFEST", ""),
+    BLOBS,
+    ("store/trees/", "/current"),
+    ("store/trees/", "/v"),
     TABLES,
 ];
 
-const TABLES: (&str, &str) = ("store/engine/keyspaces/", "/tables/");
+const BLOBS: (&str, &str) = ("store/blobs/", ".blob");
+const TABLES: (&str, &str) = ("store/trees/", "/tables/");
 
 fn is_of(path: &str, (start, end): (&str, &str)) -> bool {
     // Names of versions and tables end with a number.
@@ -113,13 +116,36 @@ async fn a_flipped_byte_in_any_file_is_refused_or_harmless_and_nothing_wrong_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_byte_of_a_value_in_a_table_is_found_by_reads_and_repaired_from_the_other_owners() {
+async fn a_server_with_any_file_gone_or_short_has_all_its_data_or_does_not_start() {
+    let directory = RunDirectory::new("lost-files", 0);
+    let mut random = StdRng::seed_from_u64(0);
+    let mut fleet = Fleet::new(&server_binary(), directory.path(), SERVERS, SHORT_LOGS);
+    let mut world = World::prepare(&mut fleet, directory.path(), RECENT_PER_CASE * 2 * 3 * KINDS.len()).await;
+    let all = files(&world.stopped);
+    let unknown: Vec<_> = all.iter().filter(|file| !KINDS.iter().any(|&kind| is_of(file, kind))).collect();
+    assert!(unknown.is_empty(), "these kinds of files are not tested: {unknown:?}");
+
+    for (kind, clean) in KINDS.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
+        for halves in [None, Some(0), Some(1)] {
+            let data = world.put_back(&fleet, clean);
+            let Some(file) = files(&data).into_iter().rfind(|file| is_of(file, kind)) else { continue };
+            let (path, bytes) = (data.join(&file), fs::read(data.join(&file)).unwrap());
+            let left = halves.map(|halves| &bytes[..bytes.len() * halves / 2]);
+            left.map_or_else(|| fs::remove_file(&path), |left| fs::write(&path, left)).unwrap();
+            let what = format!("{:?} bytes of {file}, clean stop: {clean}", left.map(<[u8]>::len));
+            world.examine(&mut fleet, &what, &mut random).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flipped_byte_of_a_value_is_found_by_reads_and_repaired_from_the_other_owners() {
     let settings = "scrub_bytes_per_s = 0\nrepair_interval_ms = 0";
     join(damage_a_value(true, true, settings), damage_a_value(false, true, settings)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_byte_of_a_value_in_a_table_is_found_with_nobody_reading_and_repaired() {
+async fn a_flipped_byte_of_a_value_is_found_with_nobody_reading_and_repaired() {
     let settings = "scrub_bytes_per_s = 1000000000\nscrub_pause_ms = 100\nrepair_interval_ms = 200";
     join(damage_a_value(true, false, settings), damage_a_value(false, false, settings)).await;
 }
@@ -187,12 +213,14 @@ impl World {
         let new = |key: String| (key.clone(), Some(Bytes::from(format!("{key}, after ").repeat(40))));
         let keys = |name: &'static str, count: usize| (0..count).map(move |i| format!("{name} {i}"));
 
+        let long = |key: String| (key.clone(), Some(Bytes::from(format!("{key}, long ").repeat(400))));
+        write(&client, &keys("long", LONG).map(long).collect(), 3).await;
         let mut everywhere: Content = keys("key", KEYS).map(old).collect();
         write(&client, &everywhere, 3).await;
         let mut changed: Content = keys("key", KEYS).skip(1).step_by(2).map(new).collect();
         changed.extend(keys("key", KEYS).step_by(5).map(|key| (key, None)));
         write(&client, &changed, 3).await;
-        everywhere.extend(changed);
+        everywhere.extend(changed.into_iter().chain(keys("long", LONG).map(long)));
 
         write(&client, &keys("recent", recent_count).map(old).collect(), 3).await;
         fleet.kill(&[LAGGING]);
@@ -257,16 +285,20 @@ impl World {
         told(at, file, bytes[at], clean)
     }
 
-    /// Replaces the directory by a copy with a flipped byte in the middle of a value in a table. Tables are
-    /// not compressed, so the value can be found there.
+    /// Replaces the directory by a copy with a flipped byte in a value: in a table after a clean stop, and in a blob
+    /// file after a kill. Neither is compressed, so the value can be found there.
     fn damage_value(&self, fleet: &Fleet, clean: bool) -> String {
         let data = self.put_back(fleet, clean);
-        let tables = files(&data).into_iter().filter(|file| is_of(file, TABLES));
-        for file in tables {
+        let (kind, skipped) = if clean { (TABLES, 0) } else { (BLOBS, HEAD_LEN) };
+        for file in files(&data).into_iter().filter(|file| is_of(file, kind)) {
             let mut bytes = fs::read(data.join(&file)).unwrap();
-            let place = |value: &Bytes| bytes.windows(value.len()).position(|window| window == value);
-            let found =
-                self.everywhere.values().flatten().find_map(|value| Some(place(value)? + value.len() / 2));
+            let place = |value: &[u8]| bytes.windows(value.len()).position(|window| window == value);
+            let found = self
+                .everywhere
+                .values()
+                .flatten()
+                .filter(|value| value.len() > skipped)
+                .find_map(|value| Some(place(&value[skipped..])? + value.len() / 2));
             let Some(at) = found else { continue };
             bytes[at] ^= 1;
             overwrite(&data.join(&file), &bytes);

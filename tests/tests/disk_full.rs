@@ -189,9 +189,10 @@ fn is_clear(fleet: &Fleet, message: &str) -> bool {
         let name = fleet.owner(server).replace(' ', ":");
         message.contains(&name) && message.contains(&*fleet.data(server).to_string_lossy())
     };
+    let mut numbers = message.split("needs ").filter_map(|rest| rest.split([',', ')']).next()?.parse().ok());
     message.contains("disk full")
         && message.contains("bytes free")
-        && message.contains(&FREE_BYTES_MIN.to_string())
+        && numbers.any(|needed: u64| (FREE_BYTES_MIN..2 * FREE_BYTES_MIN).contains(&needed))
         && fleet.all().into_iter().any(names)
 }
 

@@ -245,7 +245,7 @@ async fn each_server_hides_by_its_own_clock_and_none_exchanges_anything_for_it()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_bytes_of_what_expired_long_ago_are_dropped_by_the_scrub_and_counted_as_a_deletion() {
+async fn the_bytes_of_what_expired_long_ago_are_dropped_and_counted_as_a_deletion() {
     let plan = Plan { scrub_pause: Some(Duration::from_millis(10)), ..Plan::of(3) };
     let cluster = Cluster::start(plan).await;
     let client = cluster.client().await;

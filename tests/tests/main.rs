@@ -38,4 +38,5 @@ mod live_page;
 mod long_values;
 mod monitoring;
 mod readme;
+mod real_disks;
 mod strangers;

@@ -1,30 +1,33 @@
 //! Servers of different releases: old data, and a cluster that is upgraded one server at a time.
 
 use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Command;
 
 use dkvs::{Bytes, ClientConfig};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
+use tempfile::TempDir;
 
-/// Data that the first release has written: by a server that was stopped in order, and by one that was killed. Each has
-/// a value, one that expires in a century, a deletion, and two siblings.
-const FIRST_RELEASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/store-1");
+/// Data directories of each format. README.md there says what they hold.
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data");
 
 fn copy(from: &Path, to: &Path, port: u16) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &to, port);
         } else if ["OWNER", "RING"].map(OsStr::new).contains(&&*entry.file_name()) {
             // The server had another port.
-            let text = std::fs::read_to_string(entry.path()).unwrap();
-            std::fs::write(to, text.replace("7300", &port.to_string())).unwrap();
+            let text = fs::read_to_string(entry.path()).unwrap();
+            fs::write(to, text.replace("7300", &port.to_string())).unwrap();
         } else {
-            std::fs::copy(entry.path(), to).unwrap();
+            fs::copy(entry.path(), to).unwrap();
         }
     }
 }
@@ -33,25 +36,133 @@ fn text(value: &Bytes) -> String {
     String::from_utf8(value.to_vec()).unwrap()
 }
 
+/// A stopped server whose directory is a copy of golden data.
+fn server_on(golden: &str) -> (TempDir, Fleet) {
+    let directory = tempfile::tempdir().unwrap();
+    let fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
+    copy(&Path::new(GOLDEN).join(golden), &fleet.data(0), fleet.address(0).port());
+    (directory, fleet)
+}
+
+/// Starts the server, checks that it has all of the golden data, and stops it.
+async fn has_all(fleet: &mut Fleet, golden: &str) {
+    fleet.start(&[0]);
+    let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    let values = async |key: &str| {
+        let got = client.get(key.to_owned()).await.unwrap();
+        got.siblings().iter().flatten().map(text).collect::<Vec<_>>()
+    };
+    let has_both = golden.contains("both");
+    assert_eq!(values("color").await, ["blue", "green"][usize::from(!has_both)..], "{golden}");
+    assert_eq!(values("session").await, ["abc"], "{golden}");
+    assert_eq!(values("gone").await, [""; 0], "{golden}");
+    assert_eq!(values("siblings").await, ["two", "one"], "{golden}");
+    let has_more = has_both || golden.starts_with("store-2");
+    if has_more {
+        assert_eq!(values("long").await, ["0123456789".repeat(7_000)], "{golden}");
+        assert_eq!(values("size").await, ["XL"], "{golden}");
+    }
+    let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
+    assert_eq!((status.keys, status.tombstones), (if has_more { 5 } else { 3 }, 1), "{golden}");
+    assert!(fleet.terminate(0).success());
+}
+
+/// The output of `dkvs-server check`, which must find no problem.
+fn check(fleet: &Fleet) -> String {
+    let mut check = Command::new(binary("dkvs-server"));
+    let checked = check.args(["check", "--data-dir"]).arg(fleet.data(0)).output().unwrap();
+    assert!(checked.status.success(), "{checked:?}");
+    String::from_utf8(checked.stdout).unwrap()
+}
+
+fn format_of(fleet: &Fleet) -> String {
+    fs::read_to_string(fleet.data(0).join("FORMAT")).unwrap()
+}
+
 #[tokio::test]
-async fn data_of_the_first_release_can_be_read() {
-    for how in ["stopped", "killed"] {
-        let directory = tempfile::tempdir().unwrap();
-        let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
-        copy(&Path::new(FIRST_RELEASE).join(how), &fleet.data(0), fleet.address(0).port());
-        fleet.start(&[0]);
-        let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
-        let values = async |key: &str| {
-            let got = client.get(key.to_owned()).await.unwrap();
-            let mut values: Vec<String> = got.siblings().iter().flatten().map(text).collect();
-            values.sort();
-            values
-        };
-        assert_eq!(values("color").await, ["green"], "{how}");
-        assert_eq!(values("session").await, ["abc"], "{how}");
-        assert_eq!(values("gone").await, [""; 0], "{how}");
-        assert_eq!(values("siblings").await, ["one", "two"], "{how}");
-        client.put("color", "red").await.unwrap();
+async fn data_of_every_format_opens_whole() {
+    let layouts = ["store-1-first", "store-1", "store-2"];
+    let goldens =
+        layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
+    for golden in goldens.chain(["store-1-both/stopped".into()]) {
+        let (_directory, mut fleet) = server_on(&golden);
+        let before = format_of(&fleet);
+        check(&fleet);
+        assert_eq!(format_of(&fleet), before, "a check migrates nothing");
+        for _ in 0..2 {
+            has_all(&mut fleet, &golden).await;
+        }
+        check(&fleet);
+        assert_eq!(format_of(&fleet), "2\n");
+        if before == "1\n" {
+            assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
+        }
+    }
+}
+
+#[test]
+fn hints_of_the_first_layout_are_kept() {
+    let (_directory, fleet) = server_on("store-1-first/with-hint");
+    let report = check(&fleet);
+    assert!(report.contains("hints      1 for other servers"), "{report}");
+}
+
+#[tokio::test]
+async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
+    const GOLDEN: &str = "store-1-both/stopped";
+    let (_directory, mut migrated) = server_on(GOLDEN);
+    has_all(&mut migrated, GOLDEN).await;
+    for step in 0..5 {
+        let (_directory, mut fleet) = server_on(GOLDEN);
+        let data = fleet.data(0);
+        copy(&migrated.data(0).join("store"), &data.join("store.new"), 0);
+        match step {
+            0 => fs::remove_dir_all(data.join("store.new/log")),
+            1 => fs::remove_file(data.join("CLEAN")),
+            2 => Ok(()),
+            3 => fs::remove_dir_all(data.join("store/engine")),
+            _ => fs::remove_dir_all(data.join("store")),
+        }
+        .unwrap();
+        if step >= 2 {
+            fs::write(data.join("FORMAT"), "2\n").unwrap();
+        }
+        has_all(&mut fleet, GOLDEN).await;
+        assert!(!data.join("store.new").exists() && !data.join("store/keyspaces").exists(), "step {step}");
+    }
+}
+
+#[tokio::test]
+async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
+    let remove: fn(&Path) = |file| fs::remove_file(file).unwrap();
+    let empty: fn(&Path) = |file| fs::write(file, "").unwrap();
+    let hole: fn(&Path) = |file| {
+        let mut bytes = fs::read(file).unwrap();
+        bytes[200..300].fill(0);
+        fs::write(file, bytes).unwrap();
+    };
+    for (golden, file, harm, opens) in [
+        ("store-1-both/stopped", "engine/0.jnl", remove, true),
+        ("store-1-both/stopped", "0.jnl", remove, false),
+        ("store-1-both/stopped", "version", remove, false),
+        ("store-1-first/killed", "0.jnl", empty, false),
+        ("store-1-first/killed", "0.jnl", hole, false),
+        ("store-1/killed", "log/1.log", remove, false),
+        ("store-1/killed", "log/1.log", empty, false),
+        ("store-1/killed", "log/1.log", hole, false),
+        ("store-1/killed", "engine/keyspaces/1/current", remove, false),
+        ("store-1/killed", "unknown.sst", empty, false),
+    ] {
+        let (_directory, mut fleet) = server_on(golden);
+        harm(&fleet.data(0).join("store").join(file));
+        if opens {
+            has_all(&mut fleet, golden).await;
+            continue;
+        }
+        fleet.launch(0);
+        assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)), "{golden}: {file}");
+        assert!(fleet.log_since(0, 0).contains(" is damaged, "), "{}", fleet.log_since(0, 0));
+        assert_eq!(format_of(&fleet), "1\n");
     }
 }
 

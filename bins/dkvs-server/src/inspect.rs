@@ -9,6 +9,7 @@ use anyhow::anyhow;
 use dkvs_replica::check::{Finding, Summary, check};
 use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
 
+use crate::migrate;
 use crate::running::{advice, store_advice};
 
 /// Most findings in the list. Any more are only counted.
@@ -31,7 +32,9 @@ fn look(path: &Path) -> anyhow::Result<Summary> {
     let began = Instant::now();
     let (dir, start, owner) =
         DataDir::open_existing(path).map_err(|error| anyhow!("{error}{}", advice(&error)))?;
-    let store = DiskStore::open(&dir.store_path(), &DiskConfig::default());
+    // An older format is checked in a migrated copy, so that its release can still open the directory.
+    let copy = migrate::open(&dir)?.map(|old| migrate::stage(&dir, old)).transpose()?;
+    let store = DiskStore::open(copy.as_ref().unwrap_or(&dir.store_path()), &DiskConfig::default());
     let store = store.map_err(|error| anyhow!("{error}{}", store_advice(&error)))?;
     let mut out = io::stdout().lock();
     let stop = match start {
@@ -54,8 +57,9 @@ fn look(path: &Path) -> anyhow::Result<Summary> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     runtime.block_on(store.close())?;
     drop(store);
+    dir.discard_staging()?;
     if start == Start::Clean {
-        // Opening the directory has removed this mark.
+        // Opening the directory has removed or outdated this mark.
         dir.mark_clean()?;
     }
     match print(&summary, began, &mut out) {

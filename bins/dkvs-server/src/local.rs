@@ -20,7 +20,7 @@ use dkvs_cluster::ServerConfig;
 use dkvs_core::ring::Ring;
 use dkvs_core::servers::{ServerEntry, ServerIndex, ServerList, ServerName, parse};
 use dkvs_net::Bound;
-use dkvs_storage::create_dir;
+use dkvs_storage::{LOST_AND_FOUND, create_dir, make_private};
 use tokio::task::JoinSet;
 
 use crate::args::LocalPlan;
@@ -209,7 +209,7 @@ fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
         create_dir(root)?;
         for entry in fs::read_dir(root)? {
             let name = entry?.file_name();
-            if name != remembered::TEMPORARY {
+            if name != remembered::TEMPORARY && name != LOST_AND_FOUND {
                 return Ok(Some(name.to_string_lossy().into_owned()));
             }
         }
@@ -228,6 +228,7 @@ fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
              choose an empty or a missing one with --data-dir"
         );
     }
+    make_private(root);
     remembered::remember(root, servers)?;
     Ok(servers.clone())
 }

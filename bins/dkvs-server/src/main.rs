@@ -41,6 +41,8 @@ mod doors;
 
 mod running;
 
+mod migrate;
+
 mod banner;
 
 mod signals;
@@ -78,6 +80,8 @@ const _: () = assert!(KEY_LEN_MAX == 32_768, "the help says how long a key may b
 
 fn main() -> ExitCode {
     end_at_any_panic();
+    // All files that this program creates hold users' data.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let (flags, plan) = Args::parse().into_plan().unwrap_or_else(|error| error.exit());
     let ended = match plan {
         Plan::Check(data_dir) => return inspect::run(&data_dir),

@@ -21,6 +21,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use crate::banner::Banner;
 use crate::config::millis;
 use crate::doors::Doors;
+use crate::migrate;
 use crate::reload::Reload;
 use crate::signals::{Asked, Signals};
 
@@ -42,8 +43,9 @@ impl Data {
     fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {
         // The message of a library error includes its cause.
         let began = Instant::now();
-        let (dir, start) =
+        let (mut dir, start) =
             DataDir::open(path, owner).map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+        let start = migrate::run(&mut dir, start)?;
         let store = DiskStore::open(&dir.store_path(), config);
         let store = store.map_err(|error| anyhow!("{error}{}", store_advice(&error)))?;
         let took_ms = millis(began.elapsed());
@@ -109,6 +111,7 @@ pub(crate) fn advice(error: &DataDirError) -> &'static str {
         DataDirError::Io { .. } => "; check the path and its permissions, or choose another with --data-dir",
         DataDirError::InUse { .. } => "; stop it, or choose another directory with --data-dir",
         DataDirError::Garbage { .. } => "; restore the file, or start with an empty directory",
+        DataDirError::Store(error) => store_advice(error),
         DataDirError::OwnedByOther { .. }
         | DataDirError::NotADataDir { .. }
         | DataDirError::NewerFormat { .. }
@@ -122,6 +125,7 @@ pub(crate) fn store_advice(error: &StoreError) -> &'static str {
         StoreError::Corrupt { .. } => {
             "; keep the data directory for inspection, and start with an empty one: other servers have copies"
         }
+        StoreError::Io { .. } if error.is_shortage() => "; make space on the disk, or allow more open files",
         StoreError::Io { .. } => "; check the path and its permissions",
         StoreError::InUse { .. } => "; stop the other process",
         StoreError::Refused { .. }

@@ -88,6 +88,8 @@ impl Settings {
             cache_bytes_max: config.cache_bytes_max,
             flush_interval: Duration::from_millis(config.flush_interval_ms),
             log_bytes_max: config.log_bytes_max,
+            free_bytes_min: config.disk_free_bytes_min,
+            ..DiskConfig::default()
         };
         Ok(Self {
             store: (!config.memory).then_some(store),
@@ -259,7 +261,8 @@ mod tests {
             )
         };
         assert_eq!(rest(&ours), rest(&theirs));
-        assert_eq!(Settings::new(Config::default()).unwrap().store, Some(DiskConfig::default()));
+        let store = DiskConfig { free_bytes_min: theirs.disk_free_bytes_min, ..DiskConfig::default() };
+        assert_eq!(Settings::new(Config::default()).unwrap().store, Some(store));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Found, OwnCopy, Put, PutBody, Read, ReadMany,
 };
 use dkvs_replica::CommitTimes;
+use dkvs_storage::Usage;
 use tokio::time::Instant;
 
 /// The name of the servers' own protocol among the doors.
@@ -21,6 +22,8 @@ const DOOR: &str = "dkvs";
 pub struct Metrics {
     pub(crate) requests: Requests,
     commits: Arc<CommitTimes>,
+    /// `None` without a disk.
+    disk: Option<Arc<Usage>>,
     network: Arc<Counters>,
     /// Counts the changes of servers.
     pub(crate) epoch: AtomicU64,
@@ -30,10 +33,11 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(commits: Arc<CommitTimes>, network: Arc<Counters>) -> Self {
+    pub(crate) fn new(commits: Arc<CommitTimes>, disk: Option<Arc<Usage>>, network: Arc<Counters>) -> Self {
         Self {
             requests: Requests::new(DOOR, &Operation::ALL),
             commits,
+            disk,
             network,
             epoch: AtomicU64::new(0),
             is_changing: AtomicBool::new(false),
@@ -46,6 +50,7 @@ impl Source for Metrics {
     fn metrics(&self) -> Vec<Metric> {
         let mut metrics = self.requests.metrics();
         self.commits.list(&mut metrics);
+        metrics.extend(self.disk.iter().flat_map(|usage| disk_metrics(usage)));
         let Counters { received, sent, junk, greeted, unsent, overloaded, expired, .. } = &*self.network;
         let datagrams = |direction: &str, count| {
             Metric::new("datagrams", "Datagrams that arrived and left.", Value::count(count))
@@ -90,6 +95,32 @@ impl Source for Metrics {
         ]);
         metrics
     }
+}
+
+fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage) -> [Metric; 4] {
+    let read = |number: &AtomicU64| to_f64(number.load(Ordering::Relaxed));
+    [
+        Metric::new(
+            "disk_bytes",
+            "Bytes of the store's files, garbage included.",
+            Value::Gauge(read(disk_bytes)),
+        ),
+        Metric::new(
+            "disk_reserved_bytes",
+            "Free bytes that are kept for flushes and compactions.",
+            Value::Gauge(read(reserved_bytes)),
+        ),
+        Metric::new(
+            "write_stalls",
+            "Commits that were delayed because the disk was behind.",
+            Value::count(stalls),
+        ),
+        Metric::new(
+            "write_stall_seconds",
+            "Time for which commits were delayed because the disk was behind.",
+            Value::Counter(read(stalled_us) / 1e6),
+        ),
+    ]
 }
 
 /// The right to answer a client, and the numbers that count the answer.

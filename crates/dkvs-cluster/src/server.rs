@@ -19,7 +19,9 @@ use dkvs_net::{Level, Socket, Validity};
 use dkvs_proto::message::Refusal;
 use dkvs_replica::compared::Comparisons;
 use dkvs_replica::views::{Notes, Place, Views};
-use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, read_tree, scrub, tidy};
+use dkvs_replica::{
+    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, expiry, read_tree, scrub, tidy,
+};
 use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -75,7 +77,11 @@ impl<T: Store> Parts<T> {
         let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
         let comparisons = Rc::new(Comparisons::new(&peers.ring, peers.me, interval, pace));
         let metrics = self.metrics.get_or_init(|| {
-            Arc::new(Metrics::new(replica.commit_times.clone(), peers.endpoint.counters().clone()))
+            Arc::new(Metrics::new(
+                replica.commit_times.clone(),
+                replica.usage(),
+                peers.endpoint.counters().clone(),
+            ))
         });
         let peers = Rc::new(peers);
         let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
@@ -119,6 +125,7 @@ impl<T: Store> Parts<T> {
         }
         upkeep.spawn_local(mend::run(owners.clone()));
         upkeep.spawn_local(read_tree::run(replica.clone()));
+        upkeep.spawn_local(expiry::run(replica.clone(), clock.clone()));
         let interval = config.reap_interval;
         upkeep.spawn_local(forget::run(owners.clone(), views.clone(), interval, message_life, number));
         upkeep.spawn_local(scrub::run(

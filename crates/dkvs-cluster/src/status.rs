@@ -94,7 +94,7 @@ impl<S: Socket, T: Store> Status<S, T> {
             junk_datagrams: counters.junk.load(Ordering::Relaxed),
             poisoned: replica.poisoned().as_deref().unwrap_or_default().into(),
             disk_free: replica.free_space(),
-            disk_free_min: self.config.disk_free_bytes_min,
+            disk_free_min: replica.free_space_needed(),
             damaged_found: found,
             damaged_waiting: waiting,
             scrubs: self.scrubs.get(),

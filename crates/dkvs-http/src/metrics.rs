@@ -134,6 +134,11 @@ fn gauges(door: &Door, status: &Status) -> Vec<Metric> {
         counter("reaped", "Deleted keys that the server has removed from its disk.", status.reaped),
         gauge("store_bytes", "Bytes of stored keys and values.", to_f64(status.bytes)),
         gauge(
+            "live_bytes",
+            "Bytes that the store has to keep: records and hints.",
+            to_f64(status.bytes + status.peers.iter().map(|peer| peer.hint_bytes).sum::<u64>()),
+        ),
+        gauge(
             "disk_free_bytes_min",
             "Free bytes that the server needs to accept puts.",
             to_f64(status.disk_free_min),

@@ -103,6 +103,23 @@ pub fn has_expiry(bytes: &[u8]) -> bool {
     skip_siblings().is_none()
 }
 
+/// Makes the bytes of the same record with an empty value, from the beginning of its bytes. `None` unless it has a
+/// single sibling, and `start` reaches its value. Nothing here checks `start` for damage.
+#[must_use]
+pub fn without_value(start: &[u8]) -> Option<Vec<u8>> {
+    let mut reader = Reader(start);
+    let (LAYOUT_VERSION, entries, 1) = (reader.u8()?, reader.u16()?, reader.u16()?) else { return None };
+    reader.bytes(usize::from(entries) * DOT_LEN + DOT_LEN + 3 * size_of::<u64>())?;
+    match reader.u8()? {
+        0 => {}
+        FLAG_EXPIRES => _ = reader.u64()?,
+        _ => return None,
+    }
+    let mut bytes = [&start[..start.len() - reader.0.len()], &0_u32.to_be_bytes()].concat();
+    bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
+    Some(bytes)
+}
+
 /// Appends a dot's 20 bytes.
 pub fn write_dot(dot: Dot, into: &mut Vec<u8>) {
     into.extend_from_slice(&dot.actor.incarnation.to_be_bytes());

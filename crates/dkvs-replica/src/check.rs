@@ -1,8 +1,8 @@
 //! Examines a store without its server: is each entry undamaged and in its place?
 //!
 //! For operators, on a server that is stopped: after a disk has shown errors, after a restore, before an
-//! upgrade. It reads every entry and changes none. But opening the store replays its journals and cuts off
-//! incomplete writes at their end, as the server's next start would.
+//! upgrade. It reads every entry and changes none. But opening the store recovers its WAL and cuts off
+//! incomplete writes at its end, as the server's next start would.
 
 use std::fmt;
 
@@ -12,14 +12,12 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::entry::Stored;
 use crate::disk::hint::{Kept, decode_kept};
-use crate::disk::pages::{Damaged, or_damaged};
+use crate::disk::pages::{self, Damaged, or_damaged};
 use crate::disk::{key_at, place_of};
 use crate::replica::ledgers::{damage, identity};
 
 /// Entries read in one go.
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
-/// The same just before a place that cannot be read.
-const STEP: ScanLimit = ScanLimit { entries_max: 1, ..PAGE };
 
 /// The contents of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,6 +98,11 @@ pub enum Finding {
         /// Why.
         reason: String,
     },
+    /// Part of the expiry index cannot be read at all: the space of these values comes back only with the scrub.
+    ExpiriesUnreadable {
+        /// Why.
+        reason: String,
+    },
     /// Part of the records cannot be read at all.
     Unreadable {
         /// The partition in which it begins. Some of its records may have been read.
@@ -138,6 +141,9 @@ impl fmt::Display for Finding {
             Self::TombstonesUnreadable { reason } => {
                 write!(f, "part of the list of deleted keys cannot be read: {reason}")
             }
+            Self::ExpiriesUnreadable { reason } => {
+                write!(f, "part of the list of values that expire cannot be read: {reason}")
+            }
             Self::Unreadable { first, last, reason } => {
                 write!(f, "partitions {first} to {last}: some records cannot be read: {reason}")
             }
@@ -167,13 +173,19 @@ pub fn check(contents: &impl Contents, mut tell: impl FnMut(Finding)) -> Result<
             found(Finding::TombstonesUnreadable { reason });
         }
     })?;
+    read_all(contents, Keyspace::Expiries, |read| {
+        if let Read::Gap { reason, .. } = read {
+            found(Finding::ExpiriesUnreadable { reason });
+        }
+    })?;
     summary.findings = findings;
     Ok(summary)
 }
 
 /// Whether there are facts about the server. Damaged ones count.
 fn has_meta(contents: &impl Contents) -> Result<bool, StoreError> {
-    Ok(or_damaged(contents.scan(Keyspace::Meta, None, STEP))?.map_or(true, |page| !page.is_empty()))
+    let one = ScanLimit { entries_max: 1, ..PAGE };
+    Ok(or_damaged(contents.scan(Keyspace::Meta, None, one))?.map_or(true, |page| !page.is_empty()))
 }
 
 /// One finding in a keyspace.
@@ -195,30 +207,28 @@ fn read_all(
     mut met: impl FnMut(Read),
 ) -> Result<(), StoreError> {
     let mut after: Option<Bytes> = None;
-    let mut limit = PAGE;
     let mut gap: Option<(u16, String)> = None;
     loop {
-        let place = after.as_ref().map_or(0, partition_of);
-        match or_damaged(contents.scan(keyspace, after.as_deref(), limit))? {
-            Ok(page) => {
-                if let Some((first, reason)) = gap.take() {
-                    met(Read::Gap { first, last: place.saturating_sub(1), reason });
-                    limit = PAGE;
-                }
-                let Some((last, _)) = page.last() else { return Ok(()) };
-                after = Some(last.clone());
-                page.into_iter().for_each(|(place, value)| met(Read::Entry(place, value)));
-            }
-            // The entries before the damaged one are read one by one.
-            Err(_) if limit == PAGE => limit = STEP,
-            Err(Damaged(reason)) => {
-                let (first, reason) = gap.take().unwrap_or((place, reason));
-                let Some(next) = place.checked_add(1) else {
-                    met(Read::Gap { first, last: place, reason });
+        let page = pages::page(contents, keyspace, after.as_deref(), PAGE)?;
+        if (page.last().is_some() || page.damage.is_none())
+            && let Some((first, reason)) = gap.take()
+        {
+            met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
+        }
+        let is_end = page.last().is_none();
+        after = page.last().cloned().or(after);
+        page.entries.into_iter().for_each(|(place, value)| met(Read::Entry(place, value)));
+        match page.damage {
+            None if is_end => return Ok(()),
+            None => {}
+            Some(Damaged(reason)) => {
+                let (first, reason) = gap.take().unwrap_or((after.as_ref().map_or(0, partition_of), reason));
+                after = pages::beyond(after.as_deref());
+                if after.is_none() {
+                    met(Read::Gap { first, last: u16::MAX, reason });
                     return Ok(());
-                };
+                }
                 gap = Some((first, reason));
-                after = Some(Bytes::copy_from_slice(&next.to_be_bytes()));
             }
         }
     }
@@ -423,9 +433,8 @@ mod tests {
         store.commit(Batch::new(), Durability::Memory).await.unwrap();
         store.close().await.unwrap();
 
-        // The engine's own keyspace is the first of all.
-        let position = Keyspace::ALL.iter().position(|keyspace| *keyspace == damaged).unwrap();
-        let tables = dir.join("engine/keyspaces").join((position + 1).to_string()).join("tables");
+        let tree = if damaged == Keyspace::Records { "records-3" } else { damaged.name() };
+        let tables = dir.join("trees").join(tree).join("tables");
         let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
         assert_eq!(tables.len(), 1, "{tables:?}");
         let mut bytes = std::fs::read(&tables[0]).unwrap();
@@ -480,6 +489,7 @@ mod tests {
             Finding::MetaUnreadable { .. } => Some(Keyspace::Meta),
             Finding::HintsUnreadable { .. } => Some(Keyspace::Hints),
             Finding::TombstonesUnreadable { .. } => Some(Keyspace::Tombstones),
+            Finding::ExpiriesUnreadable { .. } => Some(Keyspace::Expiries),
             Finding::Damaged { .. }
             | Finding::Incomplete { .. }
             | Finding::Misplaced { .. }

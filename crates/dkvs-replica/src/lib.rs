@@ -7,12 +7,13 @@
 //! - `disk`: the bytes of entries and hints in the store.
 //! - [`compared`] tells another server which records differ from its own.
 //! - [`scrub`] reads all records, slowly, in search of damage.
+//! - [`expiry`] drops the bytes of expired values.
 //! - [`read_tree`] reads the records that the hash tree does not know.
 //! - [`tidy`] removes copies that other servers own since the servers have changed.
 //! - [`views`] keeps the list of servers on the disk, and this server's votes on the next one.
 //! - [`shown`] turns records into answers for clients.
 //! - [`pace`] leaves time for requests.
-//! - [`check`] examines a stopped server's store.
+//! - [`check`] examines a stopped server's store, and [`migration`] brings one of format 1 up to date.
 //!
 //! Invariant: no acknowledgement is released before its commit is as durable as the server promises.
 //!
@@ -23,6 +24,10 @@ mod disk;
 pub mod check;
 
 pub mod compared;
+
+pub mod expiry;
+
+pub mod migration;
 
 pub mod pace;
 

@@ -2,7 +2,7 @@
 //!
 //! A copy that is never read can be damaged without notice, until the other copies are gone too. The scrub
 //! reads the disk, not memory, and finds wrong checksums while other copies can still repair the record. It
-//! also finds values that expired long ago, and has their bytes dropped.
+//! also finds expired values and tombstones that their indexes have lost.
 //!
 //! If the engine cannot read a record, this server does not know its key either. Then the whole partition is
 //! compared with other servers, which know the key.
@@ -48,7 +48,7 @@ struct Looked {
 impl Looked {
     fn at(contents: &impl Contents, after: Option<&[u8]>, long_ago: WallMs) -> Result<Self, StoreError> {
         let page = pages::page(contents, Keyspace::Records, after, PAGE)?;
-        let bytes = page.entries.iter().map(|(place, bytes)| place.len() + bytes.len()).sum();
+        let bytes = page.byte_len();
         let (last, damage) = (page.last().cloned(), page.damage.clone());
         let mut looked = Self { last, bytes, damage, damaged: Vec::new(), reclaimable: Vec::new() };
         for (place, bytes) in page.entries {

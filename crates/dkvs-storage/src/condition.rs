@@ -1,16 +1,17 @@
-//! Facts that all threads of a store share: whether it has failed, and how much waits for them.
+//! Facts that all threads of a store share: whether it has failed or is closing, and how much waits for them.
 
-use crate::StoreError;
+use crate::{StoreError, Usage, backpressure::Backpressure};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        Arc, Condvar, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU64},
     },
+    time::Duration,
 };
 
-/// Commits wait while more full logs than this are on their way into the engine. Each one is in memory.
-const FULL_LOGS_MAX: usize = 1;
+/// The pause before work is tried again that found no space or no descriptor.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The condition of a [`DiskStore`](crate::DiskStore).
 #[derive(Debug, Default)]
@@ -19,8 +20,13 @@ pub(crate) struct Condition {
     pub(crate) poison: OnceLock<Arc<str>>,
     /// Whether an `Interval` commit waits for a sync.
     pub(crate) is_unsynced: AtomicBool,
-    /// Full logs that the engine does not have yet.
-    pub(crate) full_logs: AtomicUsize,
+    /// Bytes of all WAL segments.
+    pub(crate) wal_bytes: AtomicU64,
+    pub(crate) backpressure: Backpressure,
+    pub(crate) usage: Arc<Usage>,
+    is_closing: Mutex<bool>,
+    /// Wakes the threads that pause.
+    news: Condvar,
 }
 
 impl Condition {
@@ -45,7 +51,46 @@ impl Condition {
         Err(StoreError::Unknown { reason })
     }
 
-    pub(crate) fn is_behind(&self) -> bool {
-        self.full_logs.load(Ordering::Relaxed) > FULL_LOGS_MAX
+    /// As [`Self::guarded`], for work that may be repeated. A lack of space or descriptors passes, so it does not
+    /// poison the store. `is_told` keeps the log to one line for each shortage. Returns `None` after any failure.
+    pub(crate) fn attempt<A>(
+        &self,
+        what: &str,
+        is_told: &mut bool,
+        work: impl FnOnce() -> Result<A, StoreError>,
+    ) -> Option<A> {
+        let attempt = || match work() {
+            Err(error) if error.is_shortage() => {
+                if !std::mem::replace(is_told, true) {
+                    tracing::warn!(%error, "{what} has to wait, and will be tried again");
+                }
+                Ok(None)
+            }
+            done => {
+                *is_told = false;
+                done.map(Some)
+            }
+        };
+        self.guarded(what, attempt).ok().flatten()
+    }
+
+    /// Pauses a background thread until there is news, or for this time. Returns whether it should go on.
+    pub(crate) fn pause(&self, time: Duration) -> bool {
+        let is_closing = self.is_closing.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.news.wait_timeout_while(is_closing, time, {
+            let mut is_first = true;
+            move |is_closing| std::mem::take(&mut is_first) && !*is_closing
+        });
+        !*waited.unwrap_or_else(PoisonError::into_inner).0 && self.check().is_ok()
+    }
+
+    /// Ends all pauses: there are new tables.
+    pub(crate) fn wake(&self) {
+        self.news.notify_all();
+    }
+
+    pub(crate) fn close(&self) {
+        *self.is_closing.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.wake();
     }
 }

@@ -1,67 +1,79 @@
 //! Everything that the store on disk holds at one moment.
 //!
 //! ```text
-//!   recent writes        of the log that is being written         newest
-//!   full logs' writes    on their way into the engine
-//!   the engine's tables  everything else                          oldest
+//!   active memtable    the segment that is being written         newest
+//!   full memtables     segments that wait for their flush
+//!   the engine         everything else                           oldest
 //! ```
-//! A key may stand in several layers. Its newest write counts.
+//! A key may stand in several layers. Its newest write counts. The engine needs no snapshot: a flush only adds what a
+//! memtable above it shows already.
 
-use crate::{Contents, Keyspace, ScanLimit, StoreError, engine::Tables, writes::Writes};
+use crate::{
+    Contents, Head, Keyspace, ScanLimit, StoreError,
+    engine::{Engine, Reader, value::Value},
+    memtable::Memtable,
+    merge::{Layer, merge},
+};
 use bytes::Bytes;
-use std::{collections::VecDeque, iter::Peekable, sync::Arc};
+use std::{collections::VecDeque, sync::Arc};
 
 /// The contents of a [`DiskStore`](crate::DiskStore) at one moment.
 #[derive(Clone)]
 pub struct DiskContents {
-    pub(crate) recent: Writes,
+    pub(crate) active: Memtable,
     /// The oldest stand first.
-    pub(crate) full: VecDeque<Arc<Writes>>,
-    pub(crate) tables: Tables,
+    pub(crate) full: VecDeque<Arc<Memtable>>,
+    pub(crate) engine: Arc<Engine>,
     /// Why the recent writes cannot be told any more.
     pub(crate) failure: Option<StoreError>,
 }
 
 impl DiskContents {
-    /// The layers in memory, newest first.
-    fn in_memory(&self) -> impl Iterator<Item = &Writes> {
-        std::iter::once(&self.recent).chain(self.full.iter().rev().map(|writes| &**writes))
+    /// Newest first.
+    fn memtables(&self) -> impl Iterator<Item = &Memtable> {
+        std::iter::once(&self.active).chain(self.full.iter().rev().map(|memtable| &**memtable))
     }
-}
 
-/// The writes of one layer, in the order of their keys.
-type Layer<'a> = Peekable<Box<dyn Iterator<Item = Result<(Bytes, Option<Bytes>), StoreError>> + 'a>>;
+    fn reader(&self) -> Result<Reader<'_>, StoreError> {
+        self.failure.clone().map_or_else(|| Ok(self.engine.reader()), Err)
+    }
 
-fn layer<'a>(entries: impl Iterator<Item = Result<(Bytes, Option<Bytes>), StoreError>> + 'a) -> Layer<'a> {
-    let entries: Box<dyn Iterator<Item = _> + 'a> = Box::new(entries);
-    entries.peekable()
-}
-
-/// Takes the first key of all layers, with its newest write.
-fn next(layers: &mut [Layer<'_>]) -> Result<Option<(Bytes, Option<Bytes>)>, StoreError> {
-    let mut first: Option<Bytes> = None;
-    for layer in &mut *layers {
-        match layer.peek() {
-            Some(Ok((key, _))) if first.as_ref().is_none_or(|first| key < first) => first = Some(key.clone()),
-            // The key of the damaged entry is unknown.
-            Some(Err(error)) => return Err(error.clone()),
-            Some(Ok(_)) | None => {}
+    /// A page of entries. `len` is what a value counts against the limit.
+    fn page(
+        &self,
+        reader: &Reader<'_>,
+        (keyspace, after): (Keyspace, Option<&[u8]>),
+        limit: ScanLimit,
+        len: fn(&Value) -> usize,
+    ) -> Result<Vec<(Bytes, Value)>, StoreError> {
+        let in_memory = self.memtables().map(|memtable| -> Layer<'_, Value> {
+            let writes = memtable.after(keyspace, after);
+            Box::new(writes.map(|(key, value)| Ok((key.clone(), value.clone().map(Value::inline)))))
+        });
+        let on_disk = reader.after(keyspace, after).map(|entry| entry.map(|(key, value)| (key, Some(value))));
+        let on_disk: Layer<'_, Value> = Box::new(on_disk);
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        // The scan does not read an entry beyond the limit, because that one may be damaged.
+        for entry in merge(in_memory.chain([on_disk]).collect()).take(limit.entries_max) {
+            let (key, value) = entry?;
+            let entry_len = key.len() + len(&value);
+            if !limit.admits(page.len(), bytes, entry_len) {
+                break;
+            }
+            bytes += entry_len;
+            page.push((Bytes::copy_from_slice(&key), value));
         }
+        Ok(page)
     }
-    let Some(first) = first else { return Ok(None) };
-    let is_first = |entry: &Result<(Bytes, _), _>| entry.as_ref().is_ok_and(|(key, _)| *key == first);
-    let mut writes = layers.iter_mut().filter_map(|layer| layer.next_if(is_first));
-    let newest = writes.next();
-    writes.for_each(drop);
-    newest.transpose()
 }
 
+// Keys and values of memtables are copied, because each shares its memory with a whole portion of the WAL.
 impl Contents for DiskContents {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.failure.clone().map_or(Ok(()), Err)?;
-        match self.in_memory().find_map(|writes| writes.get(keyspace, key)) {
+        let reader = self.reader()?;
+        match self.memtables().find_map(|memtable| memtable.get(keyspace, key)) {
             Some(write) => Ok(write.as_deref().map(Bytes::copy_from_slice)),
-            None => self.tables.get(keyspace, key),
+            None => reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose(),
         }
     }
 
@@ -71,27 +83,22 @@ impl Contents for DiskContents {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.failure.clone().map_or(Ok(()), Err)?;
-        let tables = self.tables.after(keyspace, after);
-        let tables = tables.map(|entry| entry.map(|(key, value)| (key, Some(value))));
-        let in_memory = self.in_memory().map(|writes| {
-            layer(writes.after(keyspace, after).map(|(key, value)| Ok((key.clone(), value.clone()))))
-        });
-        let mut layers: Vec<Layer<'_>> = in_memory.chain([layer(tables)]).collect();
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        // The scan does not read an entry beyond the limit, because that one may be damaged.
-        while entries.len() < limit.entries_max
-            && let Some((key, value)) = next(&mut layers)?
-        {
-            let Some(value) = value else { continue };
-            let entry_len = key.len() + value.len();
-            if !limit.admits(entries.len(), bytes, entry_len) {
-                break;
-            }
-            bytes += entry_len;
-            entries.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
-        }
-        Ok(entries)
+        let reader = self.reader()?;
+        let whole = |value: Value| match value.rest {
+            Some(_) => reader.load(value),
+            None => Ok(Bytes::copy_from_slice(&value.head)),
+        };
+        let page = self.page(&reader, (keyspace, after), limit, Value::len)?;
+        page.into_iter().map(|(key, value)| Ok((key, whole(value)?))).collect()
+    }
+
+    fn scan_heads(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        let page = self.page(&self.reader()?, (keyspace, after), limit, Value::head_len)?;
+        Ok(page.into_iter().map(|(key, value)| (key, value.to_head())).collect())
     }
 }

@@ -17,6 +17,10 @@
 //!   store/   the files of the store
 //! ```
 //!
+//! **A new store**, empty or migrated from format 1, is built in `store.new/`. Writing `FORMAT` is the commit point.
+//! Before it, the next start begins again, and an older release still finds its data. After it, the next start
+//! finishes the swap. So a directory with `FORMAT` and without a store has lost it, and is never taken for a new one.
+//!
 //! **The census.** An empty marker file would be copied with the rest. But no tool can copy the *change time*
 //! of a file: the kernel sets it at every write, rename, chmod and hard link. So `CLEAN` lists the device,
 //! inode number and change time of `LOCK` and of every file in `store/`. If one of them differs at the next
@@ -28,25 +32,33 @@
 //!
 //! **Left out.** A snapshot of a whole file system or virtual machine restores the change times
 //! too. If the server was running at the snapshot, there is no `CLEAN`, and all is well. If it was stopped,
-//! the directory looks clean: delete `CLEAN` after such a restore. On systems without Unix metadata, every
-//! start after the first is `Unclean`.
+//! the directory looks clean: delete `CLEAN` after such a restore.
 
+use crate::{
+    LegacyStore, StoreError, disk_store,
+    files::{self, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent},
+};
 use std::{
-    fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Write},
+    fs::{self, File, OpenOptions, Permissions, TryLockError},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
+
+/// The version that this program migrates.
+const FORMAT_LEGACY: u32 = 1;
 
 const LOCK: &str = "LOCK";
 const OWNER: &str = "OWNER";
 const FORMAT: &str = "FORMAT";
 const CLEAN: &str = "CLEAN";
 const STORE: &str = "store";
-/// A file is written under its name with this ending, and then renamed.
-const TEMPORARY: &str = ".tmp";
+const STAGING: &str = "store.new";
+
+const EXPECTED_FORMAT: &str = "the version of the directory's format, a number";
 
 /// How the last process that used the directory ended. This tells whether the data may be out of date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +156,10 @@ pub enum DataDirError {
         expected: &'static str,
     },
 
+    /// The store is gone, or a new one cannot be made.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+
     /// The operating system refused.
     #[error("cannot {what} {}: {source}", path.display())]
     Io {
@@ -160,13 +176,15 @@ pub enum DataDirError {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    /// Whether the store has format 1.
+    is_legacy: bool,
     /// The lock on this file protects the directory. The system releases it when the process ends.
     _lock: File,
 }
 
 impl DataDir {
-    /// Opens the directory at `path` for the server `owner` (one line, as in `127.0.0.1 1234`). Creates it if
-    /// it is missing.
+    /// Opens the directory at `path` for the server `owner` (one line, as in `127.0.0.1 1234`). If it is missing or
+    /// empty, creates it with an empty store.
     ///
     /// The next start is [`Start::Unclean`] unless [`DataDir::mark_clean`] is called first.
     pub fn open(path: &Path, owner: &str) -> Result<(Self, Start), DataDirError> {
@@ -176,15 +194,16 @@ impl DataDir {
         if is_new {
             check_only_leftovers(path)?;
         }
-        let dir = Self { path: path.into(), _lock: lock(path)? };
+        let mut dir = Self { path: path.into(), is_legacy: false, _lock: lock(path)? };
         // Look again: another process may have created the directory before this one got the lock.
         let start = if exists(&path.join(FORMAT))? {
-            dir.check_format()?;
+            dir.is_legacy = dir.format()? == FORMAT_LEGACY;
             dir.check_owner(owner)?;
-            if dir.consume_clean_marker()? { Start::Clean } else { Start::Unclean }
+            dir.resume()?
         } else {
             dir.write(OWNER, &format!("{owner}\n"))?;
-            dir.write(FORMAT, &format!("{FORMAT_VERSION}\n"))?;
+            disk_store::create(&dir.begin_staging()?)?;
+            dir.commit_staging()?;
             // An earlier, interrupted creation may have skipped this step.
             sync_parent(path).map_err(io_error("flush the directory above", path))?;
             Start::New
@@ -202,11 +221,41 @@ impl DataDir {
         if !exists(&format)? {
             return Err(DataDirError::NoDataDir { path: path.into() });
         }
-        let dir = Self { path: path.into(), _lock: lock(path)? };
-        dir.check_format()?;
+        let mut dir = Self { path: path.into(), is_legacy: false, _lock: lock(path)? };
+        dir.is_legacy = dir.format()? == FORMAT_LEGACY;
         let owner = dir.owner()?;
-        let start = if dir.consume_clean_marker()? { Start::Clean } else { Start::Unclean };
+        let start = dir.resume()?;
         Ok((dir, start, owner))
+    }
+
+    /// Opens the store if it has format 1. It has to be copied to a new one: see [`DataDir::begin_staging`].
+    pub fn legacy_store(&self) -> Result<Option<LegacyStore>, DataDirError> {
+        // Even a copied marker shows that no crash has torn the files.
+        let open = || Ok(LegacyStore::open(&self.store_path(), exists(&self.path.join(CLEAN))?)?);
+        self.is_legacy.then(open).transpose()
+    }
+
+    /// Returns an empty directory for a store that is to replace the present one.
+    pub fn begin_staging(&self) -> Result<PathBuf, DataDirError> {
+        self.discard_staging()?;
+        let staging = self.path.join(STAGING);
+        create_dir(&staging).map_err(io_error("create", &staging))?;
+        Ok(staging)
+    }
+
+    /// Removes the store that was to replace the present one.
+    pub fn discard_staging(&self) -> Result<(), DataDirError> {
+        let staging = self.path.join(STAGING);
+        files::remove_dir(&staging).map_err(io_error("remove", &staging))
+    }
+
+    /// Replaces the present store with the new one, which is closed. Older releases refuse the directory from now on.
+    pub fn commit_staging(&mut self) -> Result<(), DataDirError> {
+        make_private(&self.path);
+        self.remove_clean_marker()?;
+        self.write(FORMAT, &format!("{FORMAT_VERSION}\n"))?;
+        self.is_legacy = false;
+        self.finish_swap()
     }
 
     /// The directory itself.
@@ -225,22 +274,47 @@ impl DataDir {
     ///
     /// Call it only after the store has closed without an error. No file in `store/` may change afterwards.
     pub fn mark_clean(self) -> Result<(), DataDirError> {
-        match self.census().map_err(io_error("list the files in", &self.path))? {
-            Some(census) => self.write(CLEAN, &census),
-            None => Ok(()),
-        }
+        self.write(CLEAN, &self.census().map_err(io_error("list the files in", &self.path))?)
     }
 
-    fn check_format(&self) -> Result<(), DataDirError> {
-        let expected = "the version of the directory's format, a number";
+    /// Goes on where the last process has ended, and says how that was.
+    fn resume(&self) -> Result<Start, DataDirError> {
+        let start = if self.is_clean()? { Start::Clean } else { Start::Unclean };
+        // A store of format 1 gets no write any more, and keeps its marker for another attempt at the migration.
+        if !self.is_legacy {
+            self.finish_swap()?;
+            if files::names(&self.store_path())?.is_empty() {
+                return Err(StoreError::corrupt("opening", self.store_path(), "its files are gone").into());
+            }
+            self.remove_clean_marker()?;
+        }
+        Ok(start)
+    }
+
+    /// Puts a committed new store in its place, if there is one.
+    fn finish_swap(&self) -> Result<(), DataDirError> {
+        let (staging, store) = (self.path.join(STAGING), self.store_path());
+        let swap = || {
+            if !disk_store::has_manifest(&staging)? || disk_store::has_manifest(&store)? {
+                return Ok(());
+            }
+            files::remove_dir(&store)?;
+            fs::rename(&staging, &store)?;
+            sync_dir(&self.path)
+        };
+        swap().map_err(io_error("replace", &store))
+    }
+
+    fn format(&self) -> Result<u32, DataDirError> {
+        let expected = EXPECTED_FORMAT;
         let (path, text) = self.read(FORMAT, expected)?;
         match text.trim_end().parse() {
-            Ok(FORMAT_VERSION) => Ok(()),
-            Ok(found @ FORMAT_VERSION..) => {
+            Ok(known @ FORMAT_LEGACY..=FORMAT_VERSION) => Ok(known),
+            Ok(found) if found > FORMAT_VERSION => {
                 Err(DataDirError::NewerFormat { path: self.path.clone(), found, known: FORMAT_VERSION })
             }
             Ok(found) => {
-                Err(DataDirError::OlderFormat { path: self.path.clone(), found, known: FORMAT_VERSION })
+                Err(DataDirError::OlderFormat { path: self.path.clone(), found, known: FORMAT_LEGACY })
             }
             Err(_) => Err(DataDirError::Garbage { path, expected }),
         }
@@ -263,8 +337,8 @@ impl DataDir {
         }
     }
 
-    /// Removes `CLEAN`. Returns whether it was there and its census was right.
-    fn consume_clean_marker(&self) -> Result<bool, DataDirError> {
+    /// Whether `CLEAN` is there and its census is right.
+    fn is_clean(&self) -> Result<bool, DataDirError> {
         let path = self.path.join(CLEAN);
         let marker = match fs::read(&path) {
             Ok(marker) => marker,
@@ -272,13 +346,19 @@ impl DataDir {
             Err(e) => return Err(io_error("read", &path)(e)),
         };
         let census = self.census().map_err(io_error("list the files in", &self.path))?;
-        fs::remove_file(&path).map_err(io_error("remove", &path))?;
-        sync_dir(&self.path).map_err(io_error("flush", &self.path))?;
-        Ok(census.is_some_and(|census| census.as_bytes() == marker))
+        Ok(census.as_bytes() == marker)
     }
 
-    /// Lists the identity of each file, one a line. Returns `None` if the system has no such metadata.
-    fn census(&self) -> io::Result<Option<String>> {
+    fn remove_clean_marker(&self) -> Result<(), DataDirError> {
+        let path = self.path.join(CLEAN);
+        match fs::remove_file(&path) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| sync_dir(&self.path)).map_err(io_error("remove", &path)),
+        }
+    }
+
+    /// Lists the identity of each file, one a line.
+    fn census(&self) -> io::Result<String> {
         let mut lines = Vec::new();
         let mut pending = vec![self.path.join(LOCK)];
         if self.store_path().try_exists()? {
@@ -286,7 +366,7 @@ impl DataDir {
         }
         while let Some(path) = pending.pop() {
             let metadata = fs::symlink_metadata(&path)?;
-            let Some(identity) = identity(&metadata) else { return Ok(None) };
+            let identity = identity(&metadata);
             // With relative paths, the directory can be moved.
             let name = path.strip_prefix(&self.path).unwrap_or(&path);
             lines.push(format!("{identity} {name:?}\n"));
@@ -297,7 +377,7 @@ impl DataDir {
             }
         }
         lines.sort();
-        Ok(Some(lines.concat()))
+        Ok(lines.concat())
     }
 
     fn read(&self, name: &str, expected: &'static str) -> Result<(PathBuf, String), DataDirError> {
@@ -311,18 +391,17 @@ impl DataDir {
         }
     }
 
-    /// Replaces a file. A crash leaves the old or the new one. The new one is durable when this returns.
     fn write(&self, name: &str, text: &str) -> Result<(), DataDirError> {
         let path = self.path.join(name);
-        let temporary = self.path.join(format!("{name}{TEMPORARY}"));
-        let write = || {
-            let mut file = File::create(&temporary)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            sync_dir(&self.path)
-        };
-        write().map_err(io_error("write", &path))
+        files::replace(&path, text.as_bytes()).map_err(io_error("write", &path))
+    }
+}
+
+/// Keeps other users out of a directory that is getting its data. Its owner may open it up again later.
+pub fn make_private(path: &Path) {
+    if let Err(error) = fs::set_permissions(path, Permissions::from_mode(0o700)) {
+        let path = path.display();
+        tracing::warn!(%path, %error, "cannot keep other users out of the data directory: do that with chmod 700");
     }
 }
 
@@ -332,13 +411,17 @@ fn check_only_leftovers(path: &Path) -> Result<(), DataDirError> {
     let entries = list().map_err(io_error("read", path))?;
     // `LOCK` is created first. Without it, the other files have nothing to do with DKVS.
     let has_lock = entries.iter().any(|entry| entry.file_name() == LOCK);
+    if has_lock && exists(&path.join(STORE))? && !exists(&path.join(FORMAT))? {
+        return Err(DataDirError::Garbage { path: path.join(FORMAT), expected: EXPECTED_FORMAT });
+    }
     for entry in entries {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_leftover = match name.strip_suffix(TEMPORARY).unwrap_or(&name) {
             // Other programs use a file of this name too, but theirs is not empty.
             LOCK => entry.metadata().map_err(io_error("read", path))?.len() == 0,
             // `FORMAT` may be complete, because another process may be creating the directory right now.
-            OWNER | FORMAT => has_lock,
+            OWNER | FORMAT | STAGING => has_lock,
+            LOST_AND_FOUND => true,
             _ => false,
         };
         if !is_leftover {
@@ -360,56 +443,10 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-/// Creates the directory `path`, with all missing parents. They are durable when this returns.
-pub fn create_dir(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    match fs::create_dir(path) {
-        Ok(()) => {}
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or(e)?;
-            create_dir(parent)?;
-            fs::create_dir(path)?;
-        }
-        Err(_) if path.is_dir() => {}
-        Err(e) => return Err(e),
-    }
-    sync_parent(path)
-}
-
-/// Makes the entry of `path` in the directory above it durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => sync_dir(Path::new(".")),
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
-}
-
-/// Makes the entries of a directory durable, so that created, renamed and removed files survive a power cut.
-#[cfg(unix)]
-pub fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-/// Other systems have no such call. The entries are as durable as the system makes them.
-#[cfg(not(unix))]
-pub fn sync_dir(_path: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 /// Describes a file so that no copy of it, and no changed version, has the same description.
-#[cfg(unix)]
-fn identity(metadata: &fs::Metadata) -> Option<String> {
-    use std::os::unix::fs::MetadataExt;
+fn identity(metadata: &fs::Metadata) -> String {
     let (device, inode) = (metadata.dev(), metadata.ino());
-    Some(format!("{device} {inode} {}.{:09}", metadata.ctime(), metadata.ctime_nsec()))
-}
-
-#[cfg(not(unix))]
-fn identity(_metadata: &fs::Metadata) -> Option<String> {
-    None
+    format!("{device} {inode} {}.{:09}", metadata.ctime(), metadata.ctime_nsec())
 }
 
 fn exists(path: &Path) -> Result<bool, DataDirError> {

@@ -1,182 +1,107 @@
-//! The store on disk: a log for commits, and behind it an engine for everything else.
+//! The store on disk: a WAL for commits, and behind it an engine for everything else.
 //!
 //! ```text
-//!   caller        commit ──> log ──────────────────────────────────> done, if it needs no sync
-//!   sync thread                └──> sync ──────────────────────────> done
-//!   read thread        └──> writes, sorted; runs the closures of Store::read on them and on the tables
-//!   move thread   a full log's writes ──> tables of the engine; then the log is deleted
+//!   caller         commit ──> WAL ─────────────────────────────────> done, if it needs no sync     [writer]
+//!   sync thread                └──> fdatasync ─────────────────────> done                          [wal::sync]
+//!   read thread                └──> memtable; runs the closures of Store::read                     [reader]
+//!   flush thread                      └──> tables and blob files; then the segment is deleted      [flush]
+//!   2 compaction threads                     └──> fewer tables, less garbage                       [engine]
+//!   watchdog       once a second                                                                   [watchdog]
 //! ```
-//! A commit is one system call of its caller: `write`. It returns when the operating system has the bytes. If
-//! the caller wants more, the sync thread calls `fdatasync`, once for all commits that wait.
+//! A commit is one system call of its caller, which returns when the kernel has the bytes. The read thread reads
+//! them back: in portions, and before it reads anything else. So a commit's memory is free again at its end.
 //!
-//! The read thread reads the log: in portions, and before it reads anything else. So a commit's memory is
-//! free again at its end.
-//!
-//! The engine may sleep in any call, so callers never touch it. If it lags behind, commits wait in the sync
-//! thread.
+//! The engine may wait for the disk in any call, so callers never touch it. If it lags behind, commits are slowed by
+//! [backpressure](crate::backpressure).
 
 use crate::{
-    Batch, Durability, Store, StoreError,
+    Batch, Durability, Store, StoreError, Usage,
     condition::Condition,
     contents::DiskContents,
-    engine::Engine,
-    log::{self, Left, Log, Tail},
-    moving::{Full, Reading, Step, move_all, take_steps},
-    sync::{Sync, Syncer},
-    sync_dir,
-    writes::Writes,
+    engine::{
+        Engine,
+        blob_gc::BlobGc,
+        budget::Planner,
+        compaction,
+        manifest::{self, Manifest},
+    },
+    files,
+    flush::{Flusher, Full},
+    reader::{self, Reading, Step},
+    wal::{
+        self,
+        mark::SyncMark,
+        recovery::{Recovered, Wal, recover},
+        sync::Syncer,
+    },
+    watchdog::{Watchdog, measure},
+    writer::{SharedWriter, Writer},
 };
 use std::{
-    collections::VecDeque,
-    fs, io,
+    fs::{File, TryLockError},
+    io,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering, mpsc},
-    thread,
+    sync::{Arc, atomic::Ordering, mpsc},
+    thread::{self, JoinHandle},
     time::Duration,
 };
 use tokio::sync::{oneshot, watch};
 
-/// A log that is too long is closed, so that its writes can move into the engine. Its writes also take memory
-/// until then, about twice this much with small values.
-const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
-
-/// The read thread follows the log in portions of this size. Each portion wakes it, and takes about a
-/// millisecond.
-const PORTION_BYTES: u64 = 256 * 1024;
+const FIRST_COMMIT: u64 = 1;
 
 /// An operator's choices about a [`DiskStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskConfig {
-    /// Memory for blocks of tables that were read. The system's page cache already saves disk reads; this
+    /// Memory for blocks of tables that were read. The kernel's page cache already saves disk reads; this
     /// cache saves the decoding of hot blocks. Default 32 MiB.
     pub cache_bytes_max: u64,
     /// `Interval` commits are on the disk after at most this time. Default 100 ms: ten syncs a second do not
     /// wear out a disk.
     pub flush_interval: Duration,
-    /// The length of a full log. More logs take more memory, and more time to open after a crash. Shorter ones
+    /// The length of a full WAL segment. Longer ones take more memory, and more time to open. Shorter ones
     /// make the engine merge its tables more often. Default 16 MiB.
     pub log_bytes_max: u64,
+    /// A segment that is not full is flushed after this time, so that its deletions free space. Default 15 s.
+    pub log_age_max: Duration,
+    /// The free space below which the caller writes no new data. The store keeps less garbage as it comes near.
+    pub free_bytes_min: u64,
 }
 
 impl Default for DiskConfig {
     fn default() -> Self {
         Self {
-            cache_bytes_max: 32 * 1024 * 1024,
+            cache_bytes_max: 32 << 20,
             flush_interval: Duration::from_millis(100),
-            log_bytes_max: LOG_BYTES_MAX,
+            log_bytes_max: 16 << 20,
+            log_age_max: Duration::from_secs(15),
+            free_bytes_min: 0,
         }
     }
 }
 
 /// An ordered map of bytes in a directory; see [`Store`].
 pub struct DiskStore {
-    dir: Arc<Path>,
-    /// `None` once closed. The threads then finish their work and end.
-    writer: Mutex<Option<Box<Writer>>>,
+    dir: PathBuf,
+    writer: Arc<SharedWriter>,
     condition: Arc<Condition>,
     /// The result of closing, once all threads have ended.
     end: watch::Receiver<Option<Result<(), StoreError>>>,
-    /// The thread that ends last.
-    last: Option<thread::JoinHandle<()>>,
+    /// The thread that waits for all others.
+    last: Option<JoinHandle<()>>,
 }
 
-/// The callers' side: appends commits to the log.
-struct Writer {
-    log: Log,
-    log_bytes_max: u64,
+/// What the background threads share.
+struct Background {
+    engine: Arc<Engine>,
+    planner: Planner,
+    mark: Arc<SyncMark>,
+    writer: Arc<SharedWriter>,
     condition: Arc<Condition>,
-    /// The numbers of the last commit that began, of the last one that the sync thread has to answer, and of
-    /// the last one whose caller knows that it is done.
-    begun: u64,
-    asked: u64,
-    done: u64,
-    /// Steps for the read thread that wait for the end of a commit.
-    waiting: VecDeque<(u64, Step)>,
-    /// Steps that the read thread may take now.
-    ready: Vec<Step>,
-    /// How far the read thread has been told to follow the log.
-    followed: u64,
-    readings: mpsc::Sender<Vec<Step>>,
-    syncs: mpsc::Sender<Sync>,
-}
-
-/// A commit's number, and where its end is told if it is not done yet.
-type Begun = (u64, Option<oneshot::Receiver<Result<(), StoreError>>>);
-
-impl Writer {
-    /// Writes a batch to the log.
-    fn begin(&mut self, batch: Batch, durability: Durability) -> Result<Begun, StoreError> {
-        let condition = Arc::clone(&self.condition);
-        condition.guarded("a commit", || {
-            let write_error = |log: &Log| {
-                let path = log.path.clone();
-                move |e| StoreError::io("write to", path, e)
-            };
-            if self.log.len >= self.log_bytes_max {
-                let full = self.log.roll().map_err(write_error(&self.log))?;
-                self.has_new_log(full.path);
-            }
-            if !batch.is_empty() {
-                self.log.append(&batch).map_err(write_error(&self.log))?;
-            }
-            Ok(())
-        })?;
-        self.begun += 1;
-        self.waiting.push_back((self.begun, Step::Follow(self.log.len)));
-        if durability == Durability::Interval && !self.condition.is_unsynced.swap(true, Ordering::SeqCst) {
-            let _ = self.syncs.send(Sync::Soon);
-        }
-        // Commits end in the order in which they began.
-        let is_done =
-            durability < Durability::Fsync && self.asked <= self.done && !self.condition.is_behind();
-        if is_done {
-            return Ok((self.begun, None));
-        }
-        self.asked = self.begun;
-        let (answer, answered) = oneshot::channel();
-        let _ = self.syncs.send(Sync::Answer { needs_sync: durability == Durability::Fsync, answer });
-        Ok((self.begun, Some(answered)))
-    }
-
-    /// The log was full, and a new one has taken its place.
-    fn has_new_log(&mut self, full: PathBuf) {
-        let log = self.log.path.clone();
-        let _ = self.syncs.send(Sync::Next { log: Arc::clone(&self.log.file), path: log.clone() });
-        self.waiting.push_back((self.begun, Step::Next { log, full, done: self.readings.clone() }));
-    }
-
-    /// The caller of a commit knows that it is done: readers see it from now on.
-    fn end(&mut self, commit: u64) {
-        self.done = self.done.max(commit);
-        let done = self.waiting.partition_point(|(commit, _)| *commit <= self.done);
-        for (_, step) in self.waiting.drain(..done) {
-            match (&step, self.ready.last_mut()) {
-                (Step::Follow(len), Some(Step::Follow(last))) => *last = *len,
-                _ => self.ready.push(step),
-            }
-        }
-        let is_far = matches!(self.ready[..], [Step::Follow(len)] if len - self.followed >= PORTION_BYTES);
-        if is_far || self.ready.len() > 1 {
-            let _ = self.take_steps(None);
-        }
-    }
-
-    /// Makes the read thread take all steps that it may take.
-    fn take_steps(&mut self, last: Option<Step>) -> Result<(), StoreError> {
-        match self.ready.last() {
-            Some(Step::Follow(len)) => self.followed = *len,
-            // The next log has not been read at all.
-            Some(_) => self.followed = 0,
-            None => {}
-        }
-        self.ready.extend(last);
-        self.readings.send(std::mem::take(&mut self.ready)).map_err(|_| StoreError::Closed)
-    }
 }
 
 impl DiskStore {
-    /// Opens the store in `dir`, or creates it there, and reads its logs.
+    /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one.
     ///
     /// This blocks. The store needs `dir` for itself; [`DataDir`](crate::DataDir) makes sure that it is the
     /// right directory.
@@ -184,89 +109,46 @@ impl DiskStore {
     /// # Errors
     /// [`StoreError::InUse`], [`StoreError::Corrupt`] or [`StoreError::Io`].
     pub fn open(dir: &Path, config: &DiskConfig) -> Result<Self, StoreError> {
-        let (engine_dir, log_dir) = (dir.join("engine"), dir.join("log"));
-        if !engine_dir.exists() {
-            create_log(&engine_dir, &log_dir)?;
+        files::create_dir(dir).map_err(|e| StoreError::io("create", dir, e))?;
+        let lock = lock(dir)?;
+        if files::names(dir)?.is_empty() {
+            create(dir)?;
         }
-        // The engine looks whether another process uses the directory.
-        let engine = in_background(|| Engine::open(&engine_dir, config.cache_bytes_max))?;
-        let mut logs = log::read_all(&log_dir)?;
-        let Some(last) = logs.pop() else {
-            return Err(StoreError::Corrupt {
-                what: "opening",
-                path: log_dir,
-                detail: "it has no logs".into(),
-            });
-        };
+        let manifest = Manifest::read(dir)?;
+        // Recovery deletes files on the word of this manifest, so a power cut must not bring back an older one.
+        lock.sync_all().map_err(|e| StoreError::io("sync", dir, e))?;
+        let mark = SyncMark::open(&dir.join(wal::DIR))?;
+        let wal = recover(&dir.join(wal::DIR), manifest.next_commit, &mark)?;
+        let engine = Engine::open(dir, &manifest, config.cache_bytes_max)?;
 
-        let condition = Arc::new(Condition::default());
-        let mut contents = DiskContents {
-            recent: writes(last.batches),
-            full: VecDeque::new(),
-            tables: engine.tables(),
-            failure: None,
-        };
-        let followed = last.log.len;
-        let tail = Tail::open(last.log.path.clone(), followed)?;
-        let (readings, steps) = mpsc::channel();
-        let (moves, full_logs) = mpsc::channel();
-        for Left { log, batches } in logs {
-            let writes = Arc::new(writes(batches));
-            contents.full.push_back(Arc::clone(&writes));
-            condition.full_logs.fetch_add(1, Ordering::Relaxed);
-            let _ = moves.send(Full { writes, log: log.path, done: readings.clone() });
-        }
-        let (syncs, requests) = mpsc::channel();
-        let syncer = Syncer {
-            requests,
-            log: Arc::clone(&last.log.file),
-            condition: Arc::clone(&condition),
-            flush_interval: config.flush_interval,
-            due: None,
-        };
         let (ended, end) = watch::channel(None);
-        let start = |name: &str, work: Box<dyn FnOnce() + Send>| {
-            let thread = thread::Builder::new().name(name.into()).spawn(work);
-            thread.map_err(|e| StoreError::io("start the threads of", dir, e))
+        let mut store =
+            Self { dir: dir.into(), writer: Arc::default(), condition: Arc::default(), end, last: None };
+        let background = Background {
+            engine: Arc::new(engine),
+            // A store that flushes only because its segments get old is quiet.
+            planner: Planner::new(dir.into(), config.free_bytes_min, config.log_age_max * 2 / 3),
+            mark: Arc::new(mark),
+            writer: Arc::clone(&store.writer),
+            condition: Arc::clone(&store.condition),
         };
-        let sync_thread = start("dkvs-sync", Box::new(move || syncer.run()))?;
-        let of_reader = Arc::clone(&condition);
-        start("dkvs-read", Box::new(move || take_steps(steps, tail, contents, moves, &of_reader)))?;
-        let of_mover = Arc::clone(&condition);
-        let moving = move || {
-            give_way();
-            move_all(engine, full_logs, &of_mover);
-            // The thread reports its own panic, and its callers get an error.
-            let _ = sync_thread.join();
-            ended.send_replace(Some(of_mover.check()));
+        let failed = |e| StoreError::io("start the threads of", dir, e);
+        let threads = Arc::new(background).start(wal, manifest, config).map_err(failed)?;
+        let condition = Arc::clone(&store.condition);
+        let wait = move || {
+            // A thread reports its own panic.
+            let has_panicked = threads.into_iter().filter_map(|thread| thread.join().err()).count() > 0;
+            // A child process that is being started shares the descriptor, so closing it is not enough.
+            let _ = lock.unlock();
+            ended.send_replace(Some(if has_panicked { Err(thread_is_gone()) } else { condition.check() }));
         };
-        let last_thread = start("dkvs-move", Box::new(moving))?;
-        let writer = Writer {
-            log: last.log,
-            // A log without commits is never full: the next one would have its name.
-            log_bytes_max: config.log_bytes_max.max(log::EMPTY_LEN + 1),
-            condition: Arc::clone(&condition),
-            begun: 0,
-            asked: 0,
-            done: 0,
-            waiting: VecDeque::new(),
-            ready: Vec::new(),
-            followed,
-            readings,
-            syncs,
-        };
-        Ok(Self {
-            dir: dir.into(),
-            writer: Mutex::new(Some(Box::new(writer))),
-            condition,
-            end,
-            last: Some(last_thread),
-        })
+        store.last = Some(spawn("dkvs-close", wait).map_err(failed)?);
+        Ok(store)
     }
 
     /// A copy of the contents that [`Store::read`] would use now, for tools and tests. This blocks.
     ///
-    /// The engine keeps using its directory until the copy is dropped, so drop it before you close the store.
+    /// Use it before the next commit and before the store closes: later it may show a mix of states.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -277,66 +159,118 @@ impl DiskStore {
     }
 
     fn begin_reading(&self, reading: Reading) -> Result<(), StoreError> {
-        let mut writer = self.lock();
-        let writer = writer.as_mut().ok_or(StoreError::Closed)?;
-        writer.take_steps(Some(Step::Read(reading)))
+        self.writer.lock().as_mut().ok_or(StoreError::Closed)?.take_steps(Some(Step::Read(reading)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Box<Writer>>> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    fn begin_closing(&self) {
+        self.writer.lock().take();
+        self.condition.close();
     }
 }
 
-/// Has the system prefer all other threads to this one, and to those that it starts.
-///
-/// Compactions take hundreds of milliseconds of processor time. Servers that hold the same keys begin them together, and
-/// without this, requests wait for a processor.
-fn give_way() {
-    /// The lowest priority is 19, and that of requests is 0.
-    const PRIORITY: i32 = 10;
-    // Elsewhere the call is about the whole process.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::setpriority_process(None, PRIORITY);
+/// Creates an empty store in an empty directory.
+pub(crate) fn create(dir: &Path) -> Result<(), StoreError> {
+    let wal_dir = dir.join(wal::DIR);
+    let created = files::create_dir(&wal_dir).and_then(|()| SyncMark::create(&wal_dir, FIRST_COMMIT));
+    created.map_err(|e| StoreError::io("create", &wal_dir, e))?;
+    Engine::create(dir, FIRST_COMMIT)
 }
 
-/// Does some work on a thread that [gives way](give_way).
-fn in_background<A: Send>(work: impl FnOnce() -> A + Send) -> A {
-    let work = || {
-        give_way();
-        work()
-    };
-    thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|panic| resume_unwind(panic))
+/// Whether `dir` has a store of this format, whole or not.
+pub(crate) fn has_manifest(dir: &Path) -> io::Result<bool> {
+    dir.join(manifest::NAME).try_exists()
 }
 
-/// Makes the first log of a new store.
-fn create_log(engine_dir: &Path, log_dir: &Path) -> Result<(), StoreError> {
-    let create = || -> io::Result<bool> {
-        fs::create_dir_all(log_dir)?;
-        for entry in fs::read_dir(log_dir)? {
-            let entry = entry?;
-            if entry.metadata()?.len() > log::EMPTY_LEN {
-                return Ok(false);
-            }
-            fs::remove_file(entry.path())?;
+fn lock(dir: &Path) -> Result<File, StoreError> {
+    let file = File::open(dir).map_err(|e| StoreError::io("open", dir, e))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(StoreError::InUse { path: dir.into() }),
+        Err(TryLockError::Error(e)) => Err(StoreError::io("lock", dir, e)),
+    }
+}
+
+impl Background {
+    /// Starts the threads, and opens the store for commits.
+    fn start(
+        self: Arc<Self>,
+        wal: Wal,
+        manifest: Manifest,
+        config: &DiskConfig,
+    ) -> io::Result<Vec<JoinHandle<()>>> {
+        let Self { engine, mark, condition, .. } = &*self;
+        let ((readings, steps), (flushes, segments)) = (mpsc::channel(), mpsc::channel());
+        let Wal { full, active: Recovered { segment: active, memtable } } = wal;
+        let mut contents =
+            DiskContents { active: memtable, full: [].into(), engine: Arc::clone(engine), failure: None };
+        condition.wal_bytes.fetch_add(active.len(), Ordering::Relaxed);
+        for Recovered { segment, memtable } in full {
+            let memtable = Arc::new(memtable);
+            contents.full.push_back(Arc::clone(&memtable));
+            condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
+            condition.backpressure.segment_is_full();
+            let _ = flushes.send(Full { segment, memtable, flushed: readings.clone() });
         }
-        let log = Log::create(log_dir, 1)?;
-        log::start(&log.path)?;
-        log.file.sync_all()?;
-        sync_dir(log_dir)?;
-        log_dir.parent().map_or(Ok(()), sync_dir)?;
-        Ok(true)
-    };
-    if create().map_err(|e| StoreError::io("create", log_dir, e))? {
-        return Ok(());
+        measure(engine, condition);
+
+        let (wal_dir, (syncs, requests)) = (engine.dir.join(wal::DIR), mpsc::channel());
+        let (segment, opened) = (Arc::clone(&active), File::open(&wal_dir)?);
+        let syncer =
+            Syncer::new(segment, opened, Arc::clone(mark), Arc::clone(condition), config.flush_interval);
+        let (followed, segment_age_max) = ((Arc::clone(&active), active.len()), config.log_age_max);
+        let writer =
+            Writer::new((wal_dir, active), config.log_bytes_max, Arc::clone(condition), readings, syncs);
+        *self.writer.lock() = Some(writer);
+        let compact = |name, step| {
+            self.spawn(name, move |Self { engine, planner, condition, .. }| {
+                give_way();
+                compaction::run(engine, planner, condition, step);
+            })
+        };
+        Ok(vec![
+            spawn("dkvs-sync", move || syncer.run(&requests))?,
+            self.spawn("dkvs-read", move |this| {
+                reader::run(steps, followed, contents, flushes, &this.condition)
+            })?,
+            self.spawn("dkvs-flush", move |Self { engine, planner, mark, condition, .. }| {
+                give_way();
+                let gc = BlobGc::default();
+                Flusher { engine, manifest, planner, mark, condition, gc, is_told: false }.run(&segments);
+            })?,
+            compact("dkvs-level", compaction::levelled)?,
+            compact("dkvs-major", compaction::major)?,
+            self.spawn("dkvs-watchdog", move |Self { engine, writer, mark, condition, .. }| {
+                Watchdog { engine, writer, mark, condition, segment_age_max }.run();
+            })?,
+        ])
     }
-    let detail = "it is gone, but there are writes in the log beside it".into();
-    Err(StoreError::Corrupt { what: "opening", path: engine_dir.into(), detail })
+
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        work: impl FnOnce(&Self) + Send + 'static,
+    ) -> io::Result<JoinHandle<()>> {
+        let this = Arc::clone(self);
+        spawn(name, move || work(&this))
+    }
 }
 
-fn writes(batches: Vec<Batch>) -> Writes {
-    let mut writes = Writes::default();
-    batches.into_iter().for_each(|batch| writes.apply(batch));
-    writes
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name(name.into()).spawn(work)
+}
+
+/// Has the kernel prefer all other threads to this one.
+///
+/// Compactions take hundreds of milliseconds of CPU time. Servers that hold the same keys begin them together, and
+/// without this, requests wait for a core.
+fn give_way() {
+    // The lowest priority is 19, and that of requests is 0. Outside Linux the call is about the whole process.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::setpriority_process(None, 10);
+}
+
+fn thread_is_gone() -> StoreError {
+    StoreError::Poisoned { reason: "a thread of the store ended unexpectedly".into() }
 }
 
 impl std::fmt::Debug for DiskStore {
@@ -368,12 +302,14 @@ impl Store for DiskStore {
 
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         batch.check()?;
-        let (commit, answered) = self.lock().as_mut().ok_or(StoreError::Closed)?.begin(batch, durability)?;
+        let (commit, answered) =
+            self.writer.lock().as_mut().ok_or(StoreError::Closed)?.begin(&batch, durability)?;
+        drop(batch);
         if let Some(answered) = answered {
             let is_gone = |_| StoreError::Unknown { reason: "the sync thread ended unexpectedly".into() };
             answered.await.map_err(is_gone)??;
         }
-        if let Some(writer) = &mut *self.lock() {
+        if let Some(writer) = &mut *self.writer.lock() {
             writer.end(commit);
         }
         Ok(())
@@ -384,14 +320,18 @@ impl Store for DiskStore {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        free_bytes(&self.dir)
+        files::free_bytes(&self.dir)
+    }
+
+    fn usage(&self) -> Option<&Arc<Usage>> {
+        Some(&self.condition.usage)
     }
 
     async fn close(&self) -> Result<(), StoreError> {
-        self.lock().take();
+        self.begin_closing();
         match self.end.clone().wait_for(Option::is_some).await {
             Ok(result) => result.clone().unwrap_or(Ok(())),
-            Err(_) => Err(StoreError::Poisoned { reason: "a thread of the store ended unexpectedly".into() }),
+            Err(_) => Err(thread_is_gone()),
         }
     }
 }
@@ -399,7 +339,7 @@ impl Store for DiskStore {
 impl Drop for DiskStore {
     /// Closes the store if its owner did not, and waits for that.
     fn drop(&mut self) {
-        self.lock().take();
+        self.begin_closing();
         if let Some(thread) = self.last.take() {
             // The thread has reported its own panic.
             let _ = thread.join();
@@ -407,24 +347,14 @@ impl Drop for DiskStore {
     }
 }
 
-/// The bytes that a process without privileges may still write to the file system of `dir`.
-#[cfg(unix)]
-fn free_bytes(dir: &Path) -> Option<u64> {
-    let stat = rustix::fs::statvfs(dir).ok()?;
-    Some(stat.f_bavail.saturating_mul(stat.f_frsize))
-}
-
-/// Other systems are not asked.
-#[cfg(not(unix))]
-fn free_bytes(_dir: &Path) -> Option<u64> {
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Keyspace;
-    use std::{fs::File, time::Instant};
+    use crate::{
+        Keyspace,
+        wal::{Segment, sync::Sync},
+    };
+    use std::time::Instant;
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -440,15 +370,16 @@ mod tests {
 
     /// Makes all writes to the log fail, and syncs as well if `with_syncs`.
     fn break_log(store: &DiskStore, with_syncs: bool) {
-        let mut writer = store.lock();
+        let mut writer = store.writer.lock();
         let writer = writer.as_mut().unwrap();
         // Nobody can write to the reading end of a pipe, and no pipe can be synced.
         let (pipe, _) = io::pipe().unwrap();
-        let broken = Arc::new(File::from(std::os::fd::OwnedFd::from(pipe)));
+        let (pipe, active) = (File::from(std::os::fd::OwnedFd::from(pipe)), &writer.segment);
+        let broken = Segment::new(pipe, active.path.clone(), active.next(), active.len());
         if with_syncs {
-            writer.syncs.send(Sync::Next { log: broken, path: writer.log.path.clone() }).unwrap();
+            writer.syncs.send(Sync::Next(broken)).unwrap();
         } else {
-            writer.log.file = broken;
+            writer.segment = broken;
         }
     }
 

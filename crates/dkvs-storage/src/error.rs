@@ -2,7 +2,12 @@
 //!
 //! Errors are cheap to clone, because the store keeps some of them: every `close` returns the same result.
 
-use std::{io, path::PathBuf, sync::Arc};
+use rustix::io::Errno;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Why a [`Store`](crate::Store) failed or refused.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -70,5 +75,44 @@ pub enum StoreError {
 impl StoreError {
     pub(crate) fn io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self::Io { what, path: path.into(), source: Arc::new(source) }
+    }
+
+    pub(crate) fn corrupt(what: &'static str, path: impl Into<PathBuf>, detail: impl ToString) -> Self {
+        Self::Corrupt { what, path: path.into(), detail: detail.to_string().into() }
+    }
+
+    /// Translates the error of a read. Data that is gone, or that the disk does not return, is as lost as data with
+    /// a wrong checksum: only the other replicas still have it.
+    pub(crate) fn of_read(path: &Path, source: io::Error) -> Self {
+        let is_missing = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+        if is_missing || Errno::from_io_error(&source) == Some(Errno::IO) {
+            return Self::corrupt("reading", path, source);
+        }
+        Self::io("read", path, source)
+    }
+
+    /// Whether space or descriptors have run out.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        let Self::Io { source, .. } = self else { return false };
+        matches!(
+            Errno::from_io_error(source),
+            Some(Errno::NOSPC | Errno::DQUOT | Errno::MFILE | Errno::NFILE)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_disk_does_not_give_back_is_corrupt_and_a_lack_of_descriptors_is_not() {
+        let of_read = |errno: Errno| StoreError::of_read(Path::new("data"), errno.into());
+        for errno in [Errno::IO, Errno::NOENT] {
+            assert!(matches!(of_read(errno), StoreError::Corrupt { .. }), "{errno}");
+        }
+        assert!(of_read(Errno::MFILE).is_shortage());
+        assert!(!StoreError::io("write to", "data", Errno::IO.into()).is_shortage());
     }
 }

@@ -25,11 +25,11 @@
 //! - After a failed write the store refuses all further writes ([`StoreError::Poisoned`]) until it is opened
 //!   again. Any part of the failed write may be on the disk, and a later success would hide that.
 //!   Reads go on.
+//! - A store on disk opens with all that was synced, or not at all.
 //!
-//! It leaves out versions, partitions, expiry, and checksums of values. Keys and values are bytes; a
-//! record that must detect damage carries its own checksum. The store reserves no space: a commit that finds
-//! the disk full poisons the store like any failed write, so the server checks [`Store::free_bytes`] before
-//! it writes.
+//! It leaves out versions, partitions and expiry: keys and values are bytes. A commit that finds the disk full
+//! poisons the store like any failed write. So the server checks [`Store::free_bytes`] before it writes, and leaves
+//! [`Usage::reserved_bytes`] free.
 
 mod error;
 
@@ -37,32 +37,47 @@ mod batch;
 
 mod memory;
 
-mod log;
-
-mod writes;
-
-mod engine;
-
-mod fjall_check;
-
-mod contents;
-
-mod condition;
-
-mod sync;
-
-mod moving;
-
-mod disk_store;
+mod usage;
 
 mod data_dir;
 
+mod disk_store;
+
+mod writer;
+
+mod wal;
+
+mod reader;
+
+mod memtable;
+
+mod contents;
+
+mod merge;
+
+mod flush;
+
+mod backpressure;
+
+mod engine;
+
+mod watchdog;
+
+mod condition;
+
+mod files;
+
+mod legacy;
+
 pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};
 pub use contents::DiskContents;
-pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, Start, create_dir, sync_dir};
+pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, Start, make_private};
 pub use disk_store::{DiskConfig, DiskStore};
 pub use error::StoreError;
+pub use files::{LOST_AND_FOUND, create_dir, sync_dir};
+pub use legacy::{LegacyLayout, LegacyStore};
 pub use memory::MemoryStore;
+pub use usage::Usage;
 
 use bytes::Bytes;
 use std::{future::Future, sync::Arc};
@@ -78,11 +93,13 @@ pub enum Keyspace {
     Hints,
     /// The places of records that hold only tombstones.
     Tombstones,
+    /// The places of records with values that expire, in the order of their times.
+    Expiries,
 }
 
 impl Keyspace {
     /// Every keyspace, in order. A store opens all of them.
-    pub const ALL: [Self; 4] = [Self::Records, Self::Meta, Self::Hints, Self::Tombstones];
+    pub const ALL: [Self; 5] = [Self::Records, Self::Meta, Self::Hints, Self::Tombstones, Self::Expiries];
 
     /// The keyspace's name on disk. A new name would orphan the data under the old one.
     #[must_use]
@@ -92,6 +109,7 @@ impl Keyspace {
             Self::Meta => "meta",
             Self::Hints => "hints",
             Self::Tombstones => "tombstones",
+            Self::Expiries => "expiries",
         }
     }
 
@@ -102,6 +120,7 @@ impl Keyspace {
             Self::Meta => 1,
             Self::Hints => 2,
             Self::Tombstones => 3,
+            Self::Expiries => 4,
         }
     }
 }
@@ -136,6 +155,26 @@ impl ScanLimit {
     }
 }
 
+/// A [`Head`] has at least this many bytes of its value.
+pub const HEAD_LEN: usize = 256;
+
+/// The beginning of a value. A store reads it without the rest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// The first [`HEAD_LEN`] bytes or more, or the whole value.
+    pub bytes: Bytes,
+    /// The length of the whole value.
+    pub len: usize,
+}
+
+impl Head {
+    /// Whether it is the whole value.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.bytes.len() == self.len
+    }
+}
+
 /// Everything a store holds at one moment. Reading may wait for the disk.
 pub trait Contents {
     /// The value of `key`, or `None`.
@@ -155,6 +194,20 @@ pub trait Contents {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
+
+    /// As [`scan`](Self::scan), without the cost of long values. The limit counts only the bytes that are returned.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get). Damage in the rest of a value is not noticed.
+    fn scan_heads(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        let page = self.scan(keyspace, after, limit)?;
+        Ok(page.into_iter().map(|(key, bytes)| (key, Head { len: bytes.len(), bytes })).collect())
+    }
 }
 
 /// An ordered, durable map per [`Keyspace`], written in atomic batches.
@@ -196,6 +249,11 @@ pub trait Store: Send + Sync + 'static {
     /// call into the system: not for every request.
     fn free_bytes(&self) -> Option<u64>;
 
+    /// The numbers of a store that has a disk.
+    fn usage(&self) -> Option<&Arc<Usage>> {
+        None
+    }
+
     /// Finishes the reads and commits under way, syncs everything to the disk, and stops the store's threads.
     ///
     /// Closing twice is fine. After an error some accepted writes may not be on the disk: the stop was not
@@ -228,6 +286,10 @@ impl<S: Store> Store for Arc<S> {
 
     fn free_bytes(&self) -> Option<u64> {
         S::free_bytes(self)
+    }
+
+    fn usage(&self) -> Option<&Arc<Usage>> {
+        S::usage(self)
     }
 
     fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send {

@@ -20,6 +20,7 @@
 use bytes::Bytes;
 use dkvs_core::entry::Entry;
 use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::hlc::WallMs;
 use dkvs_core::record::Record;
 use dkvs_core::version::{Actor, Dot};
 use dkvs_proto::record::{self, RecordError};
@@ -113,6 +114,13 @@ impl Stored {
         !self.is_nothing() && record::has_expiry(&self.0[record_start(self.flags())..])
     }
 
+    /// When the first of its values expires. Those that have lost their bytes do not count.
+    pub(crate) fn next_expiry(&self) -> Option<WallMs> {
+        let record = self.has_expiry().then(|| self.entry().record)?;
+        let values = record.siblings().iter().filter(|sibling| sibling.write.body.value().is_some());
+        values.filter_map(|sibling| sibling.write.expires).min()
+    }
+
     /// Two servers hold the same record of the key exactly when their fingerprints are equal.
     pub fn fingerprint(&self) -> EntryHash {
         let fingerprint = self.0.get(2..).and_then(|rest| rest.first_chunk());
@@ -156,6 +164,13 @@ impl Stored {
 fn record_start(flags: u8) -> usize {
     let len = |flag, len| if flags & flag == 0 { 0 } else { len };
     HEAD_LEN + len(HAS_OWN, OWN_LEN) + len(HAS_COPIES, COPIES_LEN) + CRC_LEN
+}
+
+/// Makes an entry's *outline* from the beginning of its bytes: the same entry, fingerprint included, but with an empty
+/// value. `None` if that takes more of it; see [`record::without_value`].
+pub(crate) fn outline(start: &[u8]) -> Option<Bytes> {
+    let (head, record) = start.split_at_checked(record_start(*start.get(1)?))?;
+    Some([head, &record::without_value(record)?].concat().into())
 }
 
 /// Reads [`Entry::copies`] from the bytes of an entry.
@@ -239,6 +254,29 @@ mod tests {
         }
         let nothing = Stored::new(b"k", &Entry::default(), ODD);
         assert_eq!((nothing.entry(), nothing.fingerprint()), (Entry::default(), EntryHash::ZERO));
+    }
+
+    #[test]
+    fn an_outline_is_the_entry_without_its_value() {
+        let with = |value: Vec<u8>| {
+            let mut sibling = entry().record.siblings()[0].clone();
+            (sibling.write.body, sibling.write.expires) =
+                (dkvs_core::record::Body::Value(value.into()), Some(77));
+            Entry { record: Record::from_parts(entry().record.vv().clone(), [sibling]).unwrap(), ..entry() }
+        };
+        let whole = Stored::new(b"k", &with(vec![1; 5_000]), ODD);
+        let short = Stored::read(outline(&whole.bytes()[..dkvs_storage::HEAD_LEN]).unwrap()).unwrap();
+        assert_eq!((short.entry(), short.fingerprint()), (with(Vec::new()), whole.fingerprint()));
+        assert_eq!(short.next_expiry(), Some(77));
+        assert_eq!(outline(&whole.bytes()[..100]), None);
+
+        let mut siblings = with(vec![1; 5_000]);
+        siblings.record.merge(&Record::initial(b"k", Bytes::from_static(b"other")));
+        assert_eq!(
+            outline(Stored::new(b"k", &siblings, ODD).bytes()),
+            None,
+            "the second one is out of reach"
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! ```text
 //!   records/     partition, key           an entry: the record, and this server's notes about it  [entry]
 //!   tombstones/  partition, key           nothing: marks records that hold nothing but tombstones
+//!   expiries/    time, partition, key     the entry's length: marks records with a value that expires  [expiry]
 //!   hints/       target, partition, key   a record that another server has missed                 [hint]
 //!   meta/        a name                   facts about the server                                  [note]
 //! ```
@@ -15,7 +16,11 @@
 
 pub(crate) mod entry;
 
+pub(crate) mod expiry;
+
 pub(crate) mod hint;
+
+pub(crate) mod legacy;
 
 pub(crate) mod note;
 

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 use dkvs_core::position::Partition;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
+use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
+use super::entry::outline;
 use super::{partition_at, start_of};
 
 /// The reason why bytes on the disk cannot be read any more.
@@ -34,38 +35,87 @@ pub(crate) fn or_damaged<A>(read: Result<A, StoreError>) -> Result<Result<A, Dam
 }
 
 /// A page of entries in the order of their places.
-#[derive(Debug, Default)]
-pub(crate) struct Page {
+#[derive(Debug)]
+pub(crate) struct Page<V = Bytes> {
     /// The entries that were read, each with its place.
-    pub(crate) entries: Vec<(Bytes, Bytes)>,
+    pub(crate) entries: Vec<(Bytes, V)>,
     /// The reason why the next entry cannot be read, if the page ends there.
     pub(crate) damage: Option<Damaged>,
 }
 
-impl Page {
+impl<V> Page<V> {
     /// The place of the last entry.
     pub(crate) fn last(&self) -> Option<&Bytes> {
         self.entries.last().map(|(place, _)| place)
     }
 }
 
-/// Reads a page up to the first damaged entry. The engine reads blocks of many entries, and one flipped bit
-/// spoils a whole block. A scan that meets such a block fails as a whole, and is then repeated entry by
-/// entry.
+impl Page {
+    /// The bytes of all places and entries.
+    pub(crate) fn byte_len(&self) -> usize {
+        self.entries.iter().map(|(place, bytes)| place.len() + bytes.len()).sum()
+    }
+}
+
+/// Reads a page up to the first entry that the engine cannot find any more. An entry of which only the rest of a long
+/// value is damaged is in the page, cut short: its own checksum then shows the damage, and its key is known.
 pub(crate) fn page(
     contents: &impl Contents,
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
 ) -> Result<Page, StoreError> {
-    if let Ok(entries) = or_damaged(contents.scan(keyspace, after, limit))? {
+    match or_damaged(contents.scan(keyspace, after, limit))? {
+        Ok(entries) => Ok(Page { entries, damage: None }),
+        Err(_) => from_heads(contents, keyspace, after, limit, |_| None),
+    }
+}
+
+/// A [`page`] of records for readers that need no values. Long ones are mostly not read: see [`outline`].
+pub(crate) fn outlines(contents: &impl Contents, after: &[u8], limit: ScanLimit) -> Result<Page, StoreError> {
+    from_heads(contents, Keyspace::Records, Some(after), limit, outline)
+}
+
+/// Reads heads, and the whole of each entry that `shorten` cannot make from its head.
+fn from_heads(
+    contents: &impl Contents,
+    keyspace: Keyspace,
+    after: Option<&[u8]>,
+    limit: ScanLimit,
+    shorten: fn(&[u8]) -> Option<Bytes>,
+) -> Result<Page, StoreError> {
+    let Page { entries: heads, damage } = heads(contents, keyspace, after, limit)?;
+    let (mut entries, mut len) = (Vec::with_capacity(heads.len()), 0);
+    for (place, head) in heads {
+        if len > 0 && len >= limit.bytes_max {
+            return Ok(Page { entries, damage: None });
+        }
+        let bytes = match head.is_whole().then(|| head.bytes.clone()).or_else(|| shorten(&head.bytes)) {
+            Some(bytes) => bytes,
+            None => or_damaged(contents.get(keyspace, &place))?.ok().flatten().unwrap_or(head.bytes),
+        };
+        len += place.len() + bytes.len();
+        entries.push((place, bytes));
+    }
+    Ok(Page { entries, damage })
+}
+
+/// Reads the heads of entries up to the first damaged one. The engine reads blocks of many entries, and one flipped bit
+/// spoils a whole block. A scan that meets such a block fails as a whole, and is then repeated entry by entry.
+pub(crate) fn heads(
+    contents: &impl Contents,
+    keyspace: Keyspace,
+    after: Option<&[u8]>,
+    limit: ScanLimit,
+) -> Result<Page<Head>, StoreError> {
+    if let Ok(entries) = or_damaged(contents.scan_heads(keyspace, after, limit))? {
         return Ok(Page { entries, damage: None });
     }
     let one = ScanLimit { entries_max: 1, ..limit };
-    let mut page = Page::default();
+    let mut page = Page { entries: Vec::new(), damage: None };
     while page.entries.len() < limit.entries_max {
         let after = page.last().map(|place| &place[..]).or(after);
-        match or_damaged(contents.scan(keyspace, after, one))? {
+        match or_damaged(contents.scan_heads(keyspace, after, one))? {
             Ok(next) if next.is_empty() => break,
             Ok(next) => page.entries.extend(next),
             Err(damage) => {

@@ -24,13 +24,14 @@ use super::ledgers::damage::Remains;
 use super::ledgers::totals::Totals;
 use super::{Replica, ReplicaConfig, ReplicaError, State};
 use crate::disk::entry::Stored;
+use crate::disk::expiry::Expiring;
 use crate::disk::{key_at, note, place_of};
 
 /// The refusal of a record that exceeds its layout.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
 
-/// Puts need `disk_free_bytes_min` of free space. Deletes and repairs need this part of it. The rest is for
-/// the engine, which writes a whole buffer or table at a time.
+/// Deletes and repairs need this part of `disk_free_bytes_min`. The rest is for the engine, which writes a whole
+/// file at a time.
 const UPKEEP_SHARE: u64 = 4;
 
 /// Part of the room for changes that clients' puts may fill. The rest is for other servers, for which
@@ -134,7 +135,7 @@ impl<T: Store> Replica<T> {
     /// Refuses a change for which the disk has no space: a commit that runs out of it would stop all writes
     /// until a restart.
     fn admit_space(&self, cause: Cause) -> Result<(), ReplicaError> {
-        let needed = self.config.disk_free_bytes_min;
+        let needed = self.free_space_needed();
         let free = self.free_space().unwrap_or(u64::MAX);
         let path = &self.config.data_dir;
         let is_full = free < needed;
@@ -147,7 +148,7 @@ impl<T: Store> Replica<T> {
         }
         let needed = match cause {
             Cause::Put => needed,
-            Cause::Upkeep => needed / UPKEEP_SHARE,
+            Cause::Upkeep => self.config.disk_free_bytes_min / UPKEEP_SHARE,
         };
         if free >= needed {
             return Ok(());
@@ -321,6 +322,20 @@ impl<T: Store> Replica<T> {
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
         if entry.record.drop_expired(self.clock.long_ago()) || entry.is_deleted() {
             self.stage(state, key, &mut entry);
+        }
+        Ok(())
+    }
+
+    /// Drops the values that an entry of the expiry index stands for, or else the entry: damage may have left it.
+    pub(crate) fn expire(&self, expiring: &Expiring) -> Result<(), ReplicaError> {
+        self.admit(&Validity::unlimited(), Cause::Upkeep)?;
+        let state = &mut *self.state.borrow_mut();
+        let stored = Stored::trusted(state.records.newest(&expiring.key));
+        if stored.next_expiry() == Some(expiring.time) {
+            self.stage(state, &expiring.key, &mut stored.entry());
+        } else {
+            state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
+            self.changed();
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::ledgers::hash_tree::LeafChange;
 use super::ledgers::totals::Totals;
 use super::{Replica, UnderWay};
 use crate::disk::entry::Stored;
-use crate::disk::place_of;
+use crate::disk::{expiry, place_of};
 
 impl<T: Store> Replica<T> {
     /// Calls `release` once a commit is done or has failed; at once, if it is already.
@@ -68,6 +68,7 @@ impl<T: Store> Replica<T> {
             let is_fresh = state.damage.is_fresh(&place);
             let change = (!is_fresh).then(|| before.fingerprint() ^ after.fingerprint());
             under_way.leaves.push(LeafChange { place: place.clone(), change });
+            under_way.expiries.extend(expiry::stage(&mut batch, &place, &before, &after));
             if after.is_deleted() {
                 batch.put(Keyspace::Tombstones, place.clone(), Bytes::new());
             } else if before.is_deleted() || is_fresh {
@@ -104,6 +105,7 @@ impl<T: Store> Replica<T> {
                     state.records.committed_all();
                     state.hints.committed();
                     state.totals = under_way.totals;
+                    under_way.expiries.into_iter().for_each(|time| self.expires_at(time));
                     state.reaped += under_way.reaped;
                     state.tree.committed(under_way.leaves);
                     self.table_bytes.set(state.records.len());

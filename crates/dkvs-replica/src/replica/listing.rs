@@ -22,7 +22,10 @@ use crate::disk::{key_at, pages, partition_at, place_of, start_of};
 const RECORDS_MAX: usize = 4_096;
 const KEYS_LEN_MAX: usize = 256 * 1024;
 
-/// Records that are read at once, and bytes of them. Their values come with them.
+/// Bytes after which a request reads no more. Long values count only if their key has siblings.
+const READ_LEN_MAX: usize = 8 << 20;
+
+/// Records that are read at once, and bytes of them.
 const AT_ONCE_MAX: usize = 256;
 const AT_ONCE_LEN_MAX: usize = 1 << 20;
 
@@ -108,11 +111,12 @@ impl Found {
         records_max: usize,
         now: WallMs,
     ) -> Result<(Self, Option<Bytes>), StoreError> {
-        let mut found = Self::default();
-        while found.looked_at < records_max && found.keys_len < KEYS_LEN_MAX {
+        let (mut found, mut read_len) = (Self::default(), 0);
+        while found.looked_at < records_max && found.keys_len < KEYS_LEN_MAX && read_len < READ_LEN_MAX {
             let entries_max = AT_ONCE_MAX.min(records_max - found.looked_at);
             let limit = ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX };
-            let page = pages::page(contents, Keyspace::Records, Some(&after), limit)?;
+            let page = pages::outlines(contents, &after, limit)?;
+            read_len += page.byte_len();
             if page.entries.is_empty() && page.damage.is_none() {
                 return Ok((found, None));
             }

@@ -35,6 +35,13 @@ pub(super) enum Found {
 }
 
 impl Found {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Record(stored) => stored.len(),
+            Self::Damaged(Remains { bytes, .. }) | Self::Hint(bytes) => bytes.len(),
+        }
+    }
+
     pub(super) fn look_up(contents: &impl Contents, (keyspace, key): &Place) -> Result<Self, StoreError> {
         if *keyspace == Keyspace::Hints {
             let read = or_damaged(contents.get(Keyspace::Hints, key))?;

@@ -69,7 +69,7 @@ impl<T: Store> Replica<T> {
         let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
         let after = start_of(first).max(after.clone());
         let start = after.clone();
-        let page = self.read(move |contents| pages::page(contents, Keyspace::Records, Some(&start), KEYS));
+        let page = self.read(move |contents| pages::outlines(contents, &start, KEYS));
         let page = self.pieces.next(page).await?;
         // The engine does not tell where damage ends.
         let end =
@@ -175,10 +175,13 @@ impl<T: Store> Replica<T> {
 fn read_hashes(contents: &impl Contents, after: &Bytes, until: Partition) -> Result<HashPage, StoreError> {
     let is_wanted = |place: &Bytes| partition_at(place) <= until;
     let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };
+    let mut len = 0;
     while read.hashes.len() < HASHES_MAX
+        && len < HASHED.bytes_max
         && let Some(after) = &read.end
     {
-        let page = pages::page(contents, Keyspace::Records, Some(after), HASHED)?;
+        let page = pages::outlines(contents, after, HASHED)?;
+        len += page.byte_len();
         let end = match &page.damage {
             Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
             None => page.last().cloned(),

@@ -50,15 +50,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::forgetting::Watches;
 use dkvs_core::hash_tree::{EntryHash, Node, PartitionSet};
+use dkvs_core::hlc::WallMs;
 use dkvs_core::position::Partition;
 use dkvs_net::{Gauge, Keys, Level};
 use dkvs_proto::message::Refusal;
-use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError, Usage};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
@@ -184,6 +186,7 @@ impl State {
 struct UnderWay {
     totals: Totals,
     leaves: Vec<LeafChange>,
+    expiries: Vec<WallMs>,
     reaped: u64,
     change_bytes: usize,
 }
@@ -213,6 +216,8 @@ pub struct Replica<T> {
     was_full: Cell<bool>,
     /// A random number in the fingerprints of incomplete entries: no other server has it.
     odd: EntryHash,
+    /// No entry of the expiry index has an earlier time.
+    pub(crate) next_expiry: Cell<WallMs>,
     /// Measures commits.
     pub commit_times: Arc<CommitTimes>,
     /// Wakes the task that commits: there is a change, or a commit has ended.
@@ -243,7 +248,7 @@ impl Left {
             leaves: meta(hash_tree::KEY)?,
             damaged: Damage::count(contents)?,
             hints: Hints::count(contents)?,
-            has_records: or_damaged(contents.scan(Keyspace::Records, None, one))?
+            has_records: or_damaged(contents.scan_heads(Keyspace::Records, None, one))?
                 .map_or(true, |page| !page.is_empty()),
         })
     }
@@ -311,6 +316,7 @@ impl<T: Store> Replica<T> {
             space: Cell::new(None),
             was_full: Cell::new(false),
             odd,
+            next_expiry: Cell::new(0),
             commit_times: Arc::default(),
             news: Notify::new(),
             damage_news: Notify::new(),
@@ -332,10 +338,7 @@ impl<T: Store> Replica<T> {
     /// read.
     pub(crate) async fn read_tree_page(self: &Rc<Self>) -> Result<bool, ReplicaError> {
         let Some(after) = self.state.borrow_mut().tree.begin_page() else { return Ok(false) };
-        let read = self
-            .store
-            .read(move |contents| pages::page(contents, Keyspace::Records, Some(&after), TREE_PAGE));
-        let read = read.await;
+        let read = self.store.read(move |contents| pages::outlines(contents, &after, TREE_PAGE)).await;
         let damaged = self.state.borrow_mut().tree.end_page(read.as_ref().ok());
         damaged.iter().for_each(|place| self.look_for_damage(place));
         read?;
@@ -403,13 +406,32 @@ impl<T: Store> Replica<T> {
         [self.table_bytes.level("table_bytes"), self.change_bytes.level("change_bytes")]
     }
 
+    /// The expiry index has an entry of this time.
+    pub(crate) fn expires_at(&self, time: WallMs) {
+        self.next_expiry.set(self.next_expiry.get().min(time));
+    }
+
     fn changed(&self) {
         self.news.notify_one();
     }
 
     /// Bytes that can be stored before puts are refused.
     pub fn room(&self) -> Option<u64> {
-        Some(self.free_space()?.saturating_sub(self.config.disk_free_bytes_min))
+        Some(self.free_space()?.saturating_sub(self.free_space_needed()))
+    }
+
+    /// The free space that puts need: the configured minimum, and what flushes and compactions may take.
+    pub fn free_space_needed(&self) -> u64 {
+        let reserved = self.store.usage().map_or(0, |usage| usage.reserved_bytes.load(Ordering::Relaxed));
+        match self.config.disk_free_bytes_min {
+            0 => 0,
+            min => min.saturating_add(reserved),
+        }
+    }
+
+    /// The store's numbers, if it has a disk.
+    pub fn usage(&self) -> Option<Arc<Usage>> {
+        self.store.usage().cloned()
     }
 
     /// The free space on the disk, measured now and then.

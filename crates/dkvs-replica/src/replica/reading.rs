@@ -19,8 +19,10 @@ use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
 use crate::disk::place_of;
 
-/// How many entries are read at once. A read of many long values must not take all memory.
-const READS_MAX: usize = 64;
+/// How many entries are read at once, and the bytes after which the others wait for the next read. Long values must
+/// not take all memory, nor hold back the answers to short ones.
+const READS_MAX: usize = 256;
+const READ_LEN_MAX: usize = 4 << 20;
 
 /// Keeps an entry in memory from its arrival on, so that entries for other requests cannot displace it before
 /// it is used. The caller uses it right after it drops this, before it waits for anything else.
@@ -110,7 +112,7 @@ impl<T: Store> Replica<T> {
     /// hands many reads to the store's thread at once.
     async fn read_wanted(self: Rc<Self>) {
         loop {
-            let places: Vec<Place> = {
+            let mut places: Vec<Place> = {
                 let loading = &mut self.state.borrow_mut().loading;
                 let len = loading.next.len().min(READS_MAX);
                 loading.is_under_way = len > 0;
@@ -121,12 +123,24 @@ impl<T: Store> Replica<T> {
             }
             let looked_for = places.clone();
             let read = self.store.read(move |contents| {
-                Ok(looked_for.iter().map(|place| Found::look_up(contents, place)).collect::<Vec<_>>())
+                let (mut all, mut len) = (Vec::new(), 0);
+                for place in &looked_for {
+                    let found = Found::look_up(contents, place);
+                    len += found.as_ref().map_or(0, Found::len);
+                    all.push(found);
+                    if len >= READ_LEN_MAX {
+                        break;
+                    }
+                }
+                Ok(all)
             });
             let found = match read.await {
                 Ok(found) => found,
                 Err(error) => places.iter().map(|_| Err(error.clone())).collect(),
             };
+            for place in places.drain(found.len()..).rev() {
+                self.state.borrow_mut().loading.next.push_front(place);
+            }
             for (place, found) in places.into_iter().zip(found) {
                 let read = found.map(|found| self.arrived(&place, found)).map_err(ReplicaError::from);
                 let waiting = self.state.borrow_mut().loading.waiting.remove(&place);

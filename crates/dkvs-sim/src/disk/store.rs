@@ -93,7 +93,7 @@ impl SimStore {
                     Some(Kept { target, key, record: Some(record), own }) => (Some(target), key, record, own),
                     Some(Kept { record: None, .. }) | None => continue,
                 },
-                Keyspace::Meta | Keyspace::Tombstones => continue,
+                Keyspace::Meta | Keyspace::Tombstones | Keyspace::Expiries => continue,
             };
             let Disk { recorder, server, .. } = &self.disk;
             recorder.seen(&key, &record);

@@ -1,28 +1,11 @@
-//! A flipped bit in the engine's files leads to an error or does no harm. It never leads to a wrong answer.
+//! A flipped bit in any file of the store, or the loss of one, leads to an error or does no harm. It never leads to a
+//! wrong answer.
 
+use crate::kit::{Content, NO_LIMIT, copy, files, temporary, try_open};
 use bytes::Bytes;
-use dkvs_storage::{
-    Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store, StoreError,
-};
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-};
+use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
+use std::{fs, path::Path};
 use tempfile::TempDir;
-
-const NO_LIMIT: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
-
-type Content = BTreeMap<(Keyspace, Bytes), Bytes>;
-
-/// Each opening of a store syncs many times. That is fast in memory.
-fn temporary() -> TempDir {
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
-}
-
-fn open(dir: &Path) -> Result<DiskStore, StoreError> {
-    DiskStore::open(dir, &DiskConfig::default())
-}
 
 /// Makes a closed store, and returns its directory and content. Each keyspace has several tables, and the log
 /// has batches that are in no table.
@@ -30,13 +13,15 @@ async fn closed_store() -> (TempDir, Content) {
     let dir = temporary();
     let mut content = Content::new();
     let store =
-        DiskStore::open(dir.path(), &DiskConfig { log_bytes_max: 100_000, ..DiskConfig::default() }).unwrap();
+        DiskStore::open(dir.path(), &DiskConfig { log_bytes_max: 300_000, ..DiskConfig::default() }).unwrap();
     for i in 0..400_u32 {
         let mut batch = Batch::new();
         for keyspace in Keyspace::ALL {
             // Each key gets several values, so that damage could bring back an old one.
-            let (key, value) =
-                (Bytes::from(format!("key {}", i % 150)), Bytes::from(format!("{i} ").repeat(60)));
+            let (key, value) = (
+                Bytes::from(format!("key {}", i % 150)),
+                Bytes::from(format!("{i} ").repeat(if i % 7 == 0 { 500 } else { 60 })),
+            );
             batch.put(keyspace, key.clone(), value.clone());
             content.insert((keyspace, key), value);
         }
@@ -46,37 +31,10 @@ async fn closed_store() -> (TempDir, Content) {
     (dir, content)
 }
 
-/// Every file below `dir`, relative to it, in order.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut pending = vec![dir.to_owned()];
-    while let Some(path) = pending.pop() {
-        for entry in fs::read_dir(path).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                pending.push(path);
-            } else {
-                found.push(path.strip_prefix(dir).unwrap().to_owned());
-            }
-        }
-    }
-    found.sort();
-    found
-}
-
-fn copy(from: &Path) -> TempDir {
-    let to = temporary();
-    for file in files(from) {
-        fs::create_dir_all(to.path().join(&file).parent().unwrap()).unwrap();
-        fs::copy(from.join(&file), to.path().join(&file)).unwrap();
-    }
-    to
-}
-
 /// Opens the store and compares everything with `content`. Returns the error that reported the damage, if
 /// any.
 async fn examine(dir: &Path, content: &Content, what: &str) -> Option<StoreError> {
-    let store = match open(dir) {
+    let store = match try_open(dir) {
         Ok(store) => store,
         Err(error) => return Some(error),
     };
@@ -119,46 +77,76 @@ fn places(len: usize, count: usize) -> Vec<usize> {
 /// The number of flips in each file; `DKVS_DAMAGE_PLACES` asks for more.
 const PLACES: usize = 30;
 
+/// Copies a store, harms a file of the copy, and examines it. Returns whether the harm was noticed.
+async fn is_noticed(dir: &Path, content: &Content, file: &Path, what: &str, bytes: Option<&[u8]>) -> bool {
+    let (copied, what) = (copy(dir), format!("{what} {}", file.display()));
+    let path = copied.path().join(file);
+    bytes.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
+    let Some(error) = examine(copied.path(), content, &what).await else { return false };
+    let is_damage = matches!(error, StoreError::Corrupt { .. });
+    assert!(is_damage && !error.to_string().contains("panicked"), "{what} was told as: {error}");
+    true
+}
+
 #[tokio::test]
 async fn a_flipped_bit_in_any_file_never_makes_a_wrong_answer() {
     let count = std::env::var("DKVS_DAMAGE_PLACES").map_or(PLACES, |count| count.parse().unwrap());
     let (dir, content) = closed_store().await;
     let found = files(dir.path());
-    let kinds =
-        ["log", "engine/0.jnl", "engine/version", "engine/keyspaces/0/current", "engine/keyspaces/1/tables"];
-    for kind in kinds {
-        assert!(found.iter().any(|file| file.starts_with(kind)), "there is a {kind} among {found:?}");
-    }
-    let mut tables_seen = BTreeMap::new();
-    for file in found {
-        // All tables have the same structure, so two of each keyspace are enough.
-        if file.parent().is_some_and(|above| above.ends_with("tables")) {
-            let seen: &mut u32 = tables_seen.entry(file.parent().unwrap().to_owned()).or_default();
-            *seen += 1;
-            if *seen > 2 {
-                continue;
-            }
-        }
-        let bytes = fs::read(dir.path().join(&file)).unwrap();
+    // All trees, and all tables and blob files, have the same structure.
+    for (kind, most) in
+        [("MANIFEST", 1), ("log", 2), ("blobs", 2), ("trees/meta", 8), ("trees/meta/tables", 2)]
+    {
         let mut noticed = 0;
-        let places = places(bytes.len(), count);
-        for &at in &places {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1 << (at % 8);
-            let copied = copy(dir.path());
-            fs::write(copied.path().join(&file), damaged).unwrap();
-            let what = format!("bit {} of byte {at} of {}", at % 8, file.display());
-            if let Some(error) = examine(copied.path(), &content, &what).await {
-                noticed += 1;
-                let damage = matches!(error, StoreError::Corrupt { .. });
-                assert!(damage && !error.to_string().contains("panicked"), "{what} was told as: {error}");
-                let is_named = error.to_string().contains(&*file.to_string_lossy());
-                assert!(
-                    is_named || !file.ends_with("version"),
-                    "{what} is not where the message says: {error}"
-                );
+        let is_of_kind = |file: &&std::path::PathBuf| {
+            file.as_path() == Path::new(kind) || file.parent() == Some(Path::new(kind))
+        };
+        for file in found.iter().filter(is_of_kind).take(most) {
+            let bytes = fs::read(dir.path().join(file)).unwrap();
+            for at in places(bytes.len(), count) {
+                let (mut damaged, what) = (bytes.clone(), format!("bit {} of byte {at} of", at % 8));
+                damaged[at] ^= 1 << (at % 8);
+                noticed += usize::from(is_noticed(dir.path(), &content, file, &what, Some(&damaged)).await);
             }
         }
-        println!("{}: {noticed} of {} noticed", file.display(), places.len());
+        assert!(noticed > 0, "nothing of {kind} among {found:?} is read");
     }
+}
+
+#[tokio::test]
+async fn a_file_that_is_gone_or_short_never_makes_a_wrong_answer() {
+    let (dir, content) = closed_store().await;
+    for file in files(dir.path()) {
+        let bytes = fs::read(dir.path().join(&file)).unwrap();
+        let short =
+            [0, bytes.len() / 2, bytes.len() - 1].map(|len| (format!("{len} bytes of"), Some(&bytes[..len])));
+        for (what, bytes) in short.into_iter().chain([("no".into(), None)]) {
+            let is_noticed = is_noticed(dir.path(), &content, &file, &what, bytes).await;
+            let is_version = file.file_name().unwrap().to_string_lossy().starts_with('v');
+            assert!(
+                is_noticed || is_version,
+                "{what} {}: only earlier versions of a tree are not needed",
+                file.display()
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_directory_that_is_gone_is_damage_and_not_a_new_store() {
+    let (dir, _) = closed_store().await;
+    for gone in ["log", "blobs", "trees", "trees/hints", "trees/hints/tables"] {
+        let copied = copy(dir.path());
+        fs::remove_dir_all(copied.path().join(gone)).unwrap();
+        let error = try_open(copied.path()).unwrap_err().to_string();
+        assert!(error.contains(gone) && error.ends_with("it is gone"), "{error}");
+    }
+}
+
+#[test]
+fn a_directory_with_unknown_files_is_not_taken_for_a_new_store() {
+    let dir = temporary();
+    fs::write(dir.path().join("0.jnl"), "somebody's data").unwrap();
+    assert!(matches!(try_open(dir.path()), Err(StoreError::Corrupt { .. })));
+    assert_eq!(files(dir.path()), [Path::new("0.jnl")]);
 }

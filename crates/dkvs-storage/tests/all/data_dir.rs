@@ -3,6 +3,7 @@
 use dkvs_storage::{Batch, DataDir, DataDirError, DiskConfig, DiskStore, Durability, Keyspace, Start, Store};
 use std::{
     fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 use tempfile::TempDir;
@@ -54,8 +55,8 @@ fn a_missing_directory_is_created_with_those_above_it_and_is_new() {
     let (dir, start) = DataDir::open(&path, OWNER).unwrap();
     assert_eq!(start, Start::New);
     assert_eq!(dir.store_path(), path.join("store"));
-    assert!(!dir.store_path().exists(), "the engine creates it");
-    assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "1\n");
+    assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o700);
+    assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "2\n");
     assert_eq!(fs::read_to_string(path.join("OWNER")).unwrap(), "127.0.0.1 1234\n");
 }
 
@@ -63,6 +64,14 @@ fn a_missing_directory_is_created_with_those_above_it_and_is_new() {
 fn an_empty_directory_is_taken_and_is_new() {
     let above = tempfile::tempdir().unwrap();
     assert_eq!(start(above.path()), Start::New);
+}
+
+#[test]
+fn the_root_of_a_new_file_system_is_taken() {
+    let above = tempfile::tempdir().unwrap();
+    fs::create_dir(above.path().join("lost+found")).unwrap();
+    assert_eq!(start(above.path()), Start::New);
+    assert!(above.path().join("lost+found").is_dir());
 }
 
 #[test]
@@ -85,11 +94,22 @@ fn a_moved_directory_stays_clean() {
 }
 
 #[test]
-fn a_clean_directory_that_lost_its_store_is_unclean() {
+fn a_directory_that_lost_its_store_is_refused() {
     let (_above, path) = fresh();
     stop_cleanly(&path);
     fs::remove_dir_all(path.join("store")).unwrap();
-    assert_eq!(start(&path), Start::Unclean);
+    assert!(refusal(&path).ends_with("store is damaged, opening: it is gone"));
+    fs::create_dir(path.join("store")).unwrap();
+    assert!(refusal(&path).ends_with("store is damaged, opening: its files are gone"));
+}
+
+#[test]
+fn a_new_store_that_was_left_over_never_replaces_one_of_this_format() {
+    let (_above, path) = fresh();
+    stop_cleanly(&path);
+    drop(DiskStore::open(&path.join("store.new"), &DiskConfig::default()).unwrap());
+    start(&path);
+    assert!(path.join("store/tables/1").exists());
 }
 
 #[test]
@@ -173,12 +193,12 @@ fn a_file_in_place_of_the_directory_is_refused() {
 fn a_newer_format_is_refused_with_both_versions_and_the_remedy() {
     let (_above, path) = fresh();
     stop_cleanly(&path);
-    fs::write(path.join("FORMAT"), "2\n").unwrap();
+    fs::write(path.join("FORMAT"), "3\n").unwrap();
     assert_eq!(
         refusal(&path),
         format!(
-            "data directory {} has format 2 (see its file FORMAT), which is too new for this dkvs-server: \
-             the newest format it can read is 1. Use a newer dkvs-server",
+            "data directory {} has format 3 (see its file FORMAT), which is too new for this dkvs-server: \
+             the newest format it can read is 2. Use a newer dkvs-server",
             path.display()
         )
     );
@@ -230,10 +250,11 @@ fn a_garbled_or_missing_owner_is_refused_by_its_file() {
 #[test]
 fn a_creation_interrupted_at_any_point_is_finished_as_new() {
     // In the order in which open writes them.
-    let steps: [&[(&str, &str)]; 5] = [
+    let steps: [&[(&str, &str)]; 6] = [
         &[("LOCK", "")],
         &[("LOCK", ""), ("OWNER.tmp", "127.0")],
         &[("LOCK", ""), ("OWNER", "127.0.0.1 1234\n")],
+        &[("LOCK", ""), ("OWNER", "127.0.0.1 1234\n"), ("store.new/log/SYNCED.tmp", "")],
         &[("LOCK", ""), ("OWNER", "127.0.0.1 1234\n"), ("FORMAT.tmp", "")],
         &[("LOCK", ""), ("OWNER", "some other server that never came to be\n"), ("FORMAT.tmp", "1\n")],
     ];
@@ -241,6 +262,7 @@ fn a_creation_interrupted_at_any_point_is_finished_as_new() {
         let (_above, path) = fresh();
         fs::create_dir(&path).unwrap();
         for (name, text) in files {
+            fs::create_dir_all(path.join(name).parent().unwrap()).unwrap();
             fs::write(path.join(name), text).unwrap();
         }
         assert_eq!(start(&path), Start::New, "{files:?}");

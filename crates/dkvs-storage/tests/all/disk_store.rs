@@ -1,9 +1,8 @@
 //! Tests of the store on disk: its threads, reopening, crashes, and logs that fill up.
 
+use crate::kit::{NO_LIMIT, copy, eventually, temporary};
 use bytes::Bytes;
-use dkvs_storage::{
-    Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store, StoreError,
-};
+use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -18,7 +17,6 @@ use tokio::time::timeout;
 
 use Keyspace::{Meta, Records};
 
-const NO_LIMIT: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
 const PATIENCE: Duration = Duration::from_secs(20);
 const CHILD_DIR: &str = "DKVS_STORAGE_TEST_DIR";
 const CHILD_ROUND: &str = "DKVS_STORAGE_TEST_ROUND";
@@ -134,30 +132,26 @@ fn a_store_that_is_open_cannot_be_opened_again() {
     let _store = open(dir.path());
     let error = DiskStore::open(dir.path(), &DiskConfig::default()).unwrap_err();
     assert!(matches!(error, StoreError::InUse { .. }), "{error}");
-    assert_eq!(error.to_string(), format!("{}/engine is in use by another open store", dir.path().display()));
+    assert_eq!(error.to_string(), format!("{} is in use by another open store", dir.path().display()));
 }
 
-#[test]
-fn a_creation_that_was_interrupted_is_begun_again() {
-    let above = tempfile::tempdir().unwrap();
-    let dir = above.path().join("store");
-    let leftover = dir.join("engine.new");
-    fs::create_dir_all(&leftover).unwrap();
-    // The engine cannot open a journal without a version file beside it.
-    fs::write(leftover.join("0.jnl"), "").unwrap();
-    drop(open(&dir));
-    assert!(dir.exists() && !leftover.exists());
-}
-
-#[test]
-fn a_store_that_lost_a_keyspace_is_damaged_not_empty() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(open(dir.path()));
-    // This directory is the engine's list of keyspaces.
-    fs::remove_dir_all(dir.path().join("engine/keyspaces/0")).unwrap();
-    let error = DiskStore::open(dir.path(), &DiskConfig::default()).unwrap_err();
-    assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
-    assert!(error.to_string().ends_with("is damaged, opening: keyspace records is gone"), "{error}");
+#[tokio::test]
+async fn a_store_whose_files_are_taken_away_stops_taking_writes() {
+    let harms: [fn(&Path); 4] = [
+        |dir| fs::remove_dir_all(dir).unwrap(),
+        |dir| fs::rename(dir, dir.with_extension("moved")).unwrap(),
+        |dir| fs::remove_file(dir.join("log/1.log")).unwrap(),
+        |dir| fs::rename(copy(dir).path().join("log/1.log"), dir.join("log/1.log")).unwrap(),
+    ];
+    for harm in harms {
+        let above = temporary();
+        let store = open(&above.path().join("store"));
+        store.commit(pair("k", "v"), Durability::Fsync).await.unwrap();
+        harm(&above.path().join("store"));
+        eventually("the store to notice", || store.poisoned().is_some());
+        let error = store.commit(pair("k", "w"), Durability::Memory).await.unwrap_err().to_string();
+        assert!(error.contains("while the server was running"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -166,10 +160,9 @@ async fn an_engine_that_fails_poisons_the_store_and_reads_go_on() {
     let config = DiskConfig { log_bytes_max: 1_000, ..DiskConfig::default() };
     let store = DiskStore::open(dir.path(), &config).unwrap();
     store.commit(pair("before", "v"), Durability::Fsync).await.unwrap();
-    // The next full log finds no directory for its tables.
-    for entry in fs::read_dir(dir.path().join("engine/keyspaces")).unwrap() {
-        fs::remove_dir_all(entry.unwrap().path().join("tables")).unwrap();
-    }
+    // The next flush finds no directory for its tables.
+    fs::remove_dir(dir.path().join("trees")).unwrap();
+    fs::write(dir.path().join("trees"), "").unwrap();
     let mut written = Vec::new();
     let error = loop {
         let key = format!("{}", written.len());
@@ -189,10 +182,10 @@ async fn an_engine_that_fails_poisons_the_store_and_reads_go_on() {
 
 #[test]
 fn what_was_acknowledged_survives_kills_and_no_batch_is_torn() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temporary();
     let mut acknowledged = Vec::new();
-    // Later rounds write to a log that was cut off after a crash.
-    for round in 0..3 {
+    // Later rounds go on after kills in the middle of commits, flushes and collections.
+    for round in 0..6 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
@@ -226,6 +219,7 @@ fn what_was_acknowledged_survives_kills_and_no_batch_is_torn() {
         assert_eq!(value.unwrap_or_else(|| panic!("{key} is lost")), value_of(key), "{key}");
     }
     let (records, meta) = (scan(&store, Records), scan(&store, Meta));
+    assert!(!dir.path().join("blobs/1.blob").exists(), "there were collections");
     assert!(records == meta, "{} records, {} in meta", records.len(), meta.len());
 }
 
@@ -240,7 +234,8 @@ fn child_that_commits_until_it_is_killed() {
     let (Ok(dir), Ok(round)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ROUND)) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     runtime.block_on(async {
-        let store = Arc::new(open(Path::new(&dir)));
+        let config = DiskConfig { log_bytes_max: 1 << 20, ..DiskConfig::default() };
+        let store = Arc::new(DiskStore::open(Path::new(&dir), &config).unwrap());
         let mut tasks = tokio::task::JoinSet::new();
         for task in 0..8 {
             let store = Arc::clone(&store);
@@ -248,7 +243,9 @@ fn child_that_commits_until_it_is_killed() {
             tasks.spawn(async move {
                 for i in 0.. {
                     let key = format!("{round}/{task}/{i}");
-                    store.commit(pair(&key, value_of(&key)), Durability::Fsync).await.unwrap();
+                    let mut batch = pair(&key, value_of(&key));
+                    batch.append(pair(&format!("garbage {}", i % 8 * 8 + task), value_of(&key).repeat(2)));
+                    store.commit(batch, Durability::Fsync).await.unwrap();
                     println!("acknowledged {key}");
                 }
             });
@@ -292,24 +289,6 @@ async fn sustained_overwrites_neither_stall_nor_pile_up_logs() {
     store.close().await.unwrap();
     let store = DiskStore::open(dir.path(), &config).unwrap();
     assert_eq!(scan(&store, Records).len(), WRITERS * 100);
-}
-
-#[tokio::test]
-async fn an_engine_that_is_gone_is_damage_and_not_a_new_store() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path());
-    store.commit(pair("k", "v"), Durability::Memory).await.unwrap();
-    drop(store);
-    for (gone, message) in
-        [("engine", "it is gone, but there are writes in the log beside it"), ("log", "it is gone")]
-    {
-        let kept = dir.path().join("kept");
-        fs::rename(dir.path().join(gone), &kept).unwrap();
-        let error = DiskStore::open(dir.path(), &DiskConfig::default()).unwrap_err();
-        assert!(error.to_string().ends_with(message), "{error}");
-        fs::rename(&kept, dir.path().join(gone)).unwrap();
-    }
-    assert_eq!(get(&open(dir.path()), Records, b"k").unwrap(), "v");
 }
 
 #[tokio::test]

@@ -5,5 +5,7 @@
 mod damage;
 mod data_dir;
 mod disk_store;
+mod kit;
+mod space;
 mod store_suite;
 mod torn_log;

@@ -141,11 +141,11 @@ impl Damage {
 /// The places of records that are not repaired yet, in order, after one of them.
 pub(crate) fn page(contents: &impl Contents, after: Option<&Bytes>) -> Result<Vec<Bytes>, StoreError> {
     let after = after.map_or(Bytes::from_static(PREFIX), list_place);
-    let page = contents.scan(Keyspace::Meta, Some(&after), PAGE)?;
+    let page = contents.scan_heads(Keyspace::Meta, Some(&after), PAGE)?;
     Ok(page.into_iter().map_while(|(place, _)| place_on_list(&place)).collect())
 }
 
-fn list_place(place: &Bytes) -> Bytes {
+pub(crate) fn list_place(place: &Bytes) -> Bytes {
     [PREFIX, place].concat().into()
 }
 

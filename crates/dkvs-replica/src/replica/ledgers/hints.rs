@@ -84,10 +84,10 @@ impl Hints {
         let mut counted = Counted::default();
         let mut after: Option<Bytes> = None;
         loop {
-            let page = pages::page(contents, Keyspace::Hints, after.as_deref(), OPEN_PAGE)?;
+            let page = pages::heads(contents, Keyspace::Hints, after.as_deref(), OPEN_PAGE)?;
             for (place, value) in &page.entries {
                 match read_place(place) {
-                    Some((target, _)) => counted.tallies.entry(target).or_default().added(place, value),
+                    Some((target, _)) => counted.tallies.entry(target).or_default().added(place, value.len),
                     None => tracing::error!(?place, "an entry in the list of hints is not a hint"),
                 }
             }
@@ -186,7 +186,7 @@ impl Hints {
         let value = hint.encode();
         let mut tally = self.newest.get(&target).copied().unwrap_or_default();
         tally.removed(&place, &before);
-        tally.added(&place, &value);
+        tally.added(&place, value.len());
         if !counts && tally.bytes > self.bytes_max {
             return Some(Keeping::Compare);
         }
@@ -255,9 +255,9 @@ impl Hints {
 }
 
 impl Tally {
-    fn added(&mut self, place: &Bytes, value: &Bytes) {
+    fn added(&mut self, place: &Bytes, value_len: usize) {
         self.hints += 1;
-        self.bytes += (place.len() + value.len()) as u64;
+        self.bytes += (place.len() + value_len) as u64;
     }
 
     fn removed(&mut self, place: &Bytes, value: &Bytes) {

@@ -1,0 +1,53 @@
+//! The expiry index: finds the records with expired values without a scan of all records.
+//!
+//! ```text
+//!   expiries/  u64 time of the record's next expiry, its place  ->  u32 length of its entry
+//! ```
+//! It changes in the same commits as the records. The length lets readers pace themselves by bytes.
+
+use bytes::Bytes;
+use dkvs_core::hlc::WallMs;
+use dkvs_storage::{Batch, Keyspace};
+
+use super::entry::Stored;
+use super::key_at;
+
+const TIME_LEN: usize = size_of::<WallMs>();
+
+/// An entry of the index.
+#[derive(Clone, Debug)]
+pub(crate) struct Expiring {
+    /// Its key in the index.
+    pub(crate) indexed: Bytes,
+    pub(crate) time: WallMs,
+    pub(crate) key: Bytes,
+    pub(crate) len: usize,
+}
+
+impl Expiring {
+    pub(crate) fn read((indexed, len): (Bytes, Bytes)) -> Option<Self> {
+        let time = WallMs::from_be_bytes(*indexed.first_chunk()?);
+        let (key, len) = (key_at(&indexed.slice(TIME_LEN..))?, u32::from_be_bytes(*len.first_chunk()?));
+        Some(Self { indexed, time, key, len: len as usize })
+    }
+}
+
+/// The key before all entries of this time.
+pub(crate) fn start_of(time: WallMs) -> Bytes {
+    indexed(time, &[])
+}
+
+/// Adds the changes of the index for an entry that takes the place of another. Returns its next expiry.
+pub(crate) fn stage(batch: &mut Batch, place: &[u8], before: &Stored, after: &Stored) -> Option<WallMs> {
+    let (was, is) = (before.next_expiry(), after.next_expiry());
+    if let Some(was) = was.filter(|&was| Some(was) != is) {
+        batch.delete(Keyspace::Expiries, indexed(was, place));
+    }
+    let len = u32::try_from(after.len()).unwrap_or(u32::MAX);
+    batch.put(Keyspace::Expiries, indexed(is?, place), len.to_be_bytes().to_vec());
+    is
+}
+
+fn indexed(time: WallMs, place: &[u8]) -> Bytes {
+    [&time.to_be_bytes(), place].concat().into()
+}

@@ -1,0 +1,92 @@
+//! Drops the bytes of expired values, so that their space comes back and tombstone GC can take their keys.
+//!
+//! Readers hide a value from its time on. Its bytes stay until it has expired on every server whose clock is within the
+//! allowed skew. Then this task finds it in the [expiry index](crate::disk::expiry).
+//!
+//! It does not pause for clients: each value that they write with an expiry comes here once, so it has to keep up
+//! with them. It takes turns with them instead, a piece at a time.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::hlc::WallMs;
+use dkvs_storage::{Keyspace, ScanLimit, Store};
+use futures::future::try_join_all;
+use tokio::time::sleep;
+
+use crate::clock::Clock;
+use crate::disk::expiry::{Expiring, start_of};
+use crate::disk::pages;
+use crate::replica::{Replica, ReplicaError};
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// Entries of the index in one piece of work.
+const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 256 << 10 };
+
+/// Bytes of records that are in memory for this task at a time, unless one record has more.
+const PIECE_BYTES_MAX: usize = 4 << 20;
+
+/// Runs until dropped.
+pub async fn run<T: Store>(replica: Rc<Replica<T>>, clock: Rc<Clock>) {
+    // A task that was dropped in the middle of its work has taken the time with it.
+    replica.expires_at(0);
+    loop {
+        sleep(TICK).await;
+        let long_ago = clock.long_ago();
+        if replica.next_expiry.get() >= long_ago {
+            continue;
+        }
+        // Commits that end from now on lower it again.
+        let from = replica.next_expiry.replace(WallMs::MAX);
+        replica.expires_at(drop_values(&replica, from, long_ago).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot free the space of expired values now");
+            from
+        }));
+    }
+}
+
+/// Drops the values that expired from `from` to before `until`. Returns the time of the next expiry.
+async fn drop_values<T: Store>(
+    replica: &Rc<Replica<T>>,
+    from: WallMs,
+    until: WallMs,
+) -> Result<WallMs, ReplicaError> {
+    let mut after = start_of(from);
+    loop {
+        let start = after.clone();
+        let page = replica
+            .read(move |contents| pages::page(contents, Keyspace::Expiries, Some(&start), PAGE))
+            .await?;
+        let Some(last) = page.last() else {
+            // The scrub finds the values behind a damaged part of the index.
+            return Ok(WallMs::MAX);
+        };
+        after = last.clone();
+        let entries: Vec<_> = page.entries.into_iter().filter_map(Expiring::read).collect();
+        let (mut due, later) = entries.split_at(entries.partition_point(|entry| entry.time < until));
+        while !due.is_empty() {
+            let piece;
+            (piece, due) = due.split_at(piece_len(due));
+            let drop_one = async |entry: &Expiring| {
+                replica.load(&entry.key).await?;
+                replica.expire(entry)
+            };
+            try_join_all(piece.iter().map(drop_one)).await?;
+            replica.all_done(false).await?;
+        }
+        if let Some(next) = later.first() {
+            return Ok(next.time);
+        }
+    }
+}
+
+/// How many of these entries fit a piece: at least one.
+fn piece_len(entries: &[Expiring]) -> usize {
+    let mut len = 0;
+    let fits = |entry: &&Expiring| {
+        len += entry.len;
+        len <= PIECE_BYTES_MAX
+    };
+    entries.iter().take_while(fits).count().max(1)
+}

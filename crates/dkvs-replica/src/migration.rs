@@ -1,0 +1,188 @@
+//! Copies a store of format 1 into a new one of today's format.
+//!
+//! The copy has all records, hints and notes. Totals and the indexes of tombstones and expiries are made anew. If both
+//! [layouts](LegacyStore) have a key, their records are merged like those of two servers: a value that was written
+//! while the older one was hidden becomes its sibling.
+//!
+//! The old store stays as it is. [`DataDir`](dkvs_storage::DataDir) swaps the two when the copy is whole.
+
+use std::cmp::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::entry::Entry;
+use dkvs_core::hash_tree::EntryHash;
+use dkvs_storage::{Batch, Durability, Keyspace, LegacyLayout, LegacyStore, Start, Store, StoreError};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use crate::disk::entry::Stored;
+use crate::disk::hint::Hint;
+use crate::disk::{expiry, key_at, legacy};
+use crate::replica::ledgers::identity::Identity;
+use crate::replica::ledgers::totals::Totals;
+use crate::replica::ledgers::{damage, hash_tree};
+
+const BATCH_LEN: usize = 1 << 20;
+
+/// The copy stops with less free space. A flush that finds none would wait for good.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// Small stores need no such margin.
+const UNCHECKED_BYTES: u64 = 4 << 20;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why a store was not migrated.
+#[derive(Debug, thiserror::Error)]
+pub enum MigrationError {
+    /// The old store cannot be read, or the new one cannot be written.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// There is no space for the copy.
+    #[error("the disk has no space for a second copy of the data: it was full after {} MiB", copied >> 20)]
+    DiskFull {
+        /// Bytes that were copied so far.
+        copied: u64,
+    },
+}
+
+/// Copies `old` into the empty store `new`, and returns how much that holds. Reading `old` blocks.
+///
+/// # Errors
+/// See [`MigrationError`]. `new` is then of no use.
+pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Result<Totals, MigrationError> {
+    let odd = EntryHash::from_bytes(random.random());
+    let mut copy = Copy { store: new, batch: Batch::new(), copied: 0, told: Instant::now() };
+    for note in entries(&old.second, Keyspace::Meta) {
+        let (name, note) = note?;
+        copy.batch.put(Keyspace::Meta, name, note);
+        copy.commit_if_full().await?;
+    }
+    if old.first.is_some() {
+        // Neither knows the records of the first layout.
+        copy.batch.delete(Keyspace::Meta, Bytes::from_static(hash_tree::KEY));
+        Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
+    }
+
+    let mut totals = Totals::default();
+    for pair in pairs(entries(&old.first, Keyspace::Records), entries(&old.second, Keyspace::Records)) {
+        totals.replace(Totals::default(), stage_record(&mut copy.batch, pair?, odd));
+        copy.commit_if_full().await?;
+    }
+    let in_todays_place = |(place, hint)| Some((legacy::hint_place(&place)?, hint));
+    let first = entries(&old.first, Keyspace::Hints).filter_map(|hint| hint.map(in_todays_place).transpose());
+    for pair in pairs(first, entries(&old.second, Keyspace::Hints)) {
+        stage_hint(&mut copy.batch, pair?);
+        copy.commit_if_full().await?;
+    }
+    totals.stage(&mut copy.batch);
+    new.commit(copy.batch, Durability::Fsync).await?;
+    Ok(totals)
+}
+
+struct Copy<'a, T> {
+    store: &'a T,
+    batch: Batch,
+    copied: u64,
+    told: Instant,
+}
+
+impl<T: Store> Copy<'_, T> {
+    async fn commit_if_full(&mut self) -> Result<(), MigrationError> {
+        if self.batch.byte_len() < BATCH_LEN {
+            return Ok(());
+        }
+        self.copied += self.batch.byte_len() as u64;
+        if self.copied > UNCHECKED_BYTES && self.store.free_bytes().is_some_and(|free| free < FREE_BYTES_MIN)
+        {
+            return Err(MigrationError::DiskFull { copied: self.copied });
+        }
+        if self.told.elapsed() >= PROGRESS_INTERVAL {
+            self.told = Instant::now();
+            tracing::warn!(copied_mib = self.copied >> 20, "still migrating the data directory");
+        }
+        Ok(self.store.commit(std::mem::take(&mut self.batch), Durability::Memory).await?)
+    }
+}
+
+/// The bytes in one place of the two layouts. At least one has some.
+struct Pair {
+    place: Bytes,
+    first: Option<Bytes>,
+    second: Option<Bytes>,
+}
+
+/// Adds a record and its entries in the indexes. Returns its share of the totals.
+fn stage_record(batch: &mut Batch, Pair { place, first, second }: Pair, odd: EntryHash) -> Totals {
+    let lost = || Entry { is_incomplete: true, ..Entry::default() };
+    let stored = match (&first, second.clone().map(Stored::read)) {
+        (None, Some(Ok(stored))) => stored,
+        (_, second) => {
+            let mut entry =
+                second.map_or_else(Entry::default, |read| read.map_or_else(|_| lost(), |read| read.entry()));
+            if let Some(first) = &first {
+                let older = legacy::entry(first).unwrap_or_else(lost);
+                let fits = entry.merge(&older.record).is_ok();
+                entry.is_incomplete |= older.is_incomplete || !fits;
+            }
+            Stored::new(&key_at(&place).unwrap_or_default(), &entry, odd)
+        }
+    };
+    if stored.is_nothing() {
+        return Totals::default();
+    }
+    if stored.is_incomplete() {
+        // The server repairs it from the other owners.
+        batch.put(Keyspace::Meta, damage::list_place(&place), first.or(second).unwrap_or_default());
+    }
+    if stored.is_deleted() {
+        batch.put(Keyspace::Tombstones, place.clone(), Bytes::new());
+    }
+    expiry::stage(batch, &place, &Stored::NOTHING, &stored);
+    batch.put(Keyspace::Records, place.clone(), stored.bytes().clone());
+    Totals::of(&place, &stored)
+}
+
+/// Adds a hint. Anti-entropy brings the write of a damaged one to its owner.
+fn stage_hint(batch: &mut Batch, Pair { place, first, second }: Pair) {
+    let second = second.and_then(|bytes| Hint::decode(&bytes).ok());
+    let merge = |mut hint: Hint, older: Hint| {
+        let mut both = hint.record.clone();
+        both.merge(&older.record);
+        if both.fits() {
+            (hint.record, hint.durability) = (both, hint.durability.max(older.durability));
+        }
+        hint
+    };
+    if let Some(hint) = second.into_iter().chain(first.as_ref().and_then(legacy::hint)).reduce(merge) {
+        batch.put(Keyspace::Hints, place, hint.encode());
+    }
+}
+
+type Read = Result<(Bytes, Bytes), StoreError>;
+
+fn entries(layout: &Option<LegacyLayout>, keyspace: Keyspace) -> impl Iterator<Item = Read> {
+    layout.iter().flat_map(move |layout| layout.entries(keyspace))
+}
+
+/// Joins two sorted sequences by their places.
+fn pairs(
+    first: impl Iterator<Item = Read>,
+    second: impl Iterator<Item = Read>,
+) -> impl Iterator<Item = Result<Pair, StoreError>> {
+    let (mut first, mut second) = (first.peekable(), second.peekable());
+    std::iter::from_fn(move || {
+        let order = match (first.peek(), second.peek()) {
+            (Some(Err(error)), _) | (_, Some(Err(error))) => return Some(Err(error.clone())),
+            (Some(Ok((a, _))), Some(Ok((b, _)))) => a.cmp(b),
+            (Some(_), None) => Ordering::Less,
+            (None, _) => Ordering::Greater,
+        };
+        let a = first.next_if(|_| order.is_le()).and_then(Result::ok);
+        let b = second.next_if(|_| order.is_ge()).and_then(Result::ok);
+        let place = a.as_ref().or(b.as_ref())?.0.clone();
+        Some(Ok(Pair { place, first: a.map(|(_, bytes)| bytes), second: b.map(|(_, bytes)| bytes) }))
+    })
+}

@@ -1,0 +1,99 @@
+//! Slows commits down to the pace at which WAL segments are flushed.
+//!
+//! A full segment stays in memory until its flush, so there is a limit to how many may wait. If commits ran at full
+//! speed up to that limit, each would then wait for a whole flush, and on a slow disk requests would time out. So
+//! commits are delayed before: each by the time that its own bytes take to flush.
+//!
+//! | full segments | a commit waits |
+//! |---|---|
+//! | 0 or 1 | not at all |
+//! | 2 | for the flush time of its bytes, so that the backlog stays as it is |
+//! | 3 | twice as long, so that it shrinks |
+//! | 4 or more | until a flush ends |
+
+use std::{
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+const BACKLOG_FREE: u32 = 1;
+const BACKLOG_MAX: u32 = 4;
+
+#[derive(Debug, Default)]
+pub(crate) struct Backpressure {
+    /// Full segments that are not flushed yet.
+    backlog: AtomicU32,
+    pace: Mutex<Pace>,
+}
+
+/// A flush counts together with the garbage collection that it causes.
+#[derive(Debug, Default)]
+struct Pace {
+    /// Of the last flush.
+    seconds_per_byte: f64,
+    /// The start and the bytes of the flush under way.
+    under_way: Option<(Instant, u64)>,
+}
+
+impl Pace {
+    /// The least that the flush under way will have taken.
+    fn so_far(&self) -> f64 {
+        self.under_way.map_or(0.0, |(start, len)| start.elapsed().as_secs_f64() / len.max(1) as f64)
+    }
+}
+
+impl Backpressure {
+    pub(crate) fn segment_is_full(&self) {
+        self.backlog.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn flush_begins(&self, len: u64) {
+        self.pace().under_way = Some((Instant::now(), len));
+    }
+
+    pub(crate) fn flush_has_ended(&self) {
+        let mut pace = self.pace();
+        *pace = Pace { seconds_per_byte: pace.so_far(), under_way: None };
+        self.backlog.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Whether commits are delayed at all.
+    pub(crate) fn is_on(&self) -> bool {
+        self.backlog.load(Ordering::Relaxed) > BACKLOG_FREE
+    }
+
+    /// How long commits of this many bytes wait, as things stand now.
+    pub(crate) fn delay(&self, len: usize) -> Duration {
+        let pace = self.pace();
+        delay(self.backlog.load(Ordering::Relaxed), pace.seconds_per_byte.max(pace.so_far()), len)
+    }
+
+    fn pace(&self) -> MutexGuard<'_, Pace> {
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn delay(backlog: u32, seconds_per_byte: f64, len: usize) -> Duration {
+    if backlog >= BACKLOG_MAX {
+        return Duration::MAX;
+    }
+    let seconds = f64::from(backlog.saturating_sub(BACKLOG_FREE)) * seconds_per_byte * len as f64;
+    Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_waits_for_its_own_bytes_and_not_for_a_whole_flush() {
+        let at_a_megabyte_a_second = |backlog| delay(backlog, 1e-6, 50_000);
+        let millis =
+            [0, 1, 2, 3].map(|backlog| (at_a_megabyte_a_second(backlog).as_secs_f64() * 1e3).round());
+        assert_eq!(millis, [0.0, 0.0, 50.0, 100.0]);
+        assert_eq!(at_a_megabyte_a_second(BACKLOG_MAX), Duration::MAX);
+    }
+}

@@ -1,0 +1,207 @@
+//! Blob files keep long values out of the trees, so that compactions do not rewrite them (*WiscKey*, Lu et al.).
+//!
+//! ```text
+//!   blobs/N.blob   value value value ... | directory | u64 checksum of the directory | u64 offset of the directory
+//!   directory      for each value: u8 tree | u64 offset | u16 key length | key
+//! ```
+//! A file is written once. A value's checksum is in its [`Pointer`]. Only [garbage collection](super::blob_gc) reads
+//! the directory: it tells whom to ask whether a value is still in use.
+
+use super::{manifest::BlobFile, value::Pointer};
+use crate::{StoreError, files};
+use bytes::{Buf, BufMut, Bytes};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, BufWriter, Write},
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A file takes no more values beyond this length. Garbage collection works on whole files, so this bounds its steps.
+const FILE_LEN_MAX: u64 = 32 << 20;
+
+const BUFFER_LEN: usize = 256 << 10;
+
+const ENDING: &str = ".blob";
+
+/// The bytes that a value takes in its file.
+pub(crate) fn share(key: &[u8], pointer: Pointer) -> u64 {
+    u64::from(pointer.len) + (1 + 8 + 2 + key.len()) as u64
+}
+
+/// An entry of a file's directory.
+pub(crate) struct Listed {
+    pub(crate) tree: usize,
+    pub(crate) offset: u64,
+    pub(crate) key: Bytes,
+}
+
+/// The blob files of a store. A read opens its file, so that they take no descriptors in between.
+#[derive(Debug)]
+pub(crate) struct Blobs {
+    dir: PathBuf,
+    next_id: AtomicU64,
+}
+
+impl Blobs {
+    /// Checks that all `listed` files are there, and have their lengths.
+    pub(crate) fn open(dir: PathBuf, listed: &BTreeMap<u64, BlobFile>) -> Result<Self, StoreError> {
+        let next_id = listed.last_key_value().map_or(1, |(id, _)| id + 1);
+        let blobs = Self { dir, next_id: next_id.into() };
+        for (&id, file) in listed {
+            let path = blobs.path(id);
+            let len = fs::metadata(&path).map_err(files::unreadable(&path))?.len();
+            if len != file.len {
+                let detail = format!("it has {len} bytes, and was written with {}", file.len);
+                return Err(StoreError::corrupt("opening", path, detail));
+            }
+        }
+        Ok(blobs)
+    }
+
+    /// Removes the files that an interrupted flush or collection has left.
+    pub(crate) fn remove_unlisted(&self, listed: &BTreeMap<u64, BlobFile>) -> Result<(), StoreError> {
+        let found = files::numbered(&self.dir, ENDING)?;
+        found.into_iter().filter(|(id, _)| !listed.contains_key(id)).try_for_each(|(id, _)| self.remove(id))
+    }
+
+    pub(crate) fn remove(&self, id: u64) -> Result<(), StoreError> {
+        fs::remove_file(self.path(id)).map_err(|e| StoreError::io("delete", self.path(id), e))
+    }
+
+    /// The whole value: its head, and the rest from a file.
+    pub(crate) fn read(&self, head: &[u8], pointer: Pointer) -> Result<Bytes, StoreError> {
+        let mut value = vec![0; head.len() + pointer.len as usize];
+        let (start, rest) = value.split_at_mut(head.len());
+        start.copy_from_slice(head);
+        self.read_at(pointer.file, pointer.offset, rest)?;
+        if xxh3_64(rest) != pointer.checksum {
+            let detail = format!("the value at byte {} has a wrong checksum", pointer.offset);
+            return Err(StoreError::corrupt("reading", self.path(pointer.file), detail));
+        }
+        Ok(value.into())
+    }
+
+    pub(crate) fn read_at(&self, id: u64, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
+        let path = self.path(id);
+        File::open(&path)
+            .and_then(|file| file.read_exact_at(into, offset))
+            .map_err(|e| StoreError::of_read(&path, e))
+    }
+
+    /// The directory of a file of `len` bytes.
+    pub(crate) fn list(&self, id: u64, len: u64) -> Result<Vec<Listed>, StoreError> {
+        let damaged =
+            || StoreError::corrupt("reading", self.path(id), "its directory is not what was written");
+        let (mut start, end) = ([0; 8], len.checked_sub(8).ok_or_else(damaged)?);
+        self.read_at(id, end, &mut start)?;
+        let start = u64::from_le_bytes(start);
+        let len = end.checked_sub(start).and_then(|len| usize::try_from(len).ok()).ok_or_else(damaged)?;
+        let mut bytes = vec![0; len];
+        self.read_at(id, start, &mut bytes)?;
+        files::checked(&bytes).and_then(decode_directory).ok_or_else(damaged)
+    }
+
+    fn path(&self, id: u64) -> PathBuf {
+        self.dir.join(format!("{id}{ENDING}"))
+    }
+}
+
+fn decode_directory(mut bytes: &[u8]) -> Option<Vec<Listed>> {
+    let mut listed = Vec::new();
+    while let Ok(tree) = bytes.try_get_u8() {
+        let (offset, key_len) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u16_le().ok()?);
+        let key = Bytes::copy_from_slice(bytes.split_off(..usize::from(key_len))?);
+        listed.push(Listed { tree: tree.into(), offset, key });
+    }
+    Some(listed)
+}
+
+/// Writes new blob files. If it is dropped before [`BlobWriter::finish`] has succeeded, they are removed.
+pub(crate) struct BlobWriter<'a> {
+    blobs: &'a Blobs,
+    files: BTreeMap<u64, BlobFile>,
+    open: Option<OpenFile>,
+}
+
+struct OpenFile {
+    id: u64,
+    file: BufWriter<File>,
+    directory: Vec<u8>,
+}
+
+impl<'a> BlobWriter<'a> {
+    pub(crate) fn new(blobs: &'a Blobs) -> Self {
+        Self { blobs, files: BTreeMap::new(), open: None }
+    }
+
+    /// Appends the rest of a value. The caller gives the checksum, so that a corrupt value that moves stays corrupt.
+    pub(crate) fn append(
+        &mut self,
+        tree: usize,
+        key: &[u8],
+        rest: &[u8],
+        checksum: u64,
+    ) -> Result<Pointer, StoreError> {
+        let mut append = || -> io::Result<Pointer> {
+            let mut open = self.open.take().map_or_else(|| self.begin_file(), Ok)?;
+            let file = self.files.entry(open.id).or_default();
+            let len = u32::try_from(rest.len()).map_err(io::Error::other)?;
+            let pointer = Pointer { file: open.id, offset: file.len, len, checksum };
+            open.file.write_all(rest)?;
+            open.directory.put_u8(u8::try_from(tree).map_err(io::Error::other)?);
+            open.directory.put_u64_le(pointer.offset);
+            open.directory.put_u16_le(u16::try_from(key.len()).map_err(io::Error::other)?);
+            open.directory.put_slice(key);
+            file.len += u64::from(len);
+            file.live += share(key, pointer);
+            if file.live < FILE_LEN_MAX {
+                self.open = Some(open);
+            } else {
+                self.end_file(open)?;
+            }
+            Ok(pointer)
+        };
+        append().map_err(write_error(&self.blobs.dir))
+    }
+
+    /// Makes the files durable, and returns them by their numbers.
+    pub(crate) fn finish(mut self) -> Result<BTreeMap<u64, BlobFile>, StoreError> {
+        let dir = &self.blobs.dir;
+        self.open.take().map_or(Ok(()), |open| self.end_file(open)).map_err(write_error(dir))?;
+        if !self.files.is_empty() {
+            files::sync_dir(dir).map_err(write_error(dir))?;
+        }
+        Ok(std::mem::take(&mut self.files))
+    }
+
+    fn begin_file(&self) -> io::Result<OpenFile> {
+        let id = self.blobs.next_id.fetch_add(1, Ordering::Relaxed);
+        let file = File::create_new(self.blobs.path(id))?;
+        Ok(OpenFile { id, file: BufWriter::with_capacity(BUFFER_LEN, file), directory: Vec::new() })
+    }
+
+    fn end_file(&mut self, OpenFile { id, mut file, directory }: OpenFile) -> io::Result<()> {
+        let len = &mut self.files.entry(id).or_default().len;
+        let mut end = files::with_checksum(directory);
+        end.put_u64_le(*len);
+        *len += end.len() as u64;
+        file.write_all(&end)?;
+        file.flush()?;
+        file.get_ref().sync_data()
+    }
+}
+
+impl Drop for BlobWriter<'_> {
+    fn drop(&mut self) {
+        // The next start removes what stays.
+        self.files.keys().for_each(|&id| drop(self.blobs.remove(id)));
+    }
+}
+
+fn write_error(dir: &Path) -> impl FnOnce(io::Error) -> StoreError {
+    move |error| StoreError::io("write a file in", dir, error)
+}

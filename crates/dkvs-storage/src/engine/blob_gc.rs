@@ -1,0 +1,134 @@
+//! Garbage collection of blob files: copies the live values of the emptiest files to a new one, and deletes them.
+//!
+//! A step is small, so it works on a nearly full disk, and flushes take turns with it. A value is live if its tree
+//! points to it. Nothing else changes the trees' entries meanwhile, because flushes run on the same thread.
+
+use super::{
+    Engine,
+    blob::Listed,
+    budget::{Budget, COPIES_MAX},
+    edit::Edit,
+    manifest::{BlobFile, Manifest},
+    value::Value,
+};
+use crate::StoreError;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The live bytes that a step copies, unless its first file has more.
+pub(crate) const STEP_BYTES: u64 = 16 << 20;
+const STEP_FILES_MAX: usize = 64;
+
+/// Each file counts as this much garbage, so that many small ones are merged.
+const FILE_COST: u64 = 64 << 10;
+
+/// This much garbage is never worth a step.
+const SLACK: u64 = 4 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct BlobGc {
+    /// Files of which corruption hides what is live. They stay.
+    stuck: BTreeSet<u64>,
+}
+
+impl BlobGc {
+    /// Takes a step if there is too much garbage. Returns whether it did.
+    pub(crate) fn step(
+        &mut self,
+        engine: &Engine,
+        manifest: &mut Manifest,
+        budget: Budget,
+    ) -> Result<bool, StoreError> {
+        let chosen = choose(&manifest.blobs, &self.stuck, budget);
+        if chosen.is_empty() {
+            return Ok(false);
+        }
+        let mut edit = Edit::new(engine);
+        for (id, file) in chosen {
+            match relocate(engine, &mut edit, id, file) {
+                Ok(()) => edit.collected.push(id),
+                Err(error @ StoreError::Corrupt { .. }) => {
+                    tracing::error!(%error, file = id, "the space of a blob file cannot be freed");
+                    self.stuck.insert(id);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        edit.apply(manifest, manifest.next_commit).map(|()| true)
+    }
+}
+
+/// The files of the next step; none while the garbage is within the budget.
+fn choose(files: &BTreeMap<u64, BlobFile>, stuck: &BTreeSet<u64>, budget: Budget) -> Vec<(u64, BlobFile)> {
+    let garbage = |file: &BlobFile| (file.len + FILE_COST).saturating_sub(file.live);
+    let files = files.iter().filter(|(id, _)| !stuck.contains(id));
+    let live: u64 = files.clone().map(|(_, file)| file.live).sum();
+    let garbage_max = budget.garbage_max(live, 1);
+    if files.clone().map(|(_, file)| garbage(file)).sum::<u64>() <= garbage_max + SLACK {
+        return Vec::new();
+    }
+    // Files with less garbage than the budget's average are not the cause.
+    let copies_max = (live / garbage_max.max(1)).clamp(1, COPIES_MAX) + 1;
+    let mut files: Vec<_> = files.map(|(&id, &file)| (id, file)).collect();
+    files.retain(|(_, file)| file.live <= garbage(file) * copies_max);
+    files.sort_by_key(|(_, file)| (file.live << 10) / (file.len + FILE_COST));
+    let (mut chosen, mut copied) = (Vec::new(), 0);
+    for (id, file) in files.into_iter().take(STEP_FILES_MAX) {
+        copied += file.live;
+        if copied > budget.free_bytes || copied > STEP_BYTES && !chosen.is_empty() {
+            break;
+        }
+        chosen.push((id, file));
+    }
+    chosen
+}
+
+/// Adds copies of a file's live values to an edit.
+fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Result<(), StoreError> {
+    let mut rest = Vec::new();
+    for Listed { tree, offset, key } in engine.blobs.list(id, file.len)? {
+        let Some(old) = engine.trees.get(tree).map_or(Ok(None), |tree| tree.get(&key))? else { continue };
+        let Some(pointer) = old.rest.filter(|rest| (rest.file, rest.offset) == (id, offset)) else {
+            continue;
+        };
+        rest.resize(pointer.len as usize, 0);
+        match engine.blobs.read_at(id, offset, &mut rest) {
+            // The checksum tells readers of what the disk did not return.
+            Ok(()) | Err(StoreError::Corrupt { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let moved = edit.blobs.append(tree, &key, &rest, pointer.checksum)?;
+        edit.replace(tree, key, Some(&old), Some(Value { head: old.head.clone(), rest: Some(moved) }));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const ROOMY: Budget = Budget { is_quiet: false, free_bytes: u64::MAX, room: u64::MAX };
+
+    /// Chooses among files of 16 MiB, of which these are live.
+    fn chosen(live: &[u64], budget: Budget) -> Vec<u64> {
+        let files =
+            (0..).zip(live).map(|(id, live)| (id, BlobFile { len: 16 * MIB, live: live * MIB })).collect();
+        choose(&files, &BTreeSet::new(), budget).into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn the_emptiest_files_are_collected_once_garbage_exceeds_the_budget() {
+        assert_eq!(chosen(&[16, 8, 1, 16, 0, 9], ROOMY), [4, 2, 1]);
+        let some = [16, 16, 8, 16, 8];
+        assert!(chosen(&some, ROOMY).is_empty());
+        assert_eq!(chosen(&[16, 16, 6, 16, 8], Budget { is_quiet: true, ..ROOMY }), [2, 4]);
+    }
+
+    #[test]
+    fn a_full_disk_keeps_no_garbage_and_a_step_fits_what_is_free() {
+        let full = Budget { room: 0, ..ROOMY };
+        assert_eq!(chosen(&[16, 16, 16, 11, 16], full), [3]);
+        assert_eq!(chosen(&[2, 0, 2], Budget { free_bytes: MIB, ..full }), [1]);
+        assert!(chosen(&[16; 1_000], full).is_empty(), "copies of whole files free nothing");
+    }
+}

@@ -1,0 +1,113 @@
+//! Checks the files of an LSM tree in which the library believes every byte.
+//!
+//! `lsm-tree` checks each block of a table when it reads it. But it takes a tree without `current` for a new one.
+//! And one flipped bit in these places is enough to lose acknowledged writes silently, to bring back replaced ones,
+//! or to ask for so much memory that the process ends:
+//!
+//! ```text
+//!   current     the number and the checksum of the current version. The checksum is not compared
+//!   vN          the version: a list of tables. A table that is not listed any more is deleted
+//!   tables/T    a table. Its end says where its parts are, and is used before it is checked
+//! ```
+//! So this file compares the checksum of the version, and those at the ends of its tables.
+//!
+//! It leaves out the blocks of tables, and whole files that were replaced by older ones.
+//! [`DataDir`](crate::DataDir) notices the latter.
+
+use crate::{StoreError, files::unreadable};
+use bytes::Buf;
+use std::{
+    fs::{self, File},
+    io::{ErrorKind, Read, Seek, SeekFrom},
+    path::Path,
+};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The end of a table or version has a magic number, a version and a kind of checksum, then checksum,
+/// position and length of its list of parts.
+const TRAILER_LEN: u64 = 4 + 1 + 1 + 16 + 8 + 8;
+const TRAILER_HEAD: &[u8] = b"SFA!\x01\x00";
+const LIST_MAGIC: &[u8] = b"TOC!";
+
+/// Checks the tree in `dir`.
+pub(crate) fn check_tree(dir: &Path) -> Result<(), StoreError> {
+    let path = dir.join("current");
+    let current = fs::read(&path).map_err(unreadable(&path))?;
+    let mut bytes = &current[..];
+    let (Ok(id), Ok(checksum)) = (bytes.try_get_u64_le(), bytes.try_get_u128_le()) else {
+        return Err(damaged(&path, "it is cut short"));
+    };
+    if bytes != [0] {
+        return Err(damaged(&path, "it does not end as it must"));
+    }
+    let version = dir.join(format!("v{id}"));
+    let text = match fs::read(&version) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            return Err(damaged(&path, &format!("it names version {id}, which is not there")));
+        }
+        text => text.map_err(unreadable(&version))?,
+    };
+    if xxh3_128(&text) != checksum {
+        let detail = format!("its checksum is not the one in {}, or that one is damaged", path.display());
+        return Err(damaged(&version, &detail));
+    }
+    let tables = listed_tables(&text).ok_or_else(|| damaged(&version, "it lists no tables"))?;
+    tables.into_iter().try_for_each(|table| check_table(&dir.join("tables").join(table.to_string())))
+}
+
+fn damaged(path: &Path, detail: &str) -> StoreError {
+    StoreError::corrupt("opening", path, detail)
+}
+
+/// The tables of a version whose checksum is right.
+fn listed_tables(version: &[u8]) -> Option<Vec<u64>> {
+    let at = |start: u64| version.get(usize::try_from(start).ok()?..);
+    let mut trailer = at((version.len() as u64).checked_sub(TRAILER_LEN)?)?.get(22..)?;
+    let mut list = at(trailer.try_get_u64_le().ok()?)?.strip_prefix(LIST_MAGIC)?;
+    for _ in 0..list.try_get_u32_le().ok()? {
+        let (start, _len) = (list.try_get_u64_le().ok()?, list.try_get_u64_le().ok()?);
+        let name_len = usize::from(list.try_get_u16_le().ok()?);
+        if list.split_off(..name_len)? != b"tables" {
+            continue;
+        }
+        let (mut section, mut tables) = (at(start)?, Vec::new());
+        for _level in 0..section.try_get_u8().ok()? {
+            for _run in 0..section.try_get_u8().ok()? {
+                for _table in 0..section.try_get_u32_le().ok()? {
+                    tables.push(section.try_get_u64_le().ok()?);
+                    // Checksum, its kind, and an offset for sequence numbers.
+                    section.split_off(..1 + 16 + 8)?;
+                }
+            }
+        }
+        return Some(tables);
+    }
+    None
+}
+
+/// Checks where a table says that its parts are.
+fn check_table(path: &Path) -> Result<(), StoreError> {
+    let is_damaged = |detail| Err(damaged(path, detail));
+    let mut file = File::open(path).map_err(unreadable(path))?;
+    let len = file.metadata().map_err(unreadable(path))?.len();
+    let Some(trailer_start) = len.checked_sub(TRAILER_LEN) else { return is_damaged("it is cut short") };
+    let mut trailer = Vec::new();
+    file.seek(SeekFrom::Start(trailer_start)).map_err(unreadable(path))?;
+    file.read_to_end(&mut trailer).map_err(unreadable(path))?;
+    let Some(mut end) = trailer.strip_prefix(TRAILER_HEAD) else { return is_damaged("its end is not one") };
+    let (Ok(checksum), Ok(list_start), Ok(list_len)) =
+        (end.try_get_u128_le(), end.try_get_u64_le(), end.try_get_u64_le())
+    else {
+        return is_damaged("it is cut short");
+    };
+    if list_start.checked_add(list_len) != Some(trailer_start) {
+        return is_damaged("the list of its parts is not where its end says");
+    }
+    let mut list = Vec::new();
+    file.seek(SeekFrom::Start(list_start)).map_err(unreadable(path))?;
+    file.take(list_len).read_to_end(&mut list).map_err(unreadable(path))?;
+    if xxh3_128(&list) != checksum {
+        return is_damaged("the checksum of the list of its parts is wrong");
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! The thread that changes the engine: it flushes full WAL segments, and collects the garbage in blob files.
+//!
+//! Each flush pays for the garbage that it makes before the next one begins. So garbage cannot outgrow its budget:
+//! on a slow disk flushes fall behind instead, and [backpressure](crate::backpressure) slows the writers.
+
+use crate::{
+    StoreError,
+    condition::{Condition, RETRY_PAUSE},
+    engine::{
+        Engine,
+        blob_gc::{BlobGc, STEP_BYTES},
+        budget::{Budget, Planner},
+        compaction::edit_delay,
+        manifest::Manifest,
+    },
+    memtable::Memtable,
+    reader::Step,
+    wal::{Segment, mark::SyncMark},
+};
+use rustix::io::Errno;
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::Ordering,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Steps of garbage collection for each [`STEP_BYTES`] that are flushed, at most. Beyond the budget of a busy store,
+/// a step frees at least half as much as it copies.
+const STEPS_PER_FLUSH: u64 = 3;
+
+/// How often the thread looks whether syncs or compactions have caught up.
+const POLL: Duration = Duration::from_millis(2);
+
+/// A segment that takes no more commits.
+pub(crate) struct Full {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) memtable: Arc<Memtable>,
+    /// Tells the read thread of the flush.
+    pub(crate) flushed: mpsc::Sender<Vec<Step>>,
+}
+
+pub(crate) struct Flusher<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) manifest: Manifest,
+    pub(crate) planner: &'a Planner,
+    pub(crate) mark: &'a SyncMark,
+    pub(crate) condition: &'a Condition,
+    pub(crate) gc: BlobGc,
+    /// Whether the log knows of the present shortage.
+    pub(crate) is_told: bool,
+}
+
+impl Flusher<'_> {
+    /// Runs until the read thread has ended. Segments that could not be flushed stay for the next start.
+    pub(crate) fn run(mut self, segments: &mpsc::Receiver<Full>) {
+        let (mut wait, mut has_given_up) = (RETRY_PAUSE, false);
+        loop {
+            match segments.recv_timeout(wait) {
+                // Segments are flushed in their order, or not at all.
+                Ok(full) => has_given_up = has_given_up || !self.flush(full),
+                Err(RecvTimeoutError::Timeout) => {
+                    wait = if self.collect() { Duration::ZERO } else { RETRY_PAUSE }
+                }
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+    }
+
+    /// Returns `false` if the store has failed, or closes while the flush has to wait.
+    fn flush(&mut self, Full { segment, memtable, flushed }: Full) -> bool {
+        let (condition, len) = (self.condition, segment.len());
+        condition.backpressure.flush_begins(len);
+        // A crash in the middle of a flush leaves parts of batches in the trees. The WAL must then have the rest.
+        while self.mark.get() < segment.next() && condition.check().is_ok() {
+            thread::sleep(POLL);
+        }
+        let began = Instant::now();
+        while began.elapsed() < edit_delay(self.engine) {
+            if !condition.pause(POLL) {
+                return false;
+            }
+        }
+        while self.try_flush(&segment, &memtable).is_none() {
+            // Garbage may have taken the space.
+            if !self.collect() && !condition.pause(RETRY_PAUSE) {
+                return false;
+            }
+        }
+        drop((segment, memtable));
+        let _ = flushed.send(vec![Step::Flushed]);
+        condition.wal_bytes.fetch_sub(len, Ordering::Relaxed);
+        self.planner.has_flushed();
+        condition.wake();
+        (0..STEPS_PER_FLUSH * len.div_ceil(STEP_BYTES)).all(|_| self.collect());
+        condition.backpressure.flush_has_ended();
+        true
+    }
+
+    fn try_flush(&mut self, segment: &Segment, memtable: &Memtable) -> Option<()> {
+        let free_bytes = self.budget().free_bytes;
+        let Self { engine, manifest, is_told, .. } = self;
+        self.condition.attempt("a flush of the log", is_told, || {
+            if segment.len() > free_bytes {
+                return Err(StoreError::io("flush", &segment.path, Errno::NOSPC.into()));
+            }
+            engine.flush(manifest, memtable, segment.next())?;
+            // If a power cut brings it back, the manifest says that it is flushed.
+            fs::remove_file(&segment.path).map_err(|e| StoreError::io("delete", &segment.path, e))
+        })
+    }
+
+    /// Takes a step of garbage collection, if one is due and compactions keep up. Returns whether it did.
+    fn collect(&mut self) -> bool {
+        if !self.condition.pause(Duration::ZERO) || !edit_delay(self.engine).is_zero() {
+            return false;
+        }
+        let budget = self.budget();
+        let Self { engine, manifest, gc, .. } = self;
+        let mut is_told = self.is_told;
+        let step = || engine.save_sizes(manifest).and_then(|()| gc.step(engine, manifest, budget));
+        let has_collected = self.condition.attempt("garbage collection", &mut is_told, step) == Some(true);
+        self.is_told |= is_told;
+        if has_collected {
+            self.condition.wake();
+        }
+        has_collected
+    }
+
+    fn budget(&self) -> Budget {
+        self.planner.budget(self.condition.usage.reserved_bytes.load(Ordering::Relaxed))
+    }
+}

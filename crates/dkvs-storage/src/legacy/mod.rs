@@ -1,0 +1,155 @@
+//! Reads stores of format 1, so that they can be migrated.
+//!
+//! Format 1 has two layouts, both over the database fjall. A directory has both if a release of the second has run
+//! on data of the first.
+//!
+//! ```text
+//!   first     store/0.jnl, store/keyspaces/ ...     fjall with its journal                       [journal]
+//!   second    store/engine/, store/log/             fjall with an empty journal, behind a WAL    [wal]
+//! ```
+//! fjall takes many kinds of corruption for the traces of a crash, so the files are checked before it sees them.
+//! Whatever happens here, the release that wrote the store can still open it.
+
+mod journal;
+
+mod wal;
+
+use crate::{
+    Keyspace, StoreError,
+    engine::{check::check_tree, tree::read_error},
+    files::{self, unreadable},
+    memtable::Memtable,
+    merge::{Layer, merge},
+};
+use bytes::Bytes;
+use fjall::{Database, KeyspaceCreateOptions};
+use std::{
+    fs::{self, File},
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::{Path, PathBuf},
+};
+
+/// The names in a database of fjall, beside its journals.
+const DATABASE: [&str; 3] = ["keyspaces", "lock", "version"];
+const SECOND_LAYOUT: [&str; 3] = ["engine", "engine.new", "log"];
+
+/// The start of the file `version`, and the end of each batch in a journal.
+const MAGIC: &[u8; 4] = b"FJL\x03";
+
+/// A store of format 1. It has at least one layout.
+#[derive(Debug)]
+pub struct LegacyStore {
+    /// The database directly in `store/`.
+    pub first: Option<LegacyLayout>,
+    /// `store/engine` and `store/log`.
+    pub second: Option<LegacyLayout>,
+}
+
+/// The entries of one layout.
+pub struct LegacyLayout {
+    dir: PathBuf,
+    database: Database,
+    /// The writes in the WAL.
+    memtable: Memtable,
+}
+
+impl LegacyStore {
+    /// After a clean stop, nothing counts as torn.
+    pub(crate) fn open(dir: &Path, is_stopped: bool) -> Result<Self, StoreError> {
+        let names = files::names(dir)?;
+        let is_first = |name: &&String| DATABASE.contains(&name.as_str()) || name.ends_with(journal::ENDING);
+        if let Some(name) =
+            names.iter().find(|name| !is_first(name) && !SECOND_LAYOUT.contains(&name.as_str()))
+        {
+            let detail =
+                format!("it holds {name:?}, which no store of format 1 has; move that away if it is yours");
+            return Err(StoreError::corrupt("opening", dir, detail));
+        }
+        let (engine, log) = (dir.join("engine"), dir.join("log"));
+        let has_second = engine.exists() || wal::has_commits(&log)?;
+        let open_first = || {
+            // With both layouts, the clean stop was that of the later release.
+            journal::check(dir, is_stopped && !has_second)?;
+            LegacyLayout::open(dir, Memtable::default(), &[Keyspace::Records, Keyspace::Meta])
+        };
+        let open_second = || {
+            let memtable = wal::read(&log, is_stopped)?;
+            if files::numbered(&engine, journal::ENDING)?.is_empty() {
+                // It was always empty, but without it fjall shows no entry.
+                let journal = engine.join("0.jnl");
+                File::create_new(&journal).map_err(|e| StoreError::io("create", journal, e))?;
+            }
+            LegacyLayout::open(&engine, memtable, &[Keyspace::Records, Keyspace::Meta, Keyspace::Hints])
+        };
+        let first = names.iter().any(|name| is_first(&name)).then(open_first).transpose()?;
+        let second = has_second.then(open_second).transpose()?;
+        if first.is_none() && second.is_none() {
+            return Err(StoreError::corrupt("opening", dir, "its files are gone"));
+        }
+        Ok(Self { first, second })
+    }
+}
+
+impl LegacyLayout {
+    fn open(dir: &Path, memtable: Memtable, required: &[Keyspace]) -> Result<Self, StoreError> {
+        let (version, lock) = (dir.join("version"), dir.join("lock"));
+        if !fs::read(&version).map_err(unreadable(&version))?.starts_with(MAGIC) {
+            return Err(StoreError::corrupt("opening", version, "it names another format than the engine's"));
+        }
+        File::options().append(true).create(true).open(&lock).map_err(unreadable(&lock))?;
+        files::numbered(&dir.join("keyspaces"), "")?.iter().try_for_each(|(_, tree)| check_tree(tree))?;
+        let builder = Database::builder(dir).worker_threads(1).max_cached_files(Some(64));
+        let opened = catch_unwind(AssertUnwindSafe(|| builder.open()));
+        let opened = opened.map_err(|_| StoreError::corrupt("opening", dir, "the engine panicked"))?;
+        let database = opened.map_err(|error| fjall_error(dir, error))?;
+        let has = |keyspace: &&Keyspace| {
+            database.list_keyspace_names().iter().any(|name| **name == *keyspace.name())
+        };
+        if let Some(gone) = required.iter().find(|keyspace| !has(keyspace)) {
+            return Err(StoreError::corrupt("opening", dir, format!("keyspace {} is gone", gone.name())));
+        }
+        Ok(Self { dir: dir.into(), database, memtable })
+    }
+
+    /// All entries of a keyspace, in order. This blocks.
+    pub fn entries(&self, keyspace: Keyspace) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
+        let in_wal = self.memtable.after(keyspace, None).map(|(key, value)| Ok((key.clone(), value.clone())));
+        let mut layers: Vec<Layer<'_, Bytes>> = vec![Box::new(in_wal)];
+        if self.database.keyspace_exists(keyspace.name()) {
+            let copy = |entry: fjall::Guard| {
+                let (key, value) = entry.into_inner().map_err(|error| fjall_error(&self.dir, error))?;
+                Ok((Bytes::copy_from_slice(&key), Some(Bytes::copy_from_slice(&value))))
+            };
+            layers.push(match self.database.keyspace(keyspace.name(), KeyspaceCreateOptions::default) {
+                Ok(tables) => Box::new(tables.iter().map(copy)),
+                Err(error) => Box::new(std::iter::once(Err(fjall_error(&self.dir, error)))),
+            });
+        }
+        merge(layers)
+    }
+}
+
+impl std::fmt::Debug for LegacyLayout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LegacyLayout").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+fn fjall_error(dir: &Path, error: fjall::Error) -> StoreError {
+    if let fjall::Error::Storage(error) = error {
+        return read_error(dir, error);
+    }
+    if let fjall::Error::Io(error) = error {
+        return StoreError::of_read(dir, error);
+    }
+    StoreError::corrupt("reading", dir, error)
+}
+
+/// The error for a file that has whole commits behind a broken one, or a broken one after a clean stop.
+fn hole(path: &Path, at: usize) -> StoreError {
+    let detail = format!(
+        "there is no whole commit at byte {at}, and format 1 does not say whether it was synced. After a power cut, \
+         start the release that wrote it, stop that in order, and upgrade again"
+    );
+    StoreError::corrupt("opening", path, detail)
+}

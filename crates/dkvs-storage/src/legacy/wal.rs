@@ -1,0 +1,52 @@
+//! The WAL of format 1. It has today's frames, and no sync mark.
+//!
+//! So only the very end of it may be torn, as a kill leaves it. Anything else might be corruption, and is refused.
+
+use super::hole;
+use crate::{
+    StoreError,
+    files::unreadable,
+    memtable::Memtable,
+    wal::{frame, segments},
+};
+use bytes::Bytes;
+use std::{fs, path::Path};
+
+/// Written over zeros when all earlier segments are synced.
+const HEADER: &[u8; 8] = b"DKVSLOG\x01";
+
+/// Whether there is more in `dir` than the interrupted creation of a store leaves.
+pub(super) fn has_commits(dir: &Path) -> Result<bool, StoreError> {
+    let is_new = |(first, path): &(u64, _)| {
+        *first == 1 && fs::metadata(path).is_ok_and(|file| file.len() <= HEADER.len() as u64)
+    };
+    Ok(dir.exists() && !segments(dir)?.iter().all(is_new))
+}
+
+/// The writes of all segments.
+pub(super) fn read(dir: &Path, is_stopped: bool) -> Result<Memtable, StoreError> {
+    let segments = segments(dir)?;
+    let Some(&(last, _)) = segments.last() else {
+        return Err(StoreError::corrupt("opening", dir, "it has no logs"));
+    };
+    let (mut memtable, mut next) = (Memtable::default(), None);
+    for (first, path) in segments {
+        if next.is_some_and(|next| next != first) {
+            return Err(StoreError::corrupt("opening", path, "the commits before it are gone"));
+        }
+        let bytes = Bytes::from(fs::read(&path).map_err(unreadable(&path))?);
+        let may_be_torn = first == last && !is_stopped;
+        let is_young = !is_stopped && first > 1 && bytes.iter().take(HEADER.len()).all(|&byte| byte == 0);
+        if !bytes.starts_with(HEADER) && !is_young {
+            return Err(hole(&path, 0));
+        }
+        let (batches, end) = frame::decode_all(&bytes, HEADER.len());
+        let has_more = || (end..bytes.len()).any(|at| frame::decode(&bytes, at).is_some());
+        if end < bytes.len() && (!may_be_torn || has_more()) {
+            return Err(hole(&path, end));
+        }
+        next = Some(first + batches.len() as u64);
+        batches.into_iter().for_each(|batch| memtable.apply(batch));
+    }
+    Ok(memtable)
+}

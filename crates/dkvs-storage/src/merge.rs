@@ -1,0 +1,34 @@
+//! Merges sorted layers of writes, of which the newest counts.
+
+use crate::StoreError;
+use bytes::Bytes;
+use std::iter::Peekable;
+
+/// Writes in the order of their keys. `None` removes the key.
+pub(crate) type Layer<'a, V> = Box<dyn Iterator<Item = Result<(Bytes, Option<V>), StoreError>> + 'a>;
+
+/// The entries that are left of these layers, newest first. It reads no entry before it is asked for.
+pub(crate) fn merge<V>(layers: Vec<Layer<'_, V>>) -> impl Iterator<Item = Result<(Bytes, V), StoreError>> {
+    let mut layers: Vec<_> = layers.into_iter().map(Iterator::peekable).collect();
+    std::iter::from_fn(move || next(&mut layers).transpose())
+        .filter_map(|write| write.map(|(key, value)| Some((key, value?))).transpose())
+}
+
+/// Takes the first key of all layers, with its newest write.
+fn next<V>(layers: &mut [Peekable<Layer<'_, V>>]) -> Result<Option<(Bytes, Option<V>)>, StoreError> {
+    let mut first: Option<Bytes> = None;
+    for layer in &mut *layers {
+        match layer.peek() {
+            Some(Ok((key, _))) if first.as_ref().is_none_or(|first| key < first) => first = Some(key.clone()),
+            // The key of the damaged entry is unknown.
+            Some(Err(error)) => return Err(error.clone()),
+            Some(Ok(_)) | None => {}
+        }
+    }
+    let Some(first) = first else { return Ok(None) };
+    let is_first = |entry: &Result<(Bytes, _), _>| entry.as_ref().is_ok_and(|(key, _)| *key == first);
+    let mut writes = layers.iter_mut().filter_map(|layer| layer.next_if(is_first));
+    let newest = writes.next();
+    writes.for_each(drop);
+    newest.transpose()
+}

@@ -1,0 +1,67 @@
+//! The read thread: it follows the WAL into memtables, and runs the closures of [`Store::read`](crate::Store::read).
+//!
+//! When a segment is full, it hands its memtable to the [flush](crate::flush) thread. Readers find these writes in
+//! memory until the engine has them.
+
+use crate::{
+    StoreError,
+    condition::Condition,
+    contents::DiskContents,
+    flush::Full,
+    wal::{EMPTY_LEN, Segment},
+};
+use std::sync::{Arc, mpsc};
+
+/// A closure for the read thread.
+pub(crate) type Reading = Box<dyn FnOnce(&DiskContents) + Send>;
+
+/// The work of the read thread, in this order.
+pub(crate) enum Step {
+    /// Follows the active segment to this length.
+    Follow(u64),
+    /// The segment is full, and commits go to the next one.
+    Next {
+        segment: Arc<Segment>,
+        flushed: mpsc::Sender<Vec<Step>>,
+    },
+    /// The engine has the writes of the oldest full segment.
+    Flushed,
+    Read(Reading),
+}
+
+/// Takes steps until the store closes. `contents` have all of `segment` up to byte `at`.
+pub(crate) fn run(
+    steps: mpsc::Receiver<Vec<Step>>,
+    (mut segment, mut at): (Arc<Segment>, u64),
+    mut contents: DiskContents,
+    flushes: mpsc::Sender<Full>,
+    condition: &Condition,
+) {
+    for step in steps.into_iter().flatten() {
+        match step {
+            Step::Follow(len) => match segment.read(std::mem::replace(&mut at, len), len) {
+                Ok(batches) => batches.into_iter().for_each(|batch| contents.active.apply(batch)),
+                Err(error) => fail(&mut contents, condition, error),
+            },
+            Step::Next { segment: next, flushed } => {
+                let full = std::mem::replace(&mut segment, next);
+                at = EMPTY_LEN;
+                // After a failure the segment stays for the next start.
+                if contents.failure.is_none() {
+                    let memtable = Arc::new(std::mem::take(&mut contents.active));
+                    contents.full.push_back(Arc::clone(&memtable));
+                    condition.backpressure.segment_is_full();
+                    let _ = flushes.send(Full { segment: full, memtable, flushed });
+                }
+            }
+            Step::Flushed => drop(contents.full.pop_front()),
+            Step::Read(reading) => reading(&contents),
+        }
+    }
+}
+
+/// The WAL cannot be followed. Readers would miss writes, so all reads fail from now on, and all commits.
+fn fail(contents: &mut DiskContents, condition: &Condition, error: StoreError) {
+    let _ = condition.guarded::<()>("reading the log", || Err(error.clone()));
+    contents.failure.get_or_insert(error);
+}

@@ -1,0 +1,26 @@
+//! A store's numbers for monitoring. Its threads count, and any other thread reads.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+/// What a store takes of its disk, and how much it holds up its writers.
+#[derive(Debug, Default)]
+pub struct Usage {
+    /// Bytes of the WAL, the tables and the blob files, with their garbage.
+    pub disk_bytes: AtomicU64,
+    /// Free bytes that flushes and compactions may need. New data must leave them free.
+    pub reserved_bytes: AtomicU64,
+    /// Commits that backpressure has delayed.
+    pub stalls: AtomicU64,
+    /// The time for which it has delayed some commit, in microseconds.
+    pub stalled_us: AtomicU64,
+}
+
+impl Usage {
+    pub(crate) fn stalled(&self, commits: usize, time: Duration) {
+        self.stalls.fetch_add(commits as u64, Ordering::Relaxed);
+        self.stalled_us.fetch_add(u64::try_from(time.as_micros()).unwrap_or(0), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,87 @@
+//! One commit in the WAL.
+//!
+//! ```text
+//!   head    u8 BEGIN | u32 length of the body | u64 checksum of the body | u64 checksum of all this
+//!   body    for each write: u8 2 × keyspace + has value | u16 key length | u32 value length | key | value
+//!           u8 END
+//! ```
+//! Integers are little-endian, and checksums are XXH3.
+
+use crate::{Batch, Keyspace};
+use bytes::{Buf, Bytes};
+use std::io;
+use xxhash_rust::xxh3::xxh3_64;
+
+const BEGIN: u8 = 0xd5;
+const END: u8 = 0xe5;
+
+/// Up to here, the head's own checksum covers it.
+const HEAD_SUM: usize = 1 + 4 + 8;
+const HEAD_LEN: usize = HEAD_SUM + 8;
+
+/// Replaces the contents of `frame` with a batch.
+pub(crate) fn encode(batch: &Batch, frame: &mut Vec<u8>) -> io::Result<()> {
+    frame.clear();
+    frame.resize(HEAD_LEN, BEGIN);
+    for (keyspace, key, value) in batch.writes() {
+        let (kind, value) = value.map_or((0, &[][..]), |value| (1, &value[..]));
+        // `Batch::check` has looked at the lengths.
+        let key_len = u16::try_from(key.len()).map_err(io::Error::other)?;
+        let value_len = u32::try_from(value.len()).map_err(io::Error::other)?;
+        frame.push(keyspace as u8 * 2 + kind);
+        frame.extend_from_slice(&key_len.to_le_bytes());
+        frame.extend_from_slice(&value_len.to_le_bytes());
+        frame.extend_from_slice(key);
+        frame.extend_from_slice(value);
+    }
+    frame.push(END);
+    let body_len = u32::try_from(frame.len() - HEAD_LEN).map_err(io::Error::other)?;
+    let body_sum = xxh3_64(&frame[HEAD_LEN..]);
+    frame[1..5].copy_from_slice(&body_len.to_le_bytes());
+    frame[5..HEAD_SUM].copy_from_slice(&body_sum.to_le_bytes());
+    let head_sum = xxh3_64(&frame[..HEAD_SUM]);
+    frame[HEAD_SUM..HEAD_LEN].copy_from_slice(&head_sum.to_le_bytes());
+    Ok(())
+}
+
+/// The batches from byte `at` up to the first frame that is not whole, and the end of the last one.
+pub(crate) fn decode_all(bytes: &Bytes, mut at: usize) -> (Vec<Batch>, usize) {
+    let mut batches = Vec::new();
+    while let Some((batch, end)) = decode(bytes, at) {
+        batches.push(batch);
+        at = end;
+    }
+    (batches, at)
+}
+
+/// The batch in the frame at byte `at`, and the frame's end. `None` unless the frame is whole.
+pub(crate) fn decode(bytes: &Bytes, at: usize) -> Option<(Batch, usize)> {
+    let mut head = bytes.get(at..)?.get(..HEAD_LEN)?;
+    if head[0] != BEGIN || xxh3_64(&head[..HEAD_SUM]).to_le_bytes() != head[HEAD_SUM..] {
+        return None;
+    }
+    let (_begin, body_len, body_sum) = (head.get_u8(), head.get_u32_le(), head.get_u64_le());
+    let end = (at + HEAD_LEN).checked_add(usize::try_from(body_len).ok()?)?;
+    let body = bytes.get(at + HEAD_LEN..end).filter(|body| xxh3_64(body) == body_sum)?;
+    Some((decode_body(bytes.slice_ref(body))?, end))
+}
+
+fn decode_body(mut body: Bytes) -> Option<Batch> {
+    let mut batch = Batch::new();
+    while body.len() > 1 {
+        let kind = body.try_get_u8().ok()?;
+        let key_len = usize::from(body.try_get_u16_le().ok()?);
+        let value_len = usize::try_from(body.try_get_u32_le().ok()?).ok()?;
+        if body.len() < key_len.checked_add(value_len)? {
+            return None;
+        }
+        let keyspace = *Keyspace::ALL.get(usize::from(kind / 2))?;
+        let (key, value) = (body.split_to(key_len), body.split_to(value_len));
+        if kind % 2 == 1 {
+            batch.put(keyspace, key, value);
+        } else {
+            batch.delete(keyspace, key);
+        }
+    }
+    (body[..] == [END]).then_some(batch)
+}

@@ -1,0 +1,132 @@
+//! Reads the WAL at a start.
+//!
+//! Recovery takes all commits up to the first one that is not whole, whatever is wrong with it. Then it asks the
+//! [sync mark](super::mark):
+//!
+//! - If that commit was synced, somebody was told that it is safe. This is corruption: the store does not open,
+//!   and nothing is changed.
+//! - Otherwise a crash has torn the end of the WAL. The rest is dropped.
+//!
+//! Whole commits beyond the mark are not trusted to be on the disk. After a failed sync, Linux marks the pages
+//! clean: they read well until they leave the page cache, and another sync succeeds without writing them. So a
+//! segment with such commits is written again, to a new file.
+
+use super::{HEADER, Segment, frame, mark::SyncMark, segments};
+use crate::{
+    StoreError,
+    files::{self, sync_dir, unreadable},
+    memtable::Memtable,
+};
+use bytes::Bytes;
+use std::{
+    fs::{self, OpenOptions},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// A segment that an earlier run has left.
+pub(crate) struct Recovered {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) memtable: Memtable,
+}
+
+/// The WAL after recovery: synced, and with nothing behind its last commit.
+pub(crate) struct Wal {
+    /// Segments that wait for their flush, oldest first.
+    pub(crate) full: Vec<Recovered>,
+    pub(crate) active: Recovered,
+}
+
+/// The whole commits at the start of a segment.
+struct Prefix {
+    path: PathBuf,
+    bytes: Bytes,
+    memtable: Memtable,
+    /// The number of the commit after them.
+    next: u64,
+    /// Bytes behind them.
+    torn_len: usize,
+}
+
+/// Recovers the commits from number `first` on. The engine has the earlier ones.
+pub(crate) fn recover(dir: &Path, first: u64, mark: &SyncMark) -> Result<Wal, StoreError> {
+    let (mut kept, mut dropped, mut next) = (Vec::<Prefix>::new(), Vec::new(), first);
+    for (number, path) in segments(dir)? {
+        if number == next {
+            let prefix = Prefix::read(path, number)?;
+            next = prefix.next;
+            kept.push(prefix);
+        } else {
+            dropped.push((number, path));
+        }
+    }
+    if next < mark.get() {
+        return Err(lost(dir, kept.last(), next, mark.get()));
+    }
+    let rewrite = || -> io::Result<Wal> {
+        for (number, path) in dropped {
+            if number > first {
+                tracing::warn!(log = %path.display(), "writes that were not synced before a power cut are lost");
+            }
+            fs::remove_file(path)?;
+        }
+        let reopened = kept.into_iter().map(|prefix| prefix.reopen(mark.get()));
+        let mut full = reopened.collect::<io::Result<Vec<_>>>()?;
+        let active = full.pop().map_or_else(|| begin(dir, next), Ok)?;
+        sync_dir(dir)?;
+        Ok(Wal { full, active })
+    };
+    let wal = rewrite().map_err(|e| StoreError::io("recover the log in", dir, e))?;
+    mark.set(next)?;
+    Ok(wal)
+}
+
+fn begin(dir: &Path, first: u64) -> io::Result<Recovered> {
+    Ok(Recovered { segment: Segment::create(dir, first)?, memtable: Memtable::default() })
+}
+
+/// The error for synced commits from `next` on that cannot be read.
+fn lost(dir: &Path, last: Option<&Prefix>, next: u64, synced: u64) -> StoreError {
+    let lost = format!("commits {next} to {} were synced and cannot be read", synced - 1);
+    match last {
+        Some(Prefix { path, bytes, torn_len: 0, .. }) => {
+            let detail =
+                format!("it ends at byte {} and there is no {next}.log behind it; {lost}", bytes.len());
+            StoreError::corrupt("opening", path, detail)
+        }
+        Some(Prefix { path, bytes, .. }) => {
+            let detail = format!("there is no whole commit at byte {}; {lost}", bytes.len());
+            StoreError::corrupt("opening", path, detail)
+        }
+        None => {
+            StoreError::corrupt("opening", dir.join(format!("{next}.log")), format!("it is gone; {lost}"))
+        }
+    }
+}
+
+impl Prefix {
+    fn read(path: PathBuf, first: u64) -> Result<Self, StoreError> {
+        let bytes = Bytes::from(fs::read(&path).map_err(unreadable(&path))?);
+        let has_header = bytes.starts_with(HEADER);
+        let (batches, end) =
+            if has_header { frame::decode_all(&bytes, HEADER.len()) } else { (Vec::new(), 0) };
+        let (next, memtable) = (first + batches.len() as u64, batches.into_iter().collect());
+        Ok(Self { path, bytes: bytes.slice(..end), memtable, next, torn_len: bytes.len() - end })
+    }
+
+    fn reopen(self, synced: u64) -> io::Result<Recovered> {
+        let Self { path, bytes, memtable, next, torn_len } = self;
+        if torn_len > 0 {
+            let message = "a crash interrupted writes that were not synced; their remains are removed";
+            tracing::warn!(log = %path.display(), at = bytes.len(), lost = torn_len, "{message}");
+        }
+        let bytes = if bytes.is_empty() { HEADER } else { &bytes[..] };
+        // Without a commit, the mark does not tell whether the header is on the disk.
+        if torn_len > 0 || next > synced || bytes == HEADER {
+            files::replace(&path, bytes)?;
+        }
+        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        Ok(Recovered { segment: Segment::new(file, path, next, bytes.len() as u64), memtable })
+    }
+}

@@ -1,0 +1,85 @@
+//! The store's work by the clock, once a second.
+//!
+//! - It notices that the store's files were removed or replaced. Writes to an open file succeed without its name, so
+//!   commits would go on into files that no start will find.
+//! - It syncs the [sync mark](crate::wal::mark).
+//! - It ends a WAL segment that fills too slowly. Deletions free space only when they are flushed.
+//! - It measures the [`Usage`](crate::Usage).
+
+use crate::{
+    StoreError,
+    condition::Condition,
+    engine::{Engine, manifest},
+    wal::mark::SyncMark,
+    writer::SharedWriter,
+};
+use std::{
+    fs::{self, File},
+    io::ErrorKind,
+    os::unix::fs::MetadataExt,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// A store with fewer bytes has no space to give back that is worth a flush.
+const SMALL_STORE_BYTES: u64 = 8 << 20;
+
+pub(crate) struct Watchdog<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) writer: &'a SharedWriter,
+    pub(crate) mark: &'a SyncMark,
+    pub(crate) condition: &'a Condition,
+    pub(crate) segment_age_max: Duration,
+}
+
+impl Watchdog<'_> {
+    pub(crate) fn run(&self) {
+        let Self { engine, writer, mark, condition, segment_age_max } = *self;
+        while condition.pause(TICK.min(segment_age_max)) {
+            let _ = condition.guarded("a look at the data directory", || self.check_files());
+            let _ = condition.guarded("a sync", || mark.sync());
+            if measure(engine, condition) > SMALL_STORE_BYTES
+                && let Some(writer) = &mut *writer.lock()
+            {
+                writer.roll_if_older(segment_age_max);
+            }
+        }
+    }
+
+    fn check_files(&self) -> Result<(), StoreError> {
+        check_name(&self.engine.dir.join(manifest::NAME), None)?;
+        check_name(&self.mark.path, Some(&self.mark.file))?;
+        let active = || self.writer.lock().as_ref().map(|writer| Arc::clone(&writer.segment));
+        let Some(segment) = active() else { return Ok(()) };
+        let checked = check_name(&segment.path, Some(&segment.file));
+        // Meanwhile it may have been flushed and deleted.
+        if active().is_some_and(|active| Arc::ptr_eq(&active, &segment)) { checked } else { Ok(()) }
+    }
+}
+
+/// Updates the usage, and returns the bytes on the disk.
+pub(crate) fn measure(engine: &Engine, condition: &Condition) -> u64 {
+    let wal_bytes = condition.wal_bytes.load(Ordering::Relaxed);
+    let disk_bytes = engine.disk_bytes() + wal_bytes;
+    condition.usage.disk_bytes.store(disk_bytes, Ordering::Relaxed);
+    condition.usage.reserved_bytes.store(engine.reserved_bytes() + wal_bytes, Ordering::Relaxed);
+    disk_bytes
+}
+
+/// Checks that there is a file at `path`, and that it is the `open` one.
+fn check_name(path: &Path, open: Option<&File>) -> Result<(), StoreError> {
+    let identity = |file: fs::Metadata| (file.dev(), file.ino());
+    let is_same = fs::metadata(path)
+        .map(identity)
+        .and_then(|named| open.map_or(Ok(true), |open| Ok(identity(open.metadata()?) == named)));
+    let detail = match is_same {
+        Ok(true) => return Ok(()),
+        Ok(false) => "another file has taken its place while the server was running",
+        Err(e) if e.kind() == ErrorKind::NotFound => "it was removed or moved while the server was running",
+        Err(e) => return Err(StoreError::io("look at", path, e)),
+    };
+    Err(StoreError::corrupt("writing", path, detail))
+}

@@ -1,0 +1,182 @@
+//! The callers' side of the store on disk: appends commits to the WAL, and tells the threads of them.
+
+use crate::{
+    Batch, Durability, StoreError,
+    condition::Condition,
+    reader::Step,
+    wal::{EMPTY_LEN, Segment, frame, sync::Sync},
+};
+use std::{
+    collections::VecDeque,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering, mpsc},
+    time::{Duration, Instant},
+};
+use tokio::sync::oneshot;
+
+/// The read thread follows the WAL in portions of this size. Each portion wakes it, and takes about a millisecond.
+const PORTION_BYTES: u64 = 256 * 1024;
+
+/// A long value must not keep its memory for good.
+const FRAME_CAPACITY_KEPT: usize = 1 << 20;
+
+/// The writer of an open store, or `None`. Once it is dropped, the threads finish their work and end.
+#[derive(Default)]
+pub(crate) struct SharedWriter(Mutex<Option<Writer>>);
+
+impl SharedWriter {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Writer>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) struct Writer {
+    pub(crate) segment: Arc<Segment>,
+    /// When the segment got its first commit, or was recovered with some.
+    first_commit: Option<Instant>,
+    dir: PathBuf,
+    segment_len_max: u64,
+    /// The frame being written. It is kept for its memory.
+    frame: Vec<u8>,
+    condition: Arc<Condition>,
+    /// Whether the log knows that no new segment can be made.
+    is_told: bool,
+    /// The numbers of the last commit that began, of the last one that the sync thread has to answer, and of
+    /// the last one whose caller knows that it is done.
+    begun: u64,
+    asked: u64,
+    done: u64,
+    /// Steps for the read thread that wait for the end of a commit.
+    waiting: VecDeque<(u64, Step)>,
+    /// Steps that the read thread may take now.
+    ready: Vec<Step>,
+    /// How far the read thread has been told to follow the segment.
+    followed: u64,
+    readings: mpsc::Sender<Vec<Step>>,
+    pub(crate) syncs: mpsc::Sender<Sync>,
+}
+
+/// A commit's number, and where its end is told if it is not done yet.
+pub(crate) type Begun = (u64, Option<oneshot::Receiver<Result<(), StoreError>>>);
+
+impl Writer {
+    /// A writer that goes on in `segment`, which is in `dir`.
+    pub(crate) fn new(
+        (dir, segment): (PathBuf, Arc<Segment>),
+        segment_len_max: u64,
+        condition: Arc<Condition>,
+        readings: mpsc::Sender<Vec<Step>>,
+        syncs: mpsc::Sender<Sync>,
+    ) -> Self {
+        Self {
+            first_commit: (segment.len() > EMPTY_LEN).then(Instant::now),
+            followed: segment.len(),
+            segment,
+            dir,
+            segment_len_max,
+            frame: Vec::new(),
+            condition,
+            is_told: false,
+            begun: 0,
+            asked: 0,
+            done: 0,
+            waiting: VecDeque::new(),
+            ready: Vec::new(),
+            readings,
+            syncs,
+        }
+    }
+
+    /// Writes a batch to the WAL.
+    pub(crate) fn begin(&mut self, batch: &Batch, durability: Durability) -> Result<Begun, StoreError> {
+        if self.segment.len() >= self.segment_len_max {
+            self.roll();
+        }
+        Arc::clone(&self.condition).guarded("a commit", || self.append(batch))?;
+        self.begun += 1;
+        self.waiting.push_back((self.begun, Step::Follow(self.segment.len())));
+        if durability == Durability::Interval && !self.condition.is_unsynced.swap(true, Ordering::SeqCst) {
+            let _ = self.syncs.send(Sync::Soon);
+        }
+        let needs_sync = durability == Durability::Fsync;
+        // Commits end in the order in which they began.
+        if !needs_sync && self.asked <= self.done && !self.condition.backpressure.is_on() {
+            return Ok((self.begun, None));
+        }
+        self.asked = self.begun;
+        let (answer, answered) = oneshot::channel();
+        let _ = self.syncs.send(Sync::Answer { needs_sync, len: batch.byte_len(), answer });
+        Ok((self.begun, Some(answered)))
+    }
+
+    fn append(&mut self, batch: &Batch) -> Result<(), StoreError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let appended = frame::encode(batch, &mut self.frame).and_then(|()| self.segment.append(&self.frame));
+        appended.map_err(|e| StoreError::io("write to", &self.segment.path, e))?;
+        self.condition.wal_bytes.fetch_add(self.frame.len() as u64, Ordering::Relaxed);
+        self.first_commit.get_or_insert_with(Instant::now);
+        self.frame.clear();
+        self.frame.shrink_to(FRAME_CAPACITY_KEPT);
+        Ok(())
+    }
+
+    /// Ends the segment if it has had a commit for this long.
+    pub(crate) fn roll_if_older(&mut self, age: Duration) {
+        if self.first_commit.is_some_and(|first| first.elapsed() >= age) {
+            self.roll();
+            self.end(self.done);
+        }
+    }
+
+    /// Begins the next segment. Without a descriptor or space for it, commits go on in the present one.
+    fn roll(&mut self) {
+        // The next segment would have the name of an empty one.
+        if self.first_commit.is_none() {
+            return;
+        }
+        let (dir, first) = (&self.dir, self.segment.next());
+        let create = || Segment::create(dir, first).map_err(|e| StoreError::io("create a file in", dir, e));
+        let Some(segment) = self.condition.attempt("a new log file", &mut self.is_told, create) else {
+            return;
+        };
+        self.condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
+        let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
+        let next = Step::Next { segment: Arc::clone(&segment), flushed: self.readings.clone() };
+        self.waiting.push_back((self.begun, next));
+        (self.segment, self.first_commit) = (segment, None);
+    }
+
+    /// The caller of a commit knows that it is done: readers see it from now on.
+    pub(crate) fn end(&mut self, commit: u64) {
+        self.done = self.done.max(commit);
+        let done = self.waiting.partition_point(|(commit, _)| *commit <= self.done);
+        for (_, step) in self.waiting.drain(..done) {
+            match (&step, self.ready.last_mut()) {
+                (Step::Follow(len), Some(Step::Follow(last))) => *last = *len,
+                _ => self.ready.push(step),
+            }
+        }
+        let can_wait = match self.ready[..] {
+            [] => true,
+            [Step::Follow(len)] => len - self.followed < PORTION_BYTES,
+            _ => false,
+        };
+        if !can_wait {
+            let _ = self.take_steps(None);
+        }
+    }
+
+    /// Makes the read thread take all steps that it may take.
+    pub(crate) fn take_steps(&mut self, last: Option<Step>) -> Result<(), StoreError> {
+        match self.ready.last() {
+            Some(Step::Follow(len)) => self.followed = *len,
+            // The next segment has not been read at all.
+            Some(_) => self.followed = 0,
+            None => {}
+        }
+        self.ready.extend(last);
+        self.readings.send(std::mem::take(&mut self.ready)).map_err(|_| StoreError::Closed)
+    }
+}

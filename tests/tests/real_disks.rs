@@ -1,0 +1,84 @@
+//! Real servers and their data directories: space, permissions, long values, and a directory that goes away.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::{Client, ClientConfig};
+use dkvs_core::position::Partition;
+use dkvs_tests::fleet::{Fleet, RunDirectory};
+use dkvs_tests::processes::binary;
+use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually, eventually_within};
+
+const MIB: u64 = 1 << 20;
+
+async fn server(test: &str, settings: &str) -> (RunDirectory, Fleet, Client) {
+    let directory = RunDirectory::new(test, 0);
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, settings);
+    fleet.start(&[0]);
+    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let client = fleet.client(config).await;
+    (directory, fleet, client)
+}
+
+/// A directory and everything below it.
+fn tree(path: &Path) -> Vec<fs::Metadata> {
+    let below = fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| tree(&entry.path()));
+    below.chain(path.metadata()).collect()
+}
+
+#[tokio::test]
+async fn the_space_of_expired_values_returns_without_a_scrub() {
+    let (_directory, fleet, client) =
+        server("expired-space", "clock_skew_max_ms = 0\nscrub_bytes_per_s = 0").await;
+    let value = Bytes::from(vec![b'v'; 500_000]);
+    for number in 0..200 {
+        let put = client.put(format!("key {number}"), value.clone());
+        if number % 20 == 0 { put } else { put.ttl(Duration::from_secs(5)) }.await.unwrap();
+    }
+    let bytes = || tree(&fleet.data(0)).iter().map(fs::Metadata::len).sum::<u64>();
+    eventually_within(4 * PATIENCE, "the space to return", async || (bytes() < 24 * MIB).then_some(())).await;
+    for number in (0..200).step_by(20) {
+        assert_eq!(client.get(format!("key {number}")).await.unwrap().siblings(), [Some(value.clone())]);
+    }
+}
+
+#[tokio::test]
+async fn keys_are_listed_without_their_long_values() {
+    let (_directory, fleet, client) = server("listing", "scrub_bytes_per_s = 0").await;
+    let value = Bytes::from(vec![b'v'; 500_000]);
+    for number in 0..100 {
+        client.put(format!("key {number}"), value.clone()).await.unwrap();
+    }
+    let before = fleet.bytes_read(0);
+    let page = client.keys(Partition::new(0), 1_000).await.unwrap();
+    assert_eq!((page.keys.len(), page.next), (100, None));
+    let read = fleet.bytes_read(0) - before;
+    assert!(read < 4 * MIB, "{read} bytes were read");
+}
+
+#[tokio::test]
+async fn a_server_whose_directory_is_removed_stops_taking_writes_and_says_why() {
+    let (_directory, mut fleet, client) = server("removed-directory", "").await;
+    client.put("k", "v").await.unwrap();
+    fs::remove_dir_all(fleet.data(0)).unwrap();
+    let error = eventually("a put to fail", async || client.put("k", "w").await.err()).await;
+    assert!(error.to_string().contains("removed or moved while the server was running"), "{error}");
+    assert!(!fleet.terminate(0).success());
+}
+
+#[tokio::test]
+async fn other_users_cannot_read_a_data_directory() {
+    let (_directory, mut fleet, client) = server("permissions", "log_bytes_max = 65536").await;
+    for key in ["flushed", "in the log"] {
+        client.put(key, vec![b'v'; 100_000]).await.unwrap();
+    }
+    assert!(fleet.terminate(0).success());
+    let all = tree(&fleet.data(0));
+    assert!(all.len() > 20, "there are tables and blob files");
+    for found in all {
+        assert_eq!(found.mode() & 0o777, if found.is_dir() { 0o700 } else { 0o600 });
+    }
+}
