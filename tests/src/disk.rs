@@ -100,12 +100,10 @@ impl Contents for TestDisk {
 }
 
 impl Store for TestDisk {
-    type Contents = Self;
-
     async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
-        F: FnOnce(&Self) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         reading(self)
     }

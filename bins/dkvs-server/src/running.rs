@@ -15,7 +15,9 @@ use dkvs_core::servers::ServerName;
 use dkvs_core::view::View;
 use dkvs_net::metrics::Source;
 use dkvs_net::{Bound, Port};
-use dkvs_storage::{DataDir, DataDirError, DiskConfig, DiskStore, MemoryStore, Start, Store, StoreError};
+use dkvs_storage::{
+    AnyStore, DataDir, DataDirError, DiskConfig, DiskStore, MemoryStore, Start, Store, StoreError,
+};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::banner::Banner;
@@ -136,11 +138,10 @@ pub(crate) fn store_advice(error: &StoreError) -> &'static str {
 }
 
 /// A server that takes requests.
-pub(crate) enum Running {
-    /// With a data directory, which stays locked.
-    Disk { server: Hosted<Port, DiskStore>, dir: DataDir },
-    /// Without a data directory.
-    Memory(Hosted<Port, MemoryStore>),
+pub(crate) struct Running {
+    server: Hosted<Port, AnyStore>,
+    /// It stays locked. `None` in memory.
+    dir: Option<DataDir>,
 }
 
 impl Running {
@@ -159,49 +160,33 @@ impl Running {
             };
             anyhow!("cannot start on {}: {error}{advice}", config.data_dir)
         };
-        match data {
-            Data::Disk { dir, store, start } => {
-                let started = Hosted::start(|| port.open(), store, start, initial, config.clone()).await;
-                let server = started.map_err(failed)?;
-                Ok(Self::Disk { server, dir })
-            }
-            Data::Memory => {
-                let store = MemoryStore::new();
-                let started = Hosted::start(|| port.open(), store, Start::New, initial, config.clone()).await;
-                Ok(Self::Memory(started.map_err(failed)?))
-            }
-        }
+        let (dir, store, start) = match data {
+            Data::Disk { dir, store, start } => (Some(dir), AnyStore::Disk(store), start),
+            Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
+        };
+        let started = Hosted::start(|| port.open(), store, start, initial, config.clone()).await;
+        Ok(Self { server: started.map_err(failed)?, dir })
     }
 
     /// The server's address.
     pub(crate) fn local_addr(&self) -> SocketAddr {
-        match self {
-            Self::Disk { server, .. } => server.local_addr(),
-            Self::Memory(server) => server.local_addr(),
-        }
+        self.server.local_addr()
     }
 
     /// The server's numbers for monitoring.
     pub(crate) fn metrics(&self) -> Arc<dyn Source> {
-        match self {
-            Self::Disk { server, .. } => server.metrics().clone(),
-            Self::Memory(server) => server.metrics().clone(),
-        }
+        self.server.metrics().clone()
     }
 
     /// Stops the server. After `Ok`, all acknowledged writes are on disk, and the directory is marked clean.
     async fn stop(self, grace: Duration) -> anyhow::Result<()> {
-        let address = self.local_addr();
-        match self {
-            Self::Disk { server, dir } => {
-                let stopped = server.stop(grace).await;
-                stopped.map_err(|error| anyhow!("{address} could not write all data to disk: {error}"))?;
-                drop(server);
-                let marked = spawn_blocking(|| dir.mark_clean()).await?;
-                marked.map_err(|error| anyhow!("{address} could not mark its data directory clean: {error}"))
-            }
-            Self::Memory(server) => Ok(server.stop(grace).await?),
-        }
+        let (address, Self { server, dir }) = (self.local_addr(), self);
+        let stopped = server.stop(grace).await;
+        stopped.map_err(|error| anyhow!("{address} could not write all data to disk: {error}"))?;
+        drop(server);
+        let Some(dir) = dir else { return Ok(()) };
+        let marked = spawn_blocking(|| dir.mark_clean()).await?;
+        marked.map_err(|error| anyhow!("{address} could not mark its data directory clean: {error}"))
     }
 }
 

@@ -155,7 +155,7 @@ impl fmt::Display for Finding {
 ///
 /// # Errors
 /// When the store cannot be read for a reason other than damage.
-pub fn check(contents: &impl Contents, mut tell: impl FnMut(Finding)) -> Result<Summary, StoreError> {
+pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<Summary, StoreError> {
     let mut findings = 0;
     let mut found = |finding| {
         findings += 1;
@@ -183,7 +183,7 @@ pub fn check(contents: &impl Contents, mut tell: impl FnMut(Finding)) -> Result<
 }
 
 /// Whether there are facts about the server. Damaged ones count.
-fn has_meta(contents: &impl Contents) -> Result<bool, StoreError> {
+fn has_meta(contents: &dyn Contents) -> Result<bool, StoreError> {
     let one = ScanLimit { entries_max: 1, ..PAGE };
     Ok(or_damaged(contents.scan(Keyspace::Meta, None, one))?.map_or(true, |page| !page.is_empty()))
 }
@@ -202,7 +202,7 @@ enum Read {
 /// Reads all entries of a keyspace that a scan can reach. Where the next one cannot, it goes on with the next
 /// two bytes that places can begin with, which among records is the next partition.
 fn read_all(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     keyspace: Keyspace,
     mut met: impl FnMut(Read),
 ) -> Result<(), StoreError> {
@@ -235,7 +235,7 @@ fn read_all(
 }
 
 fn check_records(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     summary: &mut Summary,
     found: &mut impl FnMut(Finding),
 ) -> Result<(), StoreError> {
@@ -277,7 +277,7 @@ fn check_entry(place: &Bytes, bytes: &Bytes, summary: &mut Summary, found: &mut 
 }
 
 /// Checks the server's facts about itself, and the list of damaged records.
-fn check_meta(contents: &impl Contents, found: &mut impl FnMut(Finding)) -> Result<(), StoreError> {
+fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Result<(), StoreError> {
     read_all(contents, Keyspace::Meta, |read| match read {
         Read::Entry(place, _) => {
             let Some(place) = damage::place_on_list(&place) else { return };
@@ -293,7 +293,7 @@ fn check_meta(contents: &impl Contents, found: &mut impl FnMut(Finding)) -> Resu
 
 /// Checks the hints for other servers.
 fn check_hints(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     summary: &mut Summary,
     found: &mut impl FnMut(Finding),
 ) -> Result<(), StoreError> {

@@ -46,7 +46,7 @@ struct Looked {
 }
 
 impl Looked {
-    fn at(contents: &impl Contents, after: Option<&[u8]>, long_ago: WallMs) -> Result<Self, StoreError> {
+    fn at(contents: &dyn Contents, after: Option<&[u8]>, long_ago: WallMs) -> Result<Self, StoreError> {
         let page = pages::page(contents, Keyspace::Records, after, PAGE)?;
         let bytes = page.byte_len();
         let (last, damage) = (page.last().cloned(), page.damage.clone());

@@ -51,7 +51,7 @@ impl Notes {
     ///
     /// # Errors
     /// When a note is damaged: a server must not guess which servers there are.
-    pub fn read(contents: &impl Contents) -> Result<Self, StoreError> {
+    pub fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let view_of = |report: &ViewReport| View::try_from(report).ok();
         let votes_of = |(epoch, promised, accepted): VotesKept| {
             let accepted = match accepted {

@@ -15,7 +15,7 @@
 //! [backpressure](crate::backpressure).
 
 use crate::{
-    Batch, Durability, Store, StoreError, Usage,
+    Batch, Contents, Durability, Store, StoreError, Usage,
     condition::Condition,
     contents::DiskContents,
     engine::{
@@ -230,7 +230,7 @@ impl Background {
         Ok(vec![
             spawn("dkvs-sync", move || syncer.run(&requests))?,
             self.spawn("dkvs-read", move |this| {
-                reader::run(steps, followed, contents, flushes, &this.condition)
+                reader::run(steps, followed, contents, flushes, &this.condition);
             })?,
             self.spawn("dkvs-flush", move |Self { engine, planner, mark, condition, .. }| {
                 give_way();
@@ -280,12 +280,10 @@ impl std::fmt::Debug for DiskStore {
 }
 
 impl Store for DiskStore {
-    type Contents = DiskContents;
-
     async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
-        F: FnOnce(&DiskContents) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let (answer, answered) = oneshot::channel();
         // The thread must survive a panic. A caller that has left needs no answer.

@@ -37,6 +37,8 @@ mod batch;
 
 mod memory;
 
+mod any;
+
 mod usage;
 
 mod data_dir;
@@ -69,6 +71,7 @@ mod files;
 
 mod legacy;
 
+pub use any::AnyStore;
 pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};
 pub use contents::DiskContents;
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, Start, make_private};
@@ -215,9 +218,6 @@ pub trait Contents {
 /// The store answers later: only its own threads wait for the disk. After [`Store::close`], reads and commits
 /// return [`StoreError::Closed`].
 pub trait Store: Send + Sync + 'static {
-    /// The contents that `read` passes to its closure.
-    type Contents: Contents;
-
     /// Runs `reading` where it may wait for the disk, on the contents at the moment of the first poll.
     ///
     /// These contents hold every commit whose future has completed, and nothing of a commit that is under
@@ -228,7 +228,7 @@ pub trait Store: Send + Sync + 'static {
     fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
     where
         A: Send + 'static,
-        F: FnOnce(&Self::Contents) -> Result<A, StoreError> + Send + 'static;
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static;
 
     /// Applies all of the batch or nothing.
     ///
@@ -262,12 +262,10 @@ pub trait Store: Send + Sync + 'static {
 }
 
 impl<S: Store> Store for Arc<S> {
-    type Contents = S::Contents;
-
     fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
     where
         A: Send + 'static,
-        F: FnOnce(&Self::Contents) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         S::read(self, reading)
     }

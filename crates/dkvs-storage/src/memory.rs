@@ -109,12 +109,10 @@ impl Contents for MemoryStore {
 }
 
 impl Store for MemoryStore {
-    type Contents = Self;
-
     async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
-        F: FnOnce(&Self) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let _turn = self.turn();
         self.lock().open()?;

@@ -64,12 +64,10 @@ impl Contents for Disk {
 }
 
 impl Store for Disk {
-    type Contents = Self;
-
     async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
-        F: FnOnce(&Self) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let found = reading(self);
         let touched = std::mem::take(&mut *self.touched.lock().unwrap());

@@ -25,7 +25,7 @@ pub(crate) fn encode(note: &impl Serialize) -> Vec<u8> {
 /// # Errors
 /// When the note is damaged, or `check` returns `None`.
 pub(crate) fn read_note<N: DeserializeOwned, A>(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     name: &[u8],
     check: impl FnOnce(N) -> Option<A>,
 ) -> Result<Option<A>, StoreError> {

@@ -60,7 +60,7 @@ impl Page {
 /// Reads a page up to the first entry that the engine cannot find any more. An entry of which only the rest of a long
 /// value is damaged is in the page, cut short: its own checksum then shows the damage, and its key is known.
 pub(crate) fn page(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
@@ -72,13 +72,13 @@ pub(crate) fn page(
 }
 
 /// A [`page`] of records for readers that need no values. Long ones are mostly not read: see [`outline`].
-pub(crate) fn outlines(contents: &impl Contents, after: &[u8], limit: ScanLimit) -> Result<Page, StoreError> {
+pub(crate) fn outlines(contents: &dyn Contents, after: &[u8], limit: ScanLimit) -> Result<Page, StoreError> {
     from_heads(contents, Keyspace::Records, Some(after), limit, outline)
 }
 
 /// Reads heads, and the whole of each entry that `shorten` cannot make from its head.
 fn from_heads(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
@@ -103,7 +103,7 @@ fn from_heads(
 /// Reads the heads of entries up to the first damaged one. The engine reads blocks of many entries, and one flipped bit
 /// spoils a whole block. A scan that meets such a block fails as a whole, and is then repeated entry by entry.
 pub(crate) fn heads(
-    contents: &impl Contents,
+    contents: &dyn Contents,
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,

@@ -105,7 +105,7 @@ fn scan_entry(key: Bytes, record: &Record, now: WallMs) -> Option<ScanEntry> {
 impl Found {
     /// Reads records behind the place `after`. Also returns the last key, unless the range is done.
     fn read(
-        contents: &impl Contents,
+        contents: &dyn Contents,
         mut after: Bytes,
         last: Partition,
         records_max: usize,

@@ -42,7 +42,7 @@ impl Found {
         }
     }
 
-    pub(super) fn look_up(contents: &impl Contents, (keyspace, key): &Place) -> Result<Self, StoreError> {
+    pub(super) fn look_up(contents: &dyn Contents, (keyspace, key): &Place) -> Result<Self, StoreError> {
         if *keyspace == Keyspace::Hints {
             let read = or_damaged(contents.get(Keyspace::Hints, key))?;
             // A single byte is no valid hint, so the hint counts as damaged, as it should.

@@ -172,7 +172,7 @@ impl<T: Store> Replica<T> {
     }
 }
 
-fn read_hashes(contents: &impl Contents, after: &Bytes, until: Partition) -> Result<HashPage, StoreError> {
+fn read_hashes(contents: &dyn Contents, after: &Bytes, until: Partition) -> Result<HashPage, StoreError> {
     let is_wanted = |place: &Bytes| partition_at(place) <= until;
     let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };
     let mut len = 0;

@@ -239,7 +239,7 @@ struct Left {
 }
 
 impl Left {
-    fn read(contents: &impl Contents) -> Result<Self, StoreError> {
+    fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let meta = |key| or_damaged(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
         Ok(Self {

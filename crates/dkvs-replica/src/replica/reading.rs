@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_core::record::Record;
 use dkvs_proto::message::Refusal;
-use dkvs_storage::{Keyspace, Store, StoreError};
+use dkvs_storage::{Contents, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
 
 use super::loading::{Found, Place};
@@ -213,7 +213,7 @@ impl<T: Store> Replica<T> {
     /// Reads in the store, beside the server's thread.
     pub(crate) async fn read<A: Send + 'static>(
         &self,
-        reading: impl FnOnce(&T::Contents) -> Result<A, StoreError> + Send + 'static,
+        reading: impl FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     ) -> Result<A, StoreError> {
         self.store.read(reading).await
     }

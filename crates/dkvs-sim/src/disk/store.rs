@@ -208,12 +208,10 @@ impl Contents for SimStore {
 }
 
 impl Store for SimStore {
-    type Contents = Self;
-
     async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
-        F: FnOnce(&Self) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let read = reading(self);
         let delay = {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_storage::{
-    Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, MemoryStore, ScanLimit, Store, StoreError,
+    Batch, DiskConfig, DiskStore, Durability, Keyspace, MemoryStore, ScanLimit, Store, StoreError,
 };
 use proptest::prelude::*;
 use std::{

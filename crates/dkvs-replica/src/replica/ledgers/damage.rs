@@ -41,7 +41,7 @@ impl Remains {
     /// # Errors
     /// When the list cannot be read at the moment: the number of records to repair would then be wrong.
     pub(crate) fn find(
-        contents: &impl Contents,
+        contents: &dyn Contents,
         place: &Bytes,
         bytes: Bytes,
         reason: Damaged,
@@ -76,7 +76,7 @@ pub(crate) struct Damage {
 
 impl Damage {
     /// Counts the records that an earlier run has left.
-    pub(crate) fn count(contents: &impl Contents) -> Result<u64, StoreError> {
+    pub(crate) fn count(contents: &dyn Contents) -> Result<u64, StoreError> {
         let (mut waiting, mut after) = (0, None);
         loop {
             let places = page(contents, after.as_ref())?;
@@ -139,7 +139,7 @@ impl Damage {
 }
 
 /// The places of records that are not repaired yet, in order, after one of them.
-pub(crate) fn page(contents: &impl Contents, after: Option<&Bytes>) -> Result<Vec<Bytes>, StoreError> {
+pub(crate) fn page(contents: &dyn Contents, after: Option<&Bytes>) -> Result<Vec<Bytes>, StoreError> {
     let after = after.map_or(Bytes::from_static(PREFIX), list_place);
     let page = contents.scan_heads(Keyspace::Meta, Some(&after), PAGE)?;
     Ok(page.into_iter().map_while(|(place, _)| place_on_list(&place)).collect())

@@ -80,7 +80,7 @@ pub(crate) struct Hints {
 
 impl Hints {
     /// Counts the hints that an earlier run has left.
-    pub(crate) fn count(contents: &impl Contents) -> Result<Counted, StoreError> {
+    pub(crate) fn count(contents: &dyn Contents) -> Result<Counted, StoreError> {
         let mut counted = Counted::default();
         let mut after: Option<Bytes> = None;
         loop {

@@ -21,7 +21,7 @@ const LAYOUT_VERSION: u8 = 3;
 
 /// The stored identity: the incarnation and the first epoch that was not spent at the last clean stop. `None`
 /// when there is none, or it is damaged.
-pub(crate) fn stored(contents: &impl Contents) -> Result<Option<(u64, u32)>, StoreError> {
+pub(crate) fn stored(contents: &dyn Contents) -> Result<Option<(u64, u32)>, StoreError> {
     let bytes = or_damaged(contents.get(Keyspace::Meta, KEY))?.unwrap_or_default();
     Ok(bytes.as_ref().and_then(decode))
 }

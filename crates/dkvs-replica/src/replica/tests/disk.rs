@@ -265,12 +265,10 @@ impl DiskStore {
 }
 
 impl Store for DiskStore {
-    type Contents = Entries;
-
     async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
-        F: FnOnce(&Entries) -> Result<A, StoreError> + Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let read = self.contents().and_then(|contents| reading(&contents));
         self.takes(Duration::from_millis(1)).await;

@@ -1,0 +1,52 @@
+//! Either store behind one type. A server is generic over its store, and a program that names both compiles it twice.
+
+use crate::{Batch, Contents, DiskStore, Durability, MemoryStore, Store, StoreError, Usage};
+use std::sync::Arc;
+
+/// A store on disk or in memory, chosen at run time.
+#[derive(Debug)]
+pub enum AnyStore {
+    /// In a directory.
+    Disk(DiskStore),
+    /// Lost when the process ends.
+    Memory(MemoryStore),
+}
+
+macro_rules! on_either {
+    ($any:expr, $store:ident => $call:expr) => {
+        match $any {
+            AnyStore::Disk($store) => $call,
+            AnyStore::Memory($store) => $call,
+        }
+    };
+}
+
+impl Store for AnyStore {
+    async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
+    where
+        A: Send + 'static,
+        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
+    {
+        on_either!(self, store => store.read(reading).await)
+    }
+
+    async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        on_either!(self, store => store.commit(batch, durability).await)
+    }
+
+    fn poisoned(&self) -> Option<Arc<str>> {
+        on_either!(self, store => store.poisoned())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        on_either!(self, store => store.free_bytes())
+    }
+
+    fn usage(&self) -> Option<&Arc<Usage>> {
+        on_either!(self, store => store.usage())
+    }
+
+    async fn close(&self) -> Result<(), StoreError> {
+        on_either!(self, store => store.close().await)
+    }
+}
