@@ -10,8 +10,8 @@ use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Found, OwnCopy, Put, PutBody, Read, ReadMany,
 };
-use dkvs_replica::CommitTimes;
-use dkvs_storage::Usage;
+use dkvs_replica::{CommitTimes, Replica};
+use dkvs_storage::{Store, Usage};
 use tokio::time::Instant;
 
 /// The name of the servers' own protocol among the doors.
@@ -25,6 +25,7 @@ pub struct Metrics {
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
     network: Arc<Counters>,
+    gc_watched: Arc<dkvs_net::Gauge>,
     /// Counts the changes of servers.
     pub(crate) epoch: AtomicU64,
     pub(crate) is_changing: AtomicBool,
@@ -33,12 +34,13 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(commits: Arc<CommitTimes>, disk: Option<Arc<Usage>>, network: Arc<Counters>) -> Self {
+    pub(crate) fn new<T: Store>(replica: &Replica<T>, network: Arc<Counters>) -> Self {
         Self {
             requests: Requests::new(DOOR, &Operation::ALL),
-            commits,
-            disk,
+            commits: replica.commit_times.clone(),
+            disk: replica.usage(),
             network,
+            gc_watched: replica.in_use().gauge().clone(),
             epoch: AtomicU64::new(0),
             is_changing: AtomicBool::new(false),
             to_compare: AtomicU64::new(0),
@@ -81,6 +83,11 @@ impl Source for Metrics {
         ));
         let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
         metrics.extend([
+            gauge(
+                "gc_watched_keys",
+                "Deleted keys in the present rounds of tombstone GC.",
+                self.gc_watched.level("").now,
+            ),
             gauge("epoch", "Counts the changes of servers.", self.epoch.load(Ordering::Relaxed)),
             gauge(
                 "servers_changing",

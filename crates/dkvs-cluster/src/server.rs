@@ -76,13 +76,8 @@ impl<T: Store> Parts<T> {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
         let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
         let comparisons = Rc::new(Comparisons::new(&peers.ring, peers.me, interval, pace));
-        let metrics = self.metrics.get_or_init(|| {
-            Arc::new(Metrics::new(
-                replica.commit_times.clone(),
-                replica.usage(),
-                peers.endpoint.counters().clone(),
-            ))
-        });
+        let metrics =
+            self.metrics.get_or_init(|| Arc::new(Metrics::new(replica, peers.endpoint.counters().clone())));
         let peers = Rc::new(peers);
         let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
         let changes = Rc::new(Changes {
@@ -377,6 +372,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         let requests = &self.net.service().gate().requests;
         let mut levels = self.net.levels();
         levels.extend(self.parts.replica.levels());
+        levels.push(self.parts.replica.in_use().gauge().level("gc_watched_keys"));
         levels.push(requests.read_bytes.level("read_bytes"));
         levels.push(requests.background_bytes.level("background_bytes"));
         levels.push(self.parts.clock.level());

@@ -49,11 +49,16 @@ impl Pieces {
         self.asked.set(Some(Instant::now()));
     }
 
+    /// Whether clients have asked for something lately.
+    pub(crate) fn has_clients(&self) -> bool {
+        self.asked.get().is_some_and(|asked| asked.elapsed() < CLIENTS_STAY)
+    }
+
     /// Does a piece of work when it is its turn.
     pub async fn next<A>(&self, work: impl Future<Output = A>) -> A {
         let _turn = self.turn.acquire().await;
         yield_now().await;
-        if self.asked.get().is_some_and(|asked| asked.elapsed() < CLIENTS_STAY) {
+        if self.has_clients() {
             sleep_until(self.free_at.get()).await;
         }
         let began = Instant::now();

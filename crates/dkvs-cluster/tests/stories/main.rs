@@ -9,6 +9,7 @@
 mod changes;
 
 mod requests;
+mod tombstone_gc;
 
 mod stage;
 

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::forgetting::{ForgetStep, ROUND_BYTES_MAX, ROUND_KEYS_MAX, Watches, message_life};
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::forgetting::{ForgetStep, Watches, message_life};
 
 use crate::story::{number, play, server};
 
@@ -70,6 +69,14 @@ const STORIES: &[(&str, &str)] = &[
     ",
     ),
     (
+        "a late step of an earlier round does not end the present one",
+        "
+        0 watch in round 2          -> passes
+        0 confirm in round 1        -> no
+        0 fence in round 2          -> passes
+    ",
+    ),
+    (
         "each server has its own round, and the next one begins anew",
         "
         0 watch                     -> passes
@@ -129,20 +136,21 @@ fn step(name: &str) -> ForgetStep {
 }
 
 #[test]
-fn a_round_watches_so_many_keys_and_none_that_was_given() {
-    let mut watches = Watches::new(LIFE, BTreeSet::from(["given".into()]));
-    let mut watch = |key: String| {
-        watches.step(ServerIndex::new(0), 1, ForgetStep::Watch, &Bytes::from(key), Duration::ZERO)
+fn all_rounds_together_watch_so_many_keys_and_none_that_was_given() {
+    const LIMIT: usize = 50_000;
+    let mut watches = Watches::new(LIFE, BTreeSet::from(["given".into()])).with_limit(LIMIT);
+    let mut watch = |from: &str, round, key: &str, now| {
+        let key = Bytes::from(key.to_owned());
+        watches.step(server(from), round, ForgetStep::Watch, &key, Duration::from_secs(now))
     };
-    assert!(!watch("given".into()));
-    assert!((0..ROUND_KEYS_MAX).all(|number| watch(number.to_string())));
-    assert!(!watch("one more".into()));
-    assert!(watch("0".into()), "it is watched already");
-    let mut watches = Watches::new(LIFE, BTreeSet::new());
-    let mut watch = |key: String| {
-        watches.step(ServerIndex::new(0), 1, ForgetStep::Watch, &Bytes::from(key), Duration::ZERO)
-    };
-    assert!(watch("k".repeat(ROUND_BYTES_MAX)) && !watch("l".into()));
+    assert!(!watch("A", 1, "given", 0));
+    assert!((0..LIMIT).all(|number| watch("A", 1, &number.to_string(), 0)));
+    assert!(!watch("A", 1, "one more", 0) && !watch("B", 1, "one more", 0));
+    assert!(watch("A", 1, "0", 0), "it is watched already");
+    assert!(watch("B", 2, "one more", 3_600), "A has abandoned its round");
+    assert_eq!(watches.watched(), 1);
+    watches.changed([&b"one more"[..]]);
+    assert_eq!(watches.watched(), 0);
 }
 
 #[test]

@@ -4,17 +4,13 @@
 //! where the next one begins.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::forgetting::{ROUND_BYTES_MAX, ROUND_KEYS_MAX};
 use dkvs_core::hash_tree::{EntryHash, PartitionSet};
 use dkvs_core::position::Partition;
-use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use futures::stream::{self, StreamExt, TryStreamExt};
-use tokio::time::sleep;
 
 use super::{Replica, ReplicaError};
 use crate::disk::entry::{Stored, copies_in};
@@ -31,10 +27,6 @@ const KEYS: ScanLimit = ScanLimit { entries_max: PIECE_LEN, bytes_max: 256 << 10
 
 /// Hints on one page. They are held until they are acknowledged.
 const HINTS: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
-
-/// Entries of the list of tombstones read in one go, and the pause after them.
-const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
-const TOMBSTONES_PAUSE: Duration = Duration::from_millis(2);
 
 /// Most records in one message.
 pub const RECORDS_MAX: usize = 128;
@@ -99,48 +91,6 @@ impl<T: Store> Replica<T> {
             (of == target).then(|| (key, Hint::decode(&value).ok()))
         });
         Ok(hints.collect())
-    }
-
-    /// The next keys after a place that hold nothing but tombstones, in partitions that are wanted. Moves the place on;
-    /// `None` is the start. Returns no more keys than one round of forgetting may have.
-    pub async fn deleted_keys(
-        self: &Rc<Self>,
-        after: &mut Option<Bytes>,
-        is_wanted: impl Fn(Partition) -> bool,
-    ) -> Result<Vec<ReapKey>, StoreError> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
-        loop {
-            let start = after.clone();
-            let page = self.read(move |contents| {
-                pages::page(contents, Keyspace::Tombstones, start.as_deref(), TOMBSTONES)
-            });
-            let page = page.await?;
-            if page.entries.is_empty() {
-                *after = page.damage.and_then(|damage| {
-                    let reason = damage.0;
-                    tracing::error!(reason, ?after, "part of the list of deleted keys cannot be read");
-                    pages::beyond(after.as_deref())
-                });
-                return Ok(keys);
-            }
-            for (place, _) in page.entries {
-                let Some(key) = key_at(&place) else { continue };
-                if keys.len() == ROUND_KEYS_MAX || bytes + key.len() > ROUND_BYTES_MAX {
-                    return Ok(keys);
-                }
-                let partition = partition_at(&place);
-                *after = Some(place);
-                if !is_wanted(partition) {
-                    continue;
-                }
-                let Ok(stored) = self.fetch(&key).await else { continue };
-                if !stored.is_incomplete() && stored.entry().record.is_deleted(self.clock.long_ago()) {
-                    bytes += key.len();
-                    keys.push(ReapKey { key, hash: stored.fingerprint() });
-                }
-            }
-            sleep(TOMBSTONES_PAUSE).await;
-        }
     }
 
     /// Reads the records of the first of these keys. Also returns the number of these keys: at least 1. Keys

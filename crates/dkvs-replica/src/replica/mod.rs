@@ -37,6 +37,8 @@ mod reading;
 
 mod hint_changes;
 
+mod tombstone_gc;
+
 pub(crate) mod many;
 
 mod listing;

@@ -5,17 +5,23 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::forgetting::{ForgetStep, Watches};
+use dkvs_core::forgetting::{ForgetStep, WATCHES_MAX, Watches};
 use dkvs_core::servers::ServerIndex;
+use dkvs_net::Gauge;
 use tokio::time::Instant;
+
+use crate::replica::tombstone_gc::GcPace;
 
 /// The keys in use on one server. Clones share them.
 #[derive(Clone, Debug)]
 pub struct InUse {
     watches: Rc<RefCell<Watches>>,
+    gauge: Arc<Gauge>,
+    pub(in crate::replica) gc_pace: Rc<GcPace>,
     start: Instant,
 }
 
@@ -36,7 +42,24 @@ impl Drop for UnderWay {
 
 impl InUse {
     pub(crate) fn new(watches: Watches) -> Self {
-        Self { watches: Rc::new(RefCell::new(watches)), start: Instant::now() }
+        Self {
+            watches: Rc::new(RefCell::new(watches)),
+            gauge: Arc::new(Gauge::new(WATCHES_MAX)),
+            gc_pace: Rc::default(),
+            start: Instant::now(),
+        }
+    }
+
+    /// Counts the keys that are watched.
+    pub fn gauge(&self) -> &Arc<Gauge> {
+        &self.gauge
+    }
+
+    /// Drops abandoned rounds; see [`Watches::expire`].
+    pub fn expire(&self) {
+        let watches = &mut *self.watches.borrow_mut();
+        watches.expire(self.now());
+        self.gauge.set(watches.watched());
     }
 
     fn now(&self) -> Duration {
@@ -51,12 +74,18 @@ impl InUse {
 
     /// This server's record of a key, or a hint for it, changes.
     pub(crate) fn changed(&self, key: &[u8]) {
+        self.gc_pace.changed();
         self.watches.borrow_mut().changed(std::iter::once(key));
     }
 
     /// Takes a step with a key; see [`Watches::step`].
     pub(crate) fn step(&self, from: ServerIndex, round: u64, step: ForgetStep, key: &Bytes) -> bool {
-        let now = self.now();
-        self.watches.borrow_mut().step(from, round, step, key, now)
+        let watches = &mut *self.watches.borrow_mut();
+        let passes = watches.step(from, round, step, key, self.now());
+        self.gauge.set(watches.watched());
+        if step == ForgetStep::Watch && !passes && self.gauge.is_full() {
+            self.gauge.was_full();
+        }
+        passes
     }
 }

@@ -9,9 +9,8 @@ use super::*;
 impl Life {
     /// Whether the key passes a step, if the first owner holds this record of it.
     async fn passes(&self, step: ForgetStep, held: &Record) -> bool {
-        self.load_with_hints(&KEY).await.unwrap();
         let key = ReapKey { key: KEY, hash: EntryHash::of(&KEY, held) };
-        let passes = self.forget_step(ServerIndex::new(0), 1, step, &key, 0);
+        let passes = self.gc_step(ServerIndex::new(0), 1, step, &[key], || Ok(())).await.unwrap() == [0];
         self.all_done(step == Confirm).await.unwrap();
         passes
     }

@@ -1,0 +1,31 @@
+//! Tombstone GC keeps up with deletes.
+
+use std::time::Duration;
+
+use dkvs_cluster::ServerConfig;
+use dkvs_storage::Keyspace;
+use futures::{StreamExt, stream};
+use tokio::time::sleep;
+
+use crate::stage::{layout, play_with};
+
+const INTERVAL: Duration = Duration::from_secs(100);
+
+/// Rounds are rare, so a round that leaves keys for the next one falls behind the deletes.
+#[test]
+fn one_round_collects_all_tombstones_though_few_fit_in_memory() {
+    const KEYS: usize = 40_000;
+    let settings = |config: &mut ServerConfig| {
+        (config.reap_interval, config.table_bytes_max) = (INTERVAL, 64 << 10);
+        // The pause of a round is then 45 s.
+        config.timeout_max = Duration::from_secs(40);
+    };
+    play_with(layout(2, "AB"), settings, async |stage| {
+        let client = stage.client();
+        let deletes = (0..KEYS).map(|number| client.delete(format!("key {number}")).into_future());
+        stream::iter(deletes).for_each_concurrent(64, async |delete| drop(delete.await.unwrap())).await;
+        assert_eq!(stage.disk('A').entries(Keyspace::Tombstones), KEYS);
+        sleep(INTERVAL + INTERVAL / 2).await;
+        assert_eq!(['A', 'B'].map(|server| stage.disk(server).entries(Keyspace::Records)), [0, 0]);
+    });
+}

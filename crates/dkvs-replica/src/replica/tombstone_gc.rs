@@ -1,0 +1,218 @@
+//! A replica's part in tombstone GC: it lists deleted keys, and takes the steps of [`dkvs_core::forgetting`] with many
+//! keys at once.
+//!
+//! GC works in slices, and the event loop runs between them. The entries of a slice are read in one call to the store.
+//!
+//! It has to be as fast as deletes, but no faster while clients wait. So each write earns credit for more steps than its
+//! tombstone would need. Beyond that credit, slices are spaced out while there are clients.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::forgetting::ForgetStep;
+use dkvs_core::position::Partition;
+use dkvs_core::servers::ServerIndex;
+use dkvs_proto::message::reap::ReapKey;
+use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+
+use super::loading::Found;
+use super::{Replica, ReplicaError};
+use crate::disk::{key_at, pages, partition_at};
+
+/// Keys between two runs of the event loop.
+const SLICE_LEN: usize = 128;
+
+/// Steps that a write earns, for each server: every server takes five or six steps for a tombstone of any other.
+const STEPS_PER_WRITE: usize = 16;
+
+/// Most credit that can be saved up, in steps.
+const CREDIT_MAX: usize = 8_192;
+
+/// Time between two slices without credit.
+const SLICE_PERIOD: Duration = Duration::from_millis(2);
+
+/// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
+const SPACED_MAX: Duration = Duration::from_millis(400);
+
+/// Entries of the list of tombstones that are read in one go.
+const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 10 };
+
+/// Longer entries are loaded one at a time. They are rare: the key was written again, or this server missed its deletion.
+const PREFETCHED_LEN_MAX: usize = 4 << 10;
+
+/// The credit of GC, and its schedule without credit.
+#[derive(Debug, Default)]
+pub(super) struct GcPace {
+    /// Writes since the last slice.
+    writes: Cell<usize>,
+    credit: Cell<usize>,
+    next_slice: Cell<Option<Instant>>,
+}
+
+impl GcPace {
+    /// A record or a hint changes.
+    pub(super) fn changed(&self) {
+        self.writes.set(self.writes.get().saturating_add(1));
+    }
+
+    /// Books a slice of a message that arrived at `began`. Returns the time to wait for, if any.
+    fn book(&self, steps: usize, servers: usize, began: Instant) -> Option<Instant> {
+        let earned = self.writes.take().saturating_mul(STEPS_PER_WRITE * servers);
+        let credit = self.credit.get().saturating_add(earned).min(CREDIT_MAX);
+        self.credit.set(credit.checked_sub(steps).unwrap_or(credit));
+        let at = self.next_slice.get().filter(|at| *at > Instant::now()).unwrap_or_else(Instant::now);
+        (credit < steps && at < began + SPACED_MAX).then(|| {
+            self.next_slice.set(Some(at + SLICE_PERIOD));
+            at
+        })
+    }
+}
+
+/// Keeps the entries of some keys in memory from their arrival on, until dropped.
+struct Pinned<'a, T> {
+    replica: &'a Replica<T>,
+    keys: Vec<Bytes>,
+}
+
+impl<T> Drop for Pinned<'_, T> {
+    fn drop(&mut self) {
+        let records = &mut self.replica.state.borrow_mut().records;
+        self.keys.iter().for_each(|key| records.release(key));
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Reads the page of the list of tombstones after a place, and returns its deleted keys in the partitions that are
+    /// wanted. Also returns the place after which the next page begins; `None` stands for the start, and for the end.
+    pub async fn deleted_keys(
+        self: &Rc<Self>,
+        after: Option<Bytes>,
+        is_wanted: impl Fn(Partition) -> bool,
+    ) -> Result<(Vec<ReapKey>, Option<Bytes>), StoreError> {
+        let start = after.clone();
+        let page = self
+            .read(move |contents| pages::page(contents, Keyspace::Tombstones, start.as_deref(), TOMBSTONES));
+        let page = page.await?;
+        let next = page.last().cloned().or_else(|| {
+            let reason = &page.damage.as_ref()?.0;
+            tracing::error!(reason, ?after, "part of the list of deleted keys cannot be read");
+            pages::beyond(after.as_deref())
+        });
+        let wanted = page.entries.iter().filter(|(place, _)| is_wanted(partition_at(place)));
+        let keys: Vec<Bytes> = wanted.filter_map(|(place, _)| key_at(place)).collect();
+        let (mut deleted, long_ago) = (Vec::with_capacity(keys.len()), self.clock.long_ago());
+        let began = Instant::now();
+        for keys in keys.chunks(SLICE_LEN) {
+            self.before_slice(keys.len(), began).await;
+            let _pinned = self.prefetch(keys.iter()).await;
+            for key in keys {
+                let Ok(stored) = self.fetch(key).await else { continue };
+                if !stored.is_incomplete() && stored.entry().record.is_deleted(long_ago) {
+                    deleted.push(ReapKey { key: key.clone(), hash: stored.fingerprint() });
+                }
+            }
+        }
+        Ok((deleted, next))
+    }
+
+    /// Takes a step with some keys in a round of the server `from`. Returns the indices of those that pass, in order.
+    ///
+    /// # Errors
+    /// When an entry cannot be read, or `check` fails. It is called after each wait, before the next key.
+    pub async fn gc_step(
+        self: &Rc<Self>,
+        from: ServerIndex,
+        round: u64,
+        step: ForgetStep,
+        keys: &[ReapKey],
+        check: impl Fn() -> Result<(), ReplicaError>,
+    ) -> Result<Vec<u32>, ReplicaError> {
+        let (mut passed, mut indices, long_ago) =
+            (Vec::with_capacity(keys.len()), 0.., self.clock.long_ago());
+        let began = Instant::now();
+        for keys in keys.chunks(SLICE_LEN) {
+            self.before_slice(keys.len(), began).await;
+            match step {
+                // A key that is still watched has the record and the hints that it had then.
+                ForgetStep::Fence | ForgetStep::Confirm => {
+                    check()?;
+                    let passes =
+                        |(asked, _): &(&ReapKey, u32)| self.in_use.step(from, round, step, &asked.key);
+                    passed.extend(keys.iter().zip(&mut indices).filter(passes).map(|(_, index)| index));
+                }
+                ForgetStep::Watch | ForgetStep::Forget => {
+                    let _pinned = self.prefetch(keys.iter().map(|asked| &asked.key)).await;
+                    for (asked, index) in keys.iter().zip(&mut indices) {
+                        self.load_with_hints(&asked.key).await?;
+                        check()?;
+                        // Forgetting is a write too, but must not earn credit.
+                        let writes = self.in_use.gc_pace.writes.get();
+                        if self.forget_step(from, round, step, asked, long_ago) {
+                            passed.push(index);
+                        }
+                        self.in_use.gc_pace.writes.set(writes);
+                    }
+                }
+            }
+        }
+        Ok(passed)
+    }
+
+    /// Lets other work go first.
+    async fn before_slice(&self, steps: usize, began: Instant) {
+        let servers = self.config.others.len() + 1;
+        match self.pieces.has_clients().then(|| self.in_use.gc_pace.book(steps, servers, began)).flatten() {
+            Some(at) if at > Instant::now() => sleep_until(at).await,
+            Some(_) | None => yield_now().await,
+        }
+    }
+
+    /// Brings the short entries of these keys into memory. Long, damaged and unreadable ones are left to
+    /// [`Replica::load`].
+    ///
+    /// The read cannot replace a newer entry: a key changes only in memory, and stays there while it is pinned.
+    async fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Pinned<'_, T> {
+        let missing: Vec<Bytes> = keys.filter(|key| !self.is_at_hand(key)).cloned().collect();
+        missing.iter().for_each(|key| self.state.borrow_mut().records.hold(key));
+        let pinned = Pinned { replica: self, keys: missing.clone() };
+        if missing.is_empty() {
+            return pinned;
+        }
+        let read = self.read(move |contents| {
+            let short = |key| {
+                let place = (Keyspace::Records, key);
+                let Ok(Found::Record(stored)) = Found::look_up(contents, &place) else { return None };
+                (stored.len() <= PREFETCHED_LEN_MAX).then_some((place, stored))
+            };
+            Ok(missing.into_iter().filter_map(short).collect::<Vec<_>>())
+        });
+        let found = read.await.unwrap_or_default();
+        let state = &mut *self.state.borrow_mut();
+        for (place, stored) in found {
+            // Another read of the key could arrive after the key has changed and left memory again.
+            if !state.loading.waiting.contains_key(&place) {
+                state.records.insert(&place.1, stored.bytes().clone());
+            }
+        }
+        pinned
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slices_are_spaced_out_unless_writes_have_earned_them() {
+        let (pace, now) = (GcPace::default(), Instant::now());
+        let book = || pace.book(SLICE_LEN, 1, now);
+        assert_eq!([book(), book()], [Some(now), Some(now + SLICE_PERIOD)]);
+        (0..SLICE_LEN / STEPS_PER_WRITE).for_each(|_| pace.changed());
+        assert_eq!([book(), book()], [None, Some(now + 2 * SLICE_PERIOD)]);
+        assert!(std::iter::from_fn(book).all(|at| at < now + SPACED_MAX));
+    }
+}
