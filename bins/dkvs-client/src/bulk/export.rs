@@ -168,8 +168,12 @@ impl Target {
             let file = BufWriter::new(OpenOptions::new().write(true).open(&partial).map_err(failed)?);
             return Ok((Self { partial, file, is_regular }, Place { len: 0, from: Partition::new(0) }));
         }
-        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&partial);
-        let mut file = opened.map_err(failed)?;
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false);
+        // The file holds all data of the cluster, so only its owner may read it.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let mut file = options.open(&partial).map_err(failed)?;
         if file.try_lock().is_err() {
             return Err(Failure::Usage(format!("another export is writing {}", partial.display())));
         }
@@ -179,6 +183,9 @@ impl Target {
                 "cannot go on with {partial}: {reason}. Remove it, or choose another name"
             ))
         })?;
+        // A file that was there already keeps its mode when it is opened. Some file systems have no modes.
+        #[cfg(unix)]
+        let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
         file.set_len(place.len).map_err(failed)?;
         file.seek(SeekFrom::Start(place.len)).map_err(failed)?;
         Ok((Self { partial, file: BufWriter::new(file), is_regular }, place))

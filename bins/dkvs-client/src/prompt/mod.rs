@@ -150,6 +150,10 @@ fn history_file() -> Option<PathBuf> {
     let directory = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = directory("XDG_STATE_HOME").or_else(|| directory("LOCALAPPDATA"));
     let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("dkvs");
-    std::fs::create_dir_all(&state).ok()?;
+    // The history has keys and values. The line editor creates its file with mode 600.
+    let mut builder = std::fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(&state).ok()?;
     Some(state.join("history"))
 }

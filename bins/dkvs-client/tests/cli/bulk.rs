@@ -215,3 +215,19 @@ fn a_damaged_file_is_reported_with_its_line() {
     cluster.run("import nothing.jsonl").is_usage_error("cannot read nothing.jsonl: ");
     cluster.run("import http://here").is_usage_error("the URL must look like redis://HOST:PORT/0");
 }
+
+#[cfg(unix)]
+#[test]
+fn only_its_owner_may_read_an_export() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let left = directory.path().join("resumed.partial");
+    std::fs::write(&left, "").unwrap();
+    std::fs::set_permissions(&left, PermissionsExt::from_mode(0o644)).unwrap();
+    for name in ["new", "resumed"] {
+        let path = directory.path().join(name);
+        assert_eq!(cluster.run(&format!("export {}", path.display())).code, 0);
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{name}");
+    }
+}
