@@ -26,9 +26,6 @@ const OFF: &str = "off";
 /// How many ports a local cluster tries for a door.
 const PORT_TRIES: u16 = 100;
 
-/// Open files that a process needs beside its streams and the connections of Redis clients.
-const OTHER_FILES: usize = 1_024;
-
 /// The protocols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
@@ -71,6 +68,7 @@ struct Setup {
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
     http_hosts: Vec<String>,
+    http_connections_max: usize,
 }
 
 impl Setup {
@@ -119,6 +117,11 @@ impl Ports {
         Ok(Self { listeners: ports, is_local })
     }
 
+    /// Whether there is a port for this protocol.
+    pub(crate) fn has(&self, protocol: Protocol) -> bool {
+        self.listeners.iter().any(|(bound, _)| *bound == protocol)
+    }
+
     /// Opens the doors to the cluster of these servers, which run in this process.
     pub(crate) async fn open(
         self,
@@ -126,15 +129,16 @@ impl Ports {
         metrics: ServerMetrics,
         settings: &Settings,
     ) -> anyhow::Result<Doors> {
+        let has_redis = self.has(Protocol::Redis);
         let Self { listeners, is_local } = self;
         let servers: Vec<String> = servers.iter().map(|server| reachable(*server).to_string()).collect();
-        let endpoint = EndpointConfig { keys: settings.door_keys(), ..EndpointConfig::default() };
+        let endpoint = EndpointConfig {
+            keys: settings.door_keys(),
+            outgoing_streams_max: settings.connections.outgoing,
+            ..EndpointConfig::default()
+        };
         let value_len_max = settings.config.value_len_max;
         let redis = redis_settings(settings, is_local);
-        let has_redis = listeners.iter().any(|(protocol, _)| *protocol == Protocol::Redis);
-        // A server opens about as many streams as it serves.
-        let connections = 2 * settings.config.streams_max + if has_redis { redis.connections_max } else { 0 };
-        allow_open_files(connections + OTHER_FILES);
         let setup = Setup {
             servers: servers.join(","),
             client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
@@ -144,6 +148,7 @@ impl Ports {
             other_metrics: has_redis.then(|| redis.metrics.clone() as Arc<dyn Source>).into_iter().collect(),
             redis,
             http_hosts: settings.config.http_hosts.clone(),
+            http_connections_max: settings.connections.http,
         };
         let mut doors = Doors(Vec::new());
         for (protocol, listener) in listeners {
@@ -193,6 +198,7 @@ impl Door {
                                     value_len_max: setup.client.value_len_max,
                                     credentials: setup.credentials,
                                     tls: setup.tls,
+                                    connections_max: setup.http_connections_max,
                                 };
                                 dkvs_http::serve(listener, config, stopping).await;
                             }
@@ -218,35 +224,13 @@ impl Drop for Door {
     }
 }
 
-/// Each connection is an open file, and many systems allow 1,024 of them unless a process asks for more.
-#[cfg(unix)]
-fn allow_open_files(wanted: usize) {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    let wanted = u64::try_from(wanted).unwrap_or(u64::MAX);
-    if limit.current.is_some_and(|current| current < wanted) {
-        limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
-        let allowed = setrlimit(Resource::Nofile, limit);
-        if allowed.is_err() || limit.current != Some(wanted) {
-            tracing::warn!(
-                allowed = limit.current,
-                wanted,
-                "the system allows fewer open files than streams_max and redis_connections_max need: raise it with ulimit -n"
-            );
-        }
-    }
-}
-
-#[cfg(not(unix))]
-fn allow_open_files(_: usize) {}
-
 /// The settings of the Redis door. A local cluster is for trials, so its keys may be deleted all at once.
 fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
     let config = &settings.config;
     dkvs_redis::Config {
         credentials: settings.keys().clone(),
         tls: settings.tls.clone(),
-        connections_max: config.redis_connections_max,
+        connections_max: settings.connections.redis,
         idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
         request_bytes_max: config.redis_request_bytes_max,
         flush: config.redis_flush.unwrap_or(is_local),

@@ -25,6 +25,8 @@ mod config;
 
 mod settings;
 
+mod descriptors;
+
 mod logging;
 
 mod local;
@@ -64,7 +66,8 @@ use dkvs_core::limits::KEY_LEN_MAX;
 
 use crate::args::{Args, Flags, LocalPlan, Plan, SinglePlan};
 use crate::config::Config;
-use crate::doors::Ports;
+use crate::descriptors::Process;
+use crate::doors::{Ports, Protocol};
 use crate::reload::Reload;
 use crate::running::Running;
 use crate::settings::Settings;
@@ -114,7 +117,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     };
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
-    let settings = Settings::new(config)?;
+    let mut settings = Settings::new(config)?;
 
     // Each server has its own thread and runtime. This runtime waits for signals.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -122,6 +125,16 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let result = runtime.block_on(async {
         let is_local = matches!(servers, Servers::Local(_));
         let doors = Ports::bind(&settings.config, is_local).await?;
+        let process = Process {
+            servers: match &servers {
+                Servers::Local(local) => local.servers.into(),
+                Servers::Single(_) => 1,
+            },
+            has_stores: settings.store.is_some(),
+            has_redis: doors.has(Protocol::Redis),
+            has_http: doors.has(Protocol::Http),
+        };
+        settings.connections = process.claim(settings.connections);
         let (servers, mut banner) = match servers {
             Servers::Local(local) => local::start(&local, &settings).await?,
             Servers::Single(single) => single::start(single, &settings).await?,

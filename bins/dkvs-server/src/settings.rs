@@ -23,6 +23,7 @@ use dkvs_storage::DiskConfig;
 use dkvs_tls::Tls;
 
 use crate::config::{Config, millis};
+use crate::descriptors::ConnectionLimits;
 
 /// Largest number of anything. More would be a typing error.
 const COUNT_MAX: usize = 1 << 24;
@@ -40,6 +41,8 @@ pub(crate) struct Settings {
     pub(crate) stop_grace: Duration,
     /// The certificate of the doors; `None` if they encrypt nothing.
     pub(crate) tls: Option<Tls>,
+    /// The limits of connections. They are lower than configured if the process has too few descriptors.
+    pub(crate) connections: ConnectionLimits,
     endpoint: EndpointConfig,
 }
 
@@ -77,7 +80,6 @@ impl Settings {
             calls_max: config.calls_max,
             requests_max: config.requests_max,
             sessions_max: config.sessions_max,
-            streams_max: config.streams_max,
             stream_bytes_max: config.stream_bytes_max,
             retransmit_min: Duration::from_millis(config.retransmit_min_ms),
             retransmit_max: Duration::from_millis(config.retransmit_max_ms),
@@ -96,6 +98,7 @@ impl Settings {
             stop_grace: Duration::from_millis(config.stop_grace_ms),
             endpoint: endpoint.validated()?,
             tls: tls(&config)?,
+            connections: ConnectionLimits::wanted(&config),
             config,
         })
     }
@@ -153,7 +156,11 @@ impl Settings {
             value_len_max: self.config.value_len_max,
             clock_skew_ms_max: self.config.clock_skew_max_ms,
             timeout_max: Duration::from_millis(self.config.timeout_max_ms),
-            endpoint: self.endpoint.clone(),
+            endpoint: EndpointConfig {
+                streams_max: self.connections.incoming,
+                outgoing_streams_max: self.connections.outgoing,
+                ..self.endpoint.clone()
+            },
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Connections at the same time. Browsers open six each, and Prometheus one.
-pub(crate) const CONNECTIONS_MAX: usize = 1_024;
+pub const CONNECTIONS_MAX: usize = 1_024;
 
 /// The answer to a connection beyond that.
 const NO_ROOM: &[u8] =

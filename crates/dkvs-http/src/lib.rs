@@ -54,6 +54,8 @@ use tokio_util::sync::CancellationToken;
 use crate::answer::failed;
 use crate::page::Page;
 
+pub use connections::CONNECTIONS_MAX;
+
 /// Bytes of values that all requests together may hold. It has room for a few of the longest.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
@@ -75,6 +77,8 @@ pub struct Config {
     pub credentials: Keys,
     /// The certificate. Without one, connections are not encrypted.
     pub tls: Option<Tls>,
+    /// The most connections at the same time, usually [`CONNECTIONS_MAX`].
+    pub connections_max: usize,
 }
 
 /// The state that all requests share.
@@ -96,7 +100,7 @@ struct Door {
 
 /// Serves HTTP clients on `listener` until `stop` is cancelled.
 pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
-    let Config { client, servers, doors, hosts, value_len_max, credentials, tls } = config;
+    let Config { client, servers, doors, hosts, value_len_max, credentials, tls, connections_max } = config;
     let door = Arc::new(Door {
         servers,
         doors,
@@ -104,7 +108,7 @@ pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToke
         value_len_max,
         credentials,
         value_bytes: Arc::new(Gauge::new(VALUE_BYTES_MAX.max(2 * value_len_max))),
-        connections: Arc::new(Gauge::new(connections::CONNECTIONS_MAX)),
+        connections: Arc::new(Gauge::new(connections_max)),
         requests: Requests::new("http", &[Operation::Get, Operation::Put, Operation::Delete]),
         page: Page::new(),
         ring: Mutex::default(),

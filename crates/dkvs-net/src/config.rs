@@ -29,6 +29,8 @@ pub struct EndpointConfig {
     /// one. A client uses 1/128 of this number for long puts to one server, at least 8, and as many for long gets. A
     /// server uses four times that. Raise it if long values travel far.
     pub streams_max: usize,
+    /// Streams to others that are open at one time, idle ones included; at least 1. Further calls wait for one.
+    pub outgoing_streams_max: usize,
     /// Bytes of other servers' long requests and answers held at one time; clients' may take a part of that.
     /// One more is answered as overloaded. A caller reads as many bytes of answers at one time.
     pub stream_bytes_max: usize,
@@ -51,6 +53,7 @@ impl Default for EndpointConfig {
             requests_max: 8_192,
             sessions_max: 65_536,
             streams_max: 1_024,
+            outgoing_streams_max: 1_024,
             stream_bytes_max: 512 << 20,
             retransmit_min: Duration::from_millis(25),
             retransmit_max: Duration::from_millis(200),

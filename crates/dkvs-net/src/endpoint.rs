@@ -88,7 +88,7 @@ impl<S: Socket> Endpoint<S> {
         let shared = Arc::new(Shared {
             datagrams: Mutex::new(datagrams),
             counters: Arc::default(),
-            stream_permits: StreamPermits::default(),
+            stream_permits: StreamPermits::new(&config),
             idle_streams: IdleStreams::default(),
             answer_room: Semaphore::new(answer_room_units(&config)),
             answer_bytes: Gauge::new(answer_room_len(&config)),

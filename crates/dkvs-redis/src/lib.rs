@@ -32,12 +32,11 @@ mod time;
 pub use door::Config;
 pub use metrics::Metrics;
 
-use std::io;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, Socket};
-use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
@@ -97,10 +96,7 @@ fn open(door: &Arc<Door>, stream: TcpStream) -> io::Result<(TcpStream, Option<Se
     Ok((stream, client.map(|client| Session::new(client, door.clone()))))
 }
 
-/// Tells the client why, if there is room in the connection's buffer. Nobody waits for it.
+/// Tells the client why, and closes the connection before the next one is accepted: it counts against no limit.
 fn refuse(stream: TcpStream) {
-    let mut stream = stream;
-    tokio::spawn(async move {
-        let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
-    });
+    let _ = stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n"));
 }

@@ -6,6 +6,8 @@
 mod support;
 
 mod check;
+#[cfg(target_os = "linux")]
+mod descriptors;
 mod local_cluster;
 mod one_server;
 mod security;

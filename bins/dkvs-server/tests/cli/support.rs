@@ -45,7 +45,24 @@ pub(crate) fn start(directory: &Path, arguments: &[&str]) -> Result<Process, End
 
 /// The same, with its log in a file or pipe of the test.
 pub(crate) fn start_with_log(directory: &Path, arguments: &[&str], log: Stdio) -> Result<Process, Ended> {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_dkvs-server"))
+    launch(Command::new(env!("CARGO_BIN_EXE_dkvs-server")), directory, arguments, log)
+}
+
+/// Starts a server whose hard limit of open files is `files_max`.
+pub(crate) fn up_with_files(directory: &Path, arguments: &[&str], files_max: usize) -> Process {
+    let mut shell = Command::new("sh");
+    shell.args([
+        "-c",
+        &format!("ulimit -n {files_max} && exec \"$@\""),
+        "sh",
+        env!("CARGO_BIN_EXE_dkvs-server"),
+    ]);
+    launch(shell, directory, arguments, Stdio::piped())
+        .unwrap_or_else(|ended| panic!("{arguments:?}: {ended:?}"))
+}
+
+fn launch(mut command: Command, directory: &Path, arguments: &[&str], log: Stdio) -> Result<Process, Ended> {
+    let mut child = command
         .args(arguments)
         .current_dir(directory)
         .env_remove("RUST_LOG")
@@ -132,6 +149,12 @@ impl Process {
     pub(crate) fn base_port(&self) -> u16 {
         let (_, rest) = self.banner.split_once("  127.0.0.1:").unwrap();
         rest.split_whitespace().next().unwrap().parse().unwrap()
+    }
+
+    /// The number of its open files.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn open_files(&self) -> usize {
+        std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap().count()
     }
 
     /// Sends a signal: `TERM`, `INT`, `KILL`.

@@ -34,18 +34,28 @@ impl Purpose {
     /// Connections to one server that are in use at one time. A server has room for dozens of such callers.
     fn streams_max(self, config: &EndpointConfig) -> usize {
         let of_client = (config.streams_max / 128).max(8);
-        if self == Self::Other { 4 * of_client } else { of_client }
+        let wanted = if self == Self::Other { 4 * of_client } else { of_client };
+        // Calls to one slow server must leave connections for the others.
+        wanted.min(config.outgoing_streams_max / 4).max(1)
     }
 }
 
 /// Limits the connections in use. Further calls wait for one, because a new connection costs as much as several calls.
-#[derive(Default)]
-pub(crate) struct StreamPermits(Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Semaphore>>>);
+pub(crate) struct StreamPermits {
+    by_peer: Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Semaphore>>>,
+    /// For all servers and purposes together. A call takes one after that of its server.
+    pub(super) total: Semaphore,
+}
 
 impl StreamPermits {
+    pub(crate) fn new(config: &EndpointConfig) -> Self {
+        let total = Semaphore::new(config.outgoing_streams_max.clamp(1, Semaphore::MAX_PERMITS));
+        Self { by_peer: Mutex::default(), total }
+    }
+
     /// The permits for one server and purpose. They exist while calls use them.
     pub(super) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Semaphore> {
-        let mut all = lock(&self.0);
+        let mut all = lock(&self.by_peer);
         all.get(&(to, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let permits = Arc::new(Semaphore::new(purpose.streams_max(config)));
             all.retain(|_, permits| permits.strong_count() > 0);
@@ -96,6 +106,18 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         kept.count -= usize::from(stream.is_some());
         self.gauge.set(kept.count);
         stream
+    }
+
+    /// Closes connections until at most so many are left, first those to the server that has the most.
+    pub(super) fn trim(&self, count_max: usize) {
+        let fullest = || {
+            let kept = lock(&self.kept);
+            let by_peer = (kept.count > count_max).then_some(&kept.by_peer)?;
+            by_peer.iter().max_by_key(|(_, streams)| streams.len()).map(|(to, _)| *to)
+        };
+        while let Some(to) = fullest() {
+            self.take_any(to);
+        }
     }
 
     pub(super) fn keep(&self, to: SocketAddr, stream: T) {

@@ -88,7 +88,9 @@ impl<S: Socket> Shared<S> {
         let of_client = if copies.was_executed { Purpose::LongAnswer } else { Purpose::LongRequest };
         let purpose = if frame.kind == Kind::ClientRequest { of_client } else { Purpose::Other };
         let (start, permits) = (Instant::now(), self.stream_permits.of(to, purpose, &self.config));
-        let permit = timeout_at(halfway(patience.deadline), permits.acquire()).await;
+        let total = &self.stream_permits.total;
+        let both = async { (permits.acquire().await, total.acquire().await) };
+        let permit = timeout_at(halfway(patience.deadline), both).await;
         copies.is_busy |= start.elapsed() >= BUSY_WAIT;
         let _permit = permit.map_err(|_| copies.refused())?;
         let mut has_new_one_broken = false;
@@ -101,6 +103,8 @@ impl<S: Socket> Shared<S> {
             let stream = match kept {
                 Some(stream) => Ok(stream),
                 None => {
+                    // Idle connections may only use the descriptors of permits that nobody holds.
+                    self.idle_streams.trim(total.available_permits());
                     let connected = self.connect(to, patience.deadline).await;
                     let connected = connected.map_err(|error| copies.not_connected(to, error))?;
                     let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream());

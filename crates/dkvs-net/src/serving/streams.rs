@@ -24,6 +24,7 @@ use crate::gauges::Share;
 use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
 use crate::socket::Socket;
+use crate::turns::others_first;
 
 /// Answers up to this length are always sent. Those to puts are much shorter: a put that was executed is
 /// never called refused.
@@ -62,6 +63,8 @@ pub(super) async fn accept<S: Socket, V: Service>(serving: Rc<Serving<S>>, servi
                 tracing::debug!(%from, %error, "a TCP connection failed");
             }
         });
+        // A connection that has given way keeps its descriptor until its task has run.
+        others_first().await;
     }
 }
 
