@@ -31,6 +31,7 @@ mod chaos;
 mod corruption;
 mod crash;
 mod credentials;
+mod deprecated;
 mod disk_full;
 mod durability;
 mod http;

@@ -247,6 +247,10 @@ pub(crate) struct Flags {
     /// Format of log messages [default: human]
     #[arg(long, value_enum, value_name = "FORMAT", help_heading = "Running")]
     pub(crate) log_format: Option<LogFormat>,
+
+    /// Deprecated, and without effect
+    #[arg(long, value_name = "N", hide = true)]
+    pub(crate) threads: Option<usize>,
 }
 
 impl Flags {
@@ -275,6 +279,7 @@ impl Flags {
         set_option(&mut config.r, self.r.as_ref());
         set_option(&mut config.w, self.w.as_ref());
         set(&mut config.log_format, self.log_format.as_ref());
+        set_option(&mut config.threads, self.threads.as_ref());
         // `log` is not here, because RUST_LOG comes between the flag and the file; see `logging`.
         config.insecure |= self.insecure;
         set_option(&mut config.redis_flush, self.redis_flush.then_some(&true));

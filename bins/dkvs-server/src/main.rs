@@ -117,6 +117,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     };
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
+    config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = Settings::new(config)?;
 
     // Each server has its own thread and runtime. This runtime waits for signals.

@@ -23,6 +23,9 @@ pub struct EndpointConfig {
     /// Requests of clients being served at one time, and as many of other servers; one more is answered as
     /// overloaded.
     pub requests_max: usize,
+    /// Has no effect.
+    #[deprecated(note = "`calls_max` and `requests_max` limit waiting messages")]
+    pub outbox_len_max: usize,
     /// Callers whose puts are remembered so that none is executed twice.
     pub sessions_max: usize,
     /// Streams served at one time. If all are taken, the one that has been silent longest gives way to a new
@@ -44,6 +47,7 @@ pub struct EndpointConfig {
 }
 
 impl Default for EndpointConfig {
+    #[expect(deprecated, reason = "programs may still set the field")]
     fn default() -> Self {
         Self {
             keys: Keys::open(),
@@ -51,6 +55,7 @@ impl Default for EndpointConfig {
             datagram_len_max: DATAGRAM_LEN_DEFAULT,
             calls_max: 16_384,
             requests_max: 8_192,
+            outbox_len_max: 65_536,
             sessions_max: 65_536,
             streams_max: 1_024,
             outgoing_streams_max: 1_024,

@@ -174,6 +174,13 @@ impl Got {
         &self.siblings
     }
 
+    /// The number of [siblings](Got::siblings).
+    #[deprecated(note = "use `siblings().len()`")]
+    #[must_use]
+    pub fn sibling_count(&self) -> usize {
+        self.siblings.len()
+    }
+
     /// All siblings with their times, latest first, also those that have expired. The first one is the last
     /// write.
     #[must_use]
@@ -401,6 +408,12 @@ impl<S: Socket> Get<S> {
     /// Sets the longest time of the request, with all retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Does nothing: every get returns all siblings.
+    #[deprecated(note = "every get returns all siblings: remove the call")]
+    pub fn siblings(self) -> Self {
         self
     }
 

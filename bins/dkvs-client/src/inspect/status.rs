@@ -72,6 +72,8 @@ struct PeerJson {
     reason: String,
     hints: u64,
     hint_bytes: u64,
+    /// Deprecated, and always 0. Scripts may still read it.
+    dirty_partitions: u64,
     agreed_ms: Option<u64>,
     differing_partitions: u64,
     records_moved: u64,
@@ -323,6 +325,7 @@ fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
         reason: peer.reason,
         hints: peer.hints,
         hint_bytes: peer.hint_bytes,
+        dirty_partitions: 0,
         agreed_ms: peer.agreed.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         differing_partitions: peer.differing_partitions,
         records_moved: peer.records_moved,
