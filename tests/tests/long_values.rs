@@ -148,3 +148,42 @@ async fn many_readers_and_writers_of_the_longest_values_are_served_some_at_a_tim
         assert!(resident < RESIDENT_MIB_MAX, "server {} had {resident} MiB resident", 1 + server);
     }
 }
+
+/// The servers have memory for five of these values at a time, and refuse more.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_commands_over_many_long_values_are_paced_by_their_bytes() {
+    const KEYS: usize = 30;
+    const LEN: usize = 8_000_000;
+
+    let directory = RunDirectory::new("many_long_values", rand::random());
+    let fleet = servers(&directory, "durability = \"memory\"\nstream_bytes_max = 335544320");
+    let client = fleet.client(ClientConfig { silence_max: PATIENCE, ..config() }).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, stop) = (listener.local_addr().unwrap(), tokio_util::sync::CancellationToken::new());
+    tokio::spawn(dkvs_redis::serve(listener, client.clone(), dkvs_redis::Config::default(), stop.clone()));
+    let _stop = stop.drop_guard();
+    let mut redis = dkvs_tests::redis::RawClient::connect(address).await;
+
+    // One server gets all requests.
+    let keys = (0..).map(|number| format!("k{number}")).filter(|key| first_owner(&fleet, key) == 0);
+    let keys: Vec<String> = keys.take(KEYS).collect();
+    let value = "v".repeat(LEN);
+    redis.send(format!("*{}\r\n$4\r\nMSET\r\n", 1 + 2 * KEYS)).await;
+    for key in &keys {
+        redis.send(format!("${}\r\n{key}\r\n${LEN}\r\n{value}\r\n", key.len())).await;
+    }
+    assert_eq!(redis.reply().await, "OK");
+    assert_eq!(client.get(keys[0].clone()).if_short().await.unwrap(), None);
+    assert_eq!(client.get(keys[0].clone()).sloppy(true).if_short().await.unwrap(), None);
+
+    let all = keys.join(" ");
+    assert_eq!(redis.ask(&format!("EXISTS {all}")).await, KEYS.to_string());
+    redis.send(format!("MGET {all}\r\n")).await;
+    assert!(redis.reply_bytes().await.len() > KEYS * LEN);
+    redis.send(keys.iter().map(|key| format!("STRLEN {key}\r\n")).collect::<String>()).await;
+    for _ in &keys {
+        assert_eq!(redis.reply().await, LEN.to_string());
+    }
+    assert_eq!(redis.ask(&format!("DEL {all}")).await, KEYS.to_string());
+    assert!(client.get(keys[0].clone()).if_short().await.unwrap().is_some());
+}

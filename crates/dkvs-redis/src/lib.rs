@@ -14,6 +14,7 @@
 //! allows it the commands of its role. Commands that have to read and change a key in one step, such
 //! as `INCR`, are refused: a key with siblings cannot count.
 
+mod backpressure;
 mod clients;
 mod commands;
 mod connection;
@@ -44,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::door::Door;
 use crate::session::Session;
+use crate::store::Cluster;
 
 /// Time between two looks at all connections. [`Door::tick`] also counts the commands of a second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +63,7 @@ pub async fn serve<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
-    let door = Arc::new(Door::new(Arc::new(client), config));
+    let door = Arc::new(Door::new(Arc::new(Cluster::new(client)), config));
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
     let mut key_changes = door.config.credentials.changes();

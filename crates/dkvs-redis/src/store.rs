@@ -1,5 +1,6 @@
 //! The cluster, as commands see it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,8 @@ use dkvs::{
 };
 
 use futures::future::{BoxFuture, join_all};
+
+use crate::backpressure::Backpressure;
 
 /// The numbers of copies that a connection has chosen. The cluster decides about the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -76,24 +79,36 @@ pub(crate) trait Store: Send + Sync + 'static {
     fn servers(&self) -> usize;
 }
 
-impl<S: Socket> Store for Client<S> {
+/// The [`Store`] of a real front end.
+pub(crate) struct Cluster<S: Socket> {
+    client: Client<S>,
+    backpressure: Arc<Backpressure>,
+}
+
+impl<S: Socket> Cluster<S> {
+    pub(crate) fn new(client: Client<S>) -> Self {
+        Self { backpressure: Backpressure::new(client.timeout()), client }
+    }
+}
+
+impl<S: Socket> Store for Cluster<S> {
     fn quorum(&self, Numbers { n, r, w }: Numbers) -> Result<Quorum, Error> {
-        Client::quorum(self, n, r, w)
+        self.client.quorum(n, r, w)
     }
 
     fn get(&self, key: Bytes, Numbers { n, r, .. }: Numbers) -> BoxFuture<'static, Result<Got, Error>> {
-        let mut get = Client::get(self, key);
+        let mut get = self.client.get(key);
         if let Some(n) = n {
             get = get.n(n);
         }
         if let Some(r) = r {
             get = get.r(r);
         }
-        get.into_future()
+        Box::pin(self.backpressure.clone().get(get))
     }
 
     fn get_many(&self, keys: Vec<Bytes>, Numbers { n, r, .. }: Numbers) -> BoxFuture<'_, Vec<Option<Got>>> {
-        Box::pin(self.try_get_many(keys, n, r))
+        Box::pin(self.client.try_get_many(keys, n, r))
     }
 
     fn put(
@@ -102,9 +117,10 @@ impl<S: Socket> Store for Client<S> {
         Numbers { n, w, .. }: Numbers,
     ) -> BoxFuture<'static, Result<Written, Error>> {
         let Change { key, value, expires, context, written } = change;
+        let len = value.as_ref().map_or(0, Bytes::len);
         let mut put = match value {
-            Some(value) => Client::put(self, key, value),
-            None => Client::delete(self, key),
+            Some(value) => self.client.put(key, value),
+            None => self.client.delete(key),
         };
         put = match expires {
             None => put,
@@ -124,31 +140,35 @@ impl<S: Socket> Store for Client<S> {
         if let Some(w) = w {
             put = put.w(w);
         }
-        put.into_future()
+        if Backpressure::is_long(len) {
+            Box::pin(self.backpressure.clone().put(put, len))
+        } else {
+            put.into_future()
+        }
     }
 
     fn keys(&self, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(self.keys_by_last_write(from, records))
+        Box::pin(self.client.keys_by_last_write(from, records))
     }
 
     fn keys_with_siblings(&self, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(Client::keys(self, from, records))
+        Box::pin(self.client.keys(from, records))
     }
 
     fn key_counts(&self, patience: Duration) -> BoxFuture<'_, Vec<u64>> {
         Box::pin(async move {
-            let (_, statuses) = self.statuses(patience).await;
+            let (_, statuses) = self.client.statuses(patience).await;
             statuses.into_iter().flatten().map(|status| status.keys).collect()
         })
     }
 
     fn copies(&self, key: Bytes, n: usize) -> BoxFuture<'_, Vec<(ServerName, Result<KeyReport, Error>)>> {
-        let ring = self.ring();
+        let ring = self.client.ring();
         let owners = ring.owners_of_key(&key, n).to_vec();
         let ask = move |owner| {
             let (key, name) = (key.clone(), ring.servers()[owner].name.clone());
             async move {
-                let report = self.explain(&name, key).await;
+                let report = self.client.explain(&name, key).await;
                 (name, report)
             }
         };
@@ -156,6 +176,6 @@ impl<S: Socket> Store for Client<S> {
     }
 
     fn servers(&self) -> usize {
-        self.ring().servers().len()
+        self.client.ring().servers().len()
     }
 }

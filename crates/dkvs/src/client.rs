@@ -18,7 +18,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
 use crate::config::ClientConfig;
-use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, no_server};
+use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, long_answer, no_server};
 use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
 use crate::window::Window;
 
@@ -39,6 +39,8 @@ pub(crate) struct Task<'a> {
     pub(crate) chosen: Chosen,
     pub(crate) sloppy: Option<bool>,
     pub(crate) deadline: Instant,
+    /// Whether a long answer ends the operation with [`long_answer`].
+    pub(crate) is_short_only: bool,
 }
 
 /// An operation that a coordinator has done.
@@ -144,6 +146,12 @@ impl<S: Socket> Client<S> {
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.client_id
+    }
+
+    /// The longest time of an operation that does not set its own.
+    #[must_use]
+    pub fn timeout(&self) -> std::time::Duration {
+        self.inner.config.timeout
     }
 
     /// The present and highest fill levels of all limited queues and tables.
@@ -266,7 +274,7 @@ impl<S: Socket> Client<S> {
     async fn attempt<A>(
         &self,
         snapshot: &Snapshot,
-        Task { key, kind, chosen, sloppy, deadline }: Task<'_>,
+        Task { key, kind, chosen, sloppy, deadline, is_short_only }: Task<'_>,
         attempts: &mut Attempts,
         request: impl Fn(Terms) -> ClientRequest,
         read: impl Fn(ClientAnswer) -> Option<A>,
@@ -290,7 +298,8 @@ impl<S: Socket> Client<S> {
             }
             let request = Request::Client(request(snapshot.terms(chosen, is_sloppy, left)?));
             let passed_on = is_write && !snapshot.coordinates(server, key, n);
-            let patience = Patience { deadline, silence: Some(silence), within: None, passed_on };
+            let patience =
+                Patience { deadline, silence: Some(silence), within: None, passed_on, is_short_only };
             let answered = match snapshot.address_of(server) {
                 Ok(to) => self.inner.endpoint.ask(to, &request, patience).await,
                 Err(error) => Err(CallError::NoAddress(error)),
@@ -328,6 +337,7 @@ impl<S: Socket> Client<S> {
                     }
                     OwnerReport::Failed(NONSENSE.into())
                 }
+                Err(CallError::LongAnswer) => return Err(long_answer(snapshot.name(server))),
                 Err(error) => {
                     // A busy server keeps its keys. Writes of one key through two coordinators make more work.
                     if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
@@ -402,6 +412,7 @@ pub(crate) fn silent(error: &CallError) -> OwnerReport {
         | CallError::Full
         | CallError::Overloaded { .. }
         | CallError::TooLong { .. }
+        | CallError::LongAnswer
         | CallError::Closed
         | CallError::Restarted
         | CallError::Malformed(_) => OwnerReport::Failed(error.to_string()),

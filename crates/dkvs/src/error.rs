@@ -263,6 +263,13 @@ impl fmt::Display for Seconds {
 /// The start of the reason of a server whose disk is full.
 const DISK_FULL: &str = "disk full";
 
+/// The reason with which a short get ends early. Callers never see it.
+pub(crate) const LONG_ANSWER: &str = "the answer does not fit a datagram";
+
+pub(crate) fn long_answer(server: ServerName) -> Error {
+    Error::Refused { server, reason: LONG_ANSWER.into() }
+}
+
 /// Describes a server's refusal.
 pub(crate) fn in_words(refusal: &Refusal) -> String {
     match refusal {

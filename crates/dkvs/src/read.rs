@@ -30,7 +30,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
-use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport};
+use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, long_answer};
 use crate::snapshot::{Chosen, Snapshot};
 
 /// An owner's part in a get.
@@ -41,6 +41,14 @@ enum Heard {
         report: OwnerReport,
         is_overloaded: bool,
     },
+}
+
+/// When a get gives up.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    pub(crate) deadline: Instant,
+    /// Whether it ends at an answer that needs a stream.
+    pub(crate) is_short_only: bool,
 }
 
 /// The copies of one key that its owners have sent.
@@ -83,7 +91,7 @@ impl<S: Socket> Client<S> {
         key: &Bytes,
         chosen: Chosen,
         start: Instant,
-        deadline: Instant,
+        limit: Limit,
     ) -> Result<Option<GetDone>, Error> {
         let is_changing = snapshot.ring.is_changing();
         let overdue = self.overdue(QuorumKind::Read);
@@ -98,7 +106,7 @@ impl<S: Socket> Client<S> {
         let mut owners = owners.into_iter();
         let first = owners.by_ref().take(r).enumerate();
         let mut under_way: Vec<_> = first
-            .map(|(place, owner)| self.read_owner(snapshot, owner, key, place == 0, start, deadline))
+            .map(|(place, owner)| self.read_owner(snapshot, owner, key, place == 0, start, limit))
             .collect();
         let mut copies = Copies::default();
         let (mut in_vain, mut has_overloaded) = (Vec::new(), false);
@@ -112,10 +120,10 @@ impl<S: Socket> Client<S> {
                     in_vain.push((snapshot.name(owner), report));
                     has_overloaded |= is_overloaded;
                     let now = Instant::now();
-                    let is_over = now >= deadline;
+                    let is_over = now >= limit.deadline;
                     match owners.next().filter(|_| !is_over) {
                         Some(next) => {
-                            under_way.push(self.read_owner(snapshot, next, key, with_values, now, deadline));
+                            under_way.push(self.read_owner(snapshot, next, key, with_values, now, limit));
                         }
                         // A coordinator would ask the same owners, and only add to their load. During a change
                         // it may find others.
@@ -160,14 +168,14 @@ impl<S: Socket> Client<S> {
         key: &Bytes,
         with_values: bool,
         now: Instant,
-        deadline: Instant,
+        Limit { deadline, is_short_only }: Limit,
     ) -> impl Future<Output = (ServerIndex, bool, Result<Answered, CallError>)> + Unpin + use<S> {
         let asked = match snapshot.address_of(owner) {
             Ok(to) => {
                 let read = wire::Read { ring: snapshot.ring.id(), owner, key: key.clone(), with_values };
                 let share = deadline.saturating_duration_since(now) / SILENCE_SHARE;
                 let silence = Some(share.min(self.config().silence_max));
-                let patience = Patience { silence, ..Patience::until(deadline) };
+                let patience = Patience { silence, is_short_only, ..Patience::until(deadline) };
                 let request = Request::Client(ClientRequest::Read(read));
                 Either::Left(self.endpoint().ask(to, &request, patience))
             }
@@ -193,6 +201,7 @@ fn heard(
             }
         }
         Ok(_) => in_vain(OwnerReport::Failed(NONSENSE.into()), false),
+        Err(CallError::LongAnswer) => Err(long_answer(snapshot.name(owner))),
         // One call may still have room, to a server that coordinates.
         Err(error @ CallError::Full) => in_vain(OwnerReport::Failed(error.to_string()), false),
         Err(CallError::Overloaded { .. }) => in_vain(OwnerReport::Failed("overloaded".into()), true),

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 
 use crate::client::{Client, Done, Task};
 use crate::context::Context;
-use crate::error::{Error, QuorumKind, Siblings, StandIn};
+use crate::error::{Error, LONG_ANSWER, QuorumKind, Siblings, StandIn};
+use crate::read::Limit;
 use crate::snapshot::{Snapshot, Terms};
 
 /// The longest time to live of a value: 100 years.
@@ -30,7 +31,7 @@ const ONLY_VALUES_EXPIRE: &str = "a deletion does not expire";
 
 /// A put or a delete. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Put<S: Socket = Port> {
     client: Client<S>,
     key: Bytes,
@@ -49,7 +50,7 @@ pub struct Put<S: Socket = Port> {
 
 /// A get. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Get<S: Socket = Port> {
     client: Client<S>,
     key: Bytes,
@@ -368,7 +369,14 @@ impl<S: Socket> Put<S> {
             | ClientAnswer::Copies(_)
             | ClientAnswer::Failed(_) => None,
         };
-        let task = Task { key: &self.key, kind: QuorumKind::Write, chosen, sloppy: self.sloppy, deadline };
+        let task = Task {
+            key: &self.key,
+            kind: QuorumKind::Write,
+            chosen,
+            sloppy: self.sloppy,
+            deadline,
+            is_short_only: false,
+        };
         let _place = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         // Boxed, so that a put takes little memory while it waits for its place.
         let Done { answer, is_repeated, snapshot } =
@@ -417,7 +425,19 @@ impl<S: Socket> Get<S> {
         self
     }
 
-    async fn send(self) -> Result<Got, Error> {
+    /// Sends the get, but fetches no values that are too long for a datagram, about a kilobyte: the result is then
+    /// `None`. So a program can read many keys of unknown length at once, and the long ones a few at a time.
+    ///
+    /// # Errors
+    /// As any get.
+    pub async fn if_short(self) -> Result<Option<Got>, Error> {
+        match self.send(true).await {
+            Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
+            got => got.map(Some),
+        }
+    }
+
+    async fn send(self, is_short_only: bool) -> Result<Got, Error> {
         let start = Instant::now();
         let deadline = start + self.timeout;
         check_key(&self.key)?;
@@ -428,7 +448,11 @@ impl<S: Socket> Get<S> {
             if self.client.is_sloppy(self.sloppy, &snapshot) {
                 break;
             }
-            match self.client.read_owners(&snapshot, &self.key, chosen, start, deadline).await {
+            match self
+                .client
+                .read_owners(&snapshot, &self.key, chosen, start, Limit { deadline, is_short_only })
+                .await
+            {
                 Ok(Some(done)) => return Ok(Got::new(&snapshot, done)),
                 Ok(None) => break,
                 // Boxed, like the coordinator below.
@@ -446,10 +470,37 @@ impl<S: Socket> Get<S> {
             | ClientAnswer::Copies(_)
             | ClientAnswer::Failed(_) => None,
         };
-        let task = Task { key: &self.key, kind: QuorumKind::Read, chosen, sloppy: self.sloppy, deadline };
+        let task = Task {
+            key: &self.key,
+            kind: QuorumKind::Read,
+            chosen,
+            sloppy: self.sloppy,
+            deadline,
+            is_short_only,
+        };
         // Boxed, so that gets without a coordinator need no room for it.
         let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read)).await?;
         Ok(Got::new(&snapshot, answer))
+    }
+}
+
+// A derived `Clone` would ask for a socket that can be cloned.
+impl<S: Socket> Clone for Put<S> {
+    fn clone(&self) -> Self {
+        let Self { client, key, body, context, .. } = self;
+        Self {
+            client: client.clone(),
+            key: key.clone(),
+            body: body.clone(),
+            context: context.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<S: Socket> Clone for Get<S> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), key: self.key.clone(), ..*self }
     }
 }
 
@@ -467,7 +518,7 @@ impl<S: Socket> IntoFuture for Get<S> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+        Box::pin(self.send(false))
     }
 }
 

@@ -286,6 +286,7 @@ pub(crate) fn no_answer(error: &CallError) -> OwnerAnswer {
         | CallError::TooLong { .. }
         | CallError::Restarted
         | CallError::Closed
+        | CallError::LongAnswer
         | CallError::Malformed(_) => OwnerAnswer::TimedOut,
     }
 }
@@ -293,7 +294,9 @@ pub(crate) fn no_answer(error: &CallError) -> OwnerAnswer {
 /// Translates the end of a call for the failure detector.
 fn outcome(failure: Option<&CallError>) -> CallEnd {
     match failure {
-        None | Some(CallError::Malformed(_) | CallError::Restarted) => CallEnd::Answered,
+        None | Some(CallError::Malformed(_) | CallError::Restarted | CallError::LongAnswer) => {
+            CallEnd::Answered
+        }
         Some(CallError::NoStream { port, .. }) => CallEnd::NoStream { port: *port },
         Some(
             CallError::TimedOut

@@ -45,7 +45,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
             let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
             let request = ClientRequest::Put(Put { timeout_ms, forwarded: true, ..put.clone() });
             let within = Some(validity.clone());
-            let patience = Patience { deadline: times.deadline, silence, within, passed_on: false };
+            let patience = Patience { silence, within, ..Patience::until(times.deadline) };
             let began = peers.begin();
             let answer = match peers.addresses.current(owner) {
                 Ok(to) => peers.endpoint.ask(to, &Request::Client(request), patience).await,

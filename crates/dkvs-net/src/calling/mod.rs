@@ -72,6 +72,9 @@ pub enum CallError {
         /// Bytes of the request.
         len: usize,
     },
+    /// The request was executed, and the caller does not want an answer that needs a stream.
+    #[error("the answer does not fit a datagram")]
+    LongAnswer,
     /// The server's name has no address yet. Nothing was done.
     #[error("{0}")]
     NoAddress(Arc<io::Error>),
@@ -126,6 +129,7 @@ impl CallError {
             | Self::Absent(_) => true,
             Self::Overloaded { repeated: true, .. }
             | Self::NoStream { was_sent: true, .. }
+            | Self::LongAnswer
             | Self::Ended
             | Self::Restarted
             | Self::Closed
@@ -144,6 +148,7 @@ impl CallError {
             Self::Closed | Self::Restarted | Self::TimedOut | Self::Broken(_) => true,
             Self::Full
             | Self::Overloaded { .. }
+            | Self::LongAnswer
             | Self::TooLong { .. }
             | Self::NoAddress(_)
             | Self::NoStream { .. }
@@ -167,13 +172,15 @@ pub struct Patience {
     /// Whether the server may pass the request on. Then its restart ends the call, as a restart does not end
     /// a request that was passed on.
     pub passed_on: bool,
+    /// Whether the call ends with [`CallError::LongAnswer`] instead of fetching an answer by stream.
+    pub is_short_only: bool,
 }
 
 impl Patience {
     /// Waits until `deadline`, also for a silent server.
     #[must_use]
     pub fn until(deadline: Instant) -> Self {
-        Self { deadline, silence: None, within: None, passed_on: false }
+        Self { deadline, silence: None, within: None, passed_on: false, is_short_only: false }
     }
 }
 
@@ -393,6 +400,9 @@ impl<S: Socket> InFlight<S> {
                     return Ok(copies.answered(read_answer(kind, &body)?));
                 }
                 End::Heard(Heard::Overloaded) => return Err(copies.refused()),
+                End::Heard(Heard::UseStream) if question.patience.is_short_only && !question.is_announced => {
+                    return Err(CallError::LongAnswer);
+                }
                 End::Heard(Heard::UseStream) => {
                     copies.was_executed |= !question.is_announced;
                     let Question { kind, body, patience, .. } = question.clone();

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use dkvs::check_key;
+use futures::{StreamExt, stream};
 
 use super::options::{End, Options, Unit, end, is};
 use super::{all_written, each, start};
@@ -117,12 +118,11 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     let (keys, names) = (keys.clone(), arguments[1..].to_vec());
     start(async move {
         let (mut values, mut len) = (Vec::with_capacity(names.len()), 0);
-        for names in names.chunks(super::BESIDE_MAX) {
-            for got in each(names.to_vec(), |name| keys.get(&name)).await {
-                let value = shown(&*got?).map(|(value, _)| value.clone());
-                len += value.as_ref().map_or(0, Bytes::len);
-                values.push(value.map_or(Reply::Null, Reply::Bulk));
-            }
+        let mut reads = stream::iter(names).map(|name| keys.get(&name)).buffered(super::BESIDE_MAX);
+        while let Some(got) = reads.next().await {
+            let value = shown(&*got?).map(|(value, _)| value.clone());
+            len += value.as_ref().map_or(0, Bytes::len);
+            values.push(value.map_or(Reply::Null, Reply::Bulk));
             if len > VALUES_LEN_MAX {
                 let max = VALUES_LEN_MAX;
                 return Err(Failure::other(format_args!(
