@@ -93,7 +93,17 @@ async fn import(
     let (mut imported, mut window, mut under_way) =
         (Imported::default(), Window::new(), FuturesUnordered::new());
     let (mut has_start, mut has_end, mut done) = (false, false, 0);
-    while let Some(block) = blocks.recv().await {
+    loop {
+        // Requests go on while the next block is read, which may take longer than their timeouts.
+        let block = tokio::select! {
+            biased;
+            Some(restored) = under_way.next() => {
+                imported.add(restored, &progress)?;
+                continue;
+            }
+            block = blocks.recv() => block,
+        };
+        let Some(block) = block else { break };
         let unreadable = |error| Failure::Usage(format!("cannot read {name}: {error}"));
         let Block { lines, first } = block.map_err(unreadable)?;
         for (number, line) in (first..).zip(lines.split_inclusive(|&byte| byte == b'\n')) {

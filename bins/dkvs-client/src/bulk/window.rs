@@ -4,10 +4,10 @@
 const REQUESTS_MAX: usize = 128;
 
 /// The first requests. Their answers say how long values are.
-const REQUESTS_FIRST: usize = 8;
+const REQUESTS_FIRST: usize = 2;
 
-/// Bytes of values under way at the same time, about.
-const BYTES_MAX: usize = 64 << 20;
+/// Bytes of values under way at the same time, about. More would wait for each other until they time out.
+const BYTES_MAX: usize = 16 << 20;
 
 /// Limits the requests under way by the length of the values seen lately. So a thousand long values do not fill
 /// the memory, and short ones are fast.
@@ -49,7 +49,7 @@ mod tests {
         (0..REQUESTS_MAX).for_each(|_| window.saw(100));
         assert_eq!(room(&window), REQUESTS_MAX);
         window.saw(8 << 20);
-        assert_eq!(room(&window), 8);
+        assert_eq!(room(&window), 2);
         window.saw(usize::MAX);
         assert_eq!(room(&window), 1);
         (0..100 * REQUESTS_MAX).for_each(|_| window.saw(100));
