@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 0 or 1 | not at all |
 //! | 2 | for the flush time of its bytes, so that the backlog stays as it is |
-//! | 3 | twice as long, so that it shrinks |
+//! | 3 | four times as long, so that it shrinks |
 //! | 4 or more | until a flush ends |
 
 use std::{
@@ -80,7 +80,7 @@ fn delay(backlog: u32, seconds_per_byte: f64, len: usize) -> Duration {
     if backlog >= BACKLOG_MAX {
         return Duration::MAX;
     }
-    let seconds = f64::from(backlog.saturating_sub(BACKLOG_FREE)) * seconds_per_byte * len as f64;
+    let seconds = f64::from(backlog.saturating_sub(BACKLOG_FREE).pow(2)) * seconds_per_byte * len as f64;
     Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
 }
 
@@ -93,7 +93,7 @@ mod tests {
         let at_a_megabyte_a_second = |backlog| delay(backlog, 1e-6, 50_000);
         let millis =
             [0, 1, 2, 3].map(|backlog| (at_a_megabyte_a_second(backlog).as_secs_f64() * 1e3).round());
-        assert_eq!(millis, [0.0, 0.0, 50.0, 100.0]);
+        assert_eq!(millis, [0.0, 0.0, 50.0, 200.0]);
         assert_eq!(at_a_megabyte_a_second(BACKLOG_MAX), Duration::MAX);
     }
 }

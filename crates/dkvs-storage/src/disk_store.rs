@@ -6,6 +6,7 @@
 //!   read thread                └──> memtable; runs the closures of Store::read                     [reader]
 //!   flush thread                      └──> tables and blob files; then the segment is deleted      [flush]
 //!   2 compaction threads                     └──> fewer tables, less garbage                       [engine]
+//!   throttle thread   delays "done" while flushes are behind                                      [throttle]
 //!   watchdog       once a second                                                                   [watchdog]
 //! ```
 //! A commit is one system call of its caller, which returns when the kernel has the bytes. The read thread reads
@@ -28,6 +29,7 @@ use crate::{
     files,
     flush::{Flusher, Full},
     reader::{self, Reading, Step},
+    throttle::Throttle,
     wal::{
         self,
         mark::SyncMark,
@@ -214,12 +216,25 @@ impl Background {
         measure(engine, condition);
 
         let (wal_dir, (syncs, requests)) = (engine.dir.join(wal::DIR), mpsc::channel());
+        let (throttle, hold) = Throttle::new(Arc::clone(condition));
         let (segment, opened) = (Arc::clone(&active), File::open(&wal_dir)?);
-        let syncer =
-            Syncer::new(segment, opened, Arc::clone(mark), Arc::clone(condition), config.flush_interval);
+        let syncer = Syncer::new(
+            segment,
+            opened,
+            Arc::clone(mark),
+            Arc::clone(condition),
+            throttle.clone(),
+            config.flush_interval,
+        );
         let (followed, segment_age_max) = ((Arc::clone(&active), active.len()), config.log_age_max);
-        let writer =
-            Writer::new((wal_dir, active), config.log_bytes_max, Arc::clone(condition), readings, syncs);
+        let writer = Writer::new(
+            (wal_dir, active),
+            config.log_bytes_max,
+            Arc::clone(condition),
+            readings,
+            syncs,
+            throttle,
+        );
         *self.writer.lock() = Some(writer);
         let compact = |name, step| {
             self.spawn(name, move |Self { engine, planner, condition, .. }| {
@@ -229,6 +244,7 @@ impl Background {
         };
         Ok(vec![
             spawn("dkvs-sync", move || syncer.run(&requests))?,
+            spawn("dkvs-throttle", hold)?,
             self.spawn("dkvs-read", move |this| {
                 reader::run(steps, followed, contents, flushes, &this.condition);
             })?,
@@ -391,6 +407,22 @@ mod tests {
             assert!(start.elapsed() < PATIENCE);
             thread::yield_now();
         }
+    }
+
+    #[tokio::test]
+    async fn a_commit_waits_while_flushes_are_far_behind_and_never_for_a_sync_that_it_does_not_need() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir, Duration::from_millis(5));
+        // The sync thread hears nothing any more, as if it were in a long sync.
+        let (syncs, _unheard) = mpsc::channel();
+        store.writer.lock().as_mut().unwrap().syncs = syncs;
+        let backpressure = &store.condition.backpressure;
+        (0..4).for_each(|_| backpressure.segment_is_full());
+        let mut commit = std::pin::pin!(store.commit(batch(), Durability::Interval));
+        assert!(tokio::time::timeout(Duration::from_millis(50), &mut commit).await.is_err());
+        backpressure.flush_has_ended();
+        tokio::time::timeout(PATIENCE, commit).await.expect("a stall").unwrap();
+        assert_eq!(store.usage().unwrap().stalls.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]

@@ -61,6 +61,8 @@ mod flush;
 
 mod backpressure;
 
+mod throttle;
+
 mod engine;
 
 mod watchdog;

@@ -4,6 +4,7 @@ use crate::{
     Batch, Durability, StoreError,
     condition::Condition,
     reader::Step,
+    throttle::{Answer, Throttle},
     wal::{EMPTY_LEN, Segment, frame, sync::Sync},
 };
 use std::{
@@ -41,9 +42,10 @@ pub(crate) struct Writer {
     condition: Arc<Condition>,
     /// Whether the log knows that no new segment can be made.
     is_told: bool,
-    /// The numbers of the last commit that began, of the last one that the sync thread has to answer, and of
-    /// the last one whose caller knows that it is done.
+    /// The numbers of the last commit that began, of the last one that was not done at once, of the last one
+    /// that the sync thread has to answer, and of the last one whose caller knows that it is done.
     begun: u64,
+    deferred: u64,
     asked: u64,
     done: u64,
     /// Steps for the read thread that wait for the end of a commit.
@@ -54,6 +56,7 @@ pub(crate) struct Writer {
     followed: u64,
     readings: mpsc::Sender<Vec<Step>>,
     pub(crate) syncs: mpsc::Sender<Sync>,
+    throttle: Throttle,
 }
 
 /// A commit's number, and where its end is told if it is not done yet.
@@ -67,6 +70,7 @@ impl Writer {
         condition: Arc<Condition>,
         readings: mpsc::Sender<Vec<Step>>,
         syncs: mpsc::Sender<Sync>,
+        throttle: Throttle,
     ) -> Self {
         Self {
             first_commit: (segment.len() > EMPTY_LEN).then(Instant::now),
@@ -78,12 +82,14 @@ impl Writer {
             condition,
             is_told: false,
             begun: 0,
+            deferred: 0,
             asked: 0,
             done: 0,
             waiting: VecDeque::new(),
             ready: Vec::new(),
             readings,
             syncs,
+            throttle,
         }
     }
 
@@ -100,12 +106,18 @@ impl Writer {
         }
         let needs_sync = durability == Durability::Fsync;
         // Commits end in the order in which they began.
-        if !needs_sync && self.asked <= self.done && !self.condition.backpressure.is_on() {
+        if !needs_sync && self.deferred <= self.done && !self.condition.backpressure.is_on() {
             return Ok((self.begun, None));
         }
-        self.asked = self.begun;
-        let (answer, answered) = oneshot::channel();
-        let _ = self.syncs.send(Sync::Answer { needs_sync, len: batch.byte_len(), answer });
+        self.deferred = self.begun;
+        let (to, answered) = oneshot::channel();
+        let answer = Answer { to, len: batch.byte_len() };
+        if needs_sync || self.asked > self.done {
+            self.asked = self.begun;
+            let _ = self.syncs.send(Sync::Answer { needs_sync, answer });
+        } else {
+            self.throttle.pass(answer, Ok(()));
+        }
         Ok((self.begun, Some(answered)))
     }
 

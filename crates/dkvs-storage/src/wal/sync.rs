@@ -1,10 +1,11 @@
 //! The thread that waits for the disk: it syncs the WAL, once for all commits that wait (group commit).
-//!
-//! It also holds back the answers to commits for as long as [`Backpressure`](crate::backpressure) says. It keeps
-//! syncing meanwhile, because a flush waits for the sync of its segment.
 
 use super::{Segment, mark::SyncMark};
-use crate::{StoreError, condition::Condition};
+use crate::{
+    StoreError,
+    condition::Condition,
+    throttle::{Answer, Throttle},
+};
 use std::{
     fs::File,
     sync::{
@@ -14,18 +15,11 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::oneshot;
-
-/// How often held answers are looked at.
-const HOLD_POLL: Duration = Duration::from_millis(1);
-
-/// Tells a caller how its commit has ended.
-pub(crate) type Answer = oneshot::Sender<Result<(), StoreError>>;
 
 /// A message for the sync thread.
 pub(crate) enum Sync {
-    /// Answers a commit of `len` bytes, after a sync if it needs one.
-    Answer { needs_sync: bool, len: usize, answer: Answer },
+    /// Answers a commit, after a sync if it needs one.
+    Answer { needs_sync: bool, answer: Answer },
     /// Asks for a sync within the flush interval.
     Soon,
     /// Commits are written to this segment now.
@@ -41,15 +35,7 @@ pub(crate) struct Syncer {
     flush_interval: Duration,
     /// When the next `Interval` sync is due.
     due: Option<Instant>,
-    held: Option<Held>,
-}
-
-/// Commits that are done, and whose callers do not know it yet.
-struct Held {
-    answers: Vec<(Answer, Result<(), StoreError>)>,
-    len: usize,
-    since: Instant,
-    is_stall: bool,
+    throttle: Throttle,
 }
 
 impl Syncer {
@@ -58,16 +44,16 @@ impl Syncer {
         dir: File,
         mark: Arc<SyncMark>,
         condition: Arc<Condition>,
+        throttle: Throttle,
         flush_interval: Duration,
     ) -> Self {
-        Self { segment, dir, mark, condition, flush_interval, due: None, held: None }
+        Self { segment, dir, mark, condition, flush_interval, due: None, throttle }
     }
 
     pub(crate) fn run(mut self, requests: &mpsc::Receiver<Sync>) {
         loop {
-            let until_due = self.due.map(|due| due.saturating_duration_since(Instant::now()));
-            let first = match self.held.as_ref().map(|_| HOLD_POLL).or(until_due) {
-                Some(wait) => requests.recv_timeout(wait),
+            let first = match self.due {
+                Some(due) => requests.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => requests.recv().map_err(RecvTimeoutError::from),
             };
             match first {
@@ -79,13 +65,9 @@ impl Syncer {
                 // The next caller hears of a failure, because it poisons the store.
                 let _ = self.sync();
             }
-            if !self.must_hold() {
-                self.release();
-            }
         }
         let _ = self.sync();
         let _ = self.condition.guarded("a sync", || self.mark.sync());
-        self.release();
     }
 
     /// Serves all requests with a single sync.
@@ -93,9 +75,9 @@ impl Syncer {
         let (mut answers, mut must_sync, mut result) = (Vec::new(), false, Ok(()));
         for request in requests {
             match request {
-                Sync::Answer { needs_sync, len, answer } => {
+                Sync::Answer { needs_sync, answer } => {
                     must_sync |= needs_sync;
-                    answers.push((answer, len));
+                    answers.push(answer);
                 }
                 Sync::Soon => _ = self.due.get_or_insert_with(|| Instant::now() + self.flush_interval),
                 Sync::Next(segment) => {
@@ -109,31 +91,7 @@ impl Syncer {
         if must_sync {
             result = result.and_then(|()| self.sync());
         }
-        for (answer, len) in answers {
-            let none = || Held { answers: Vec::new(), len: 0, since: Instant::now(), is_stall: false };
-            let held = self.held.get_or_insert_with(none);
-            held.answers.push((answer, result.clone()));
-            held.len += len;
-        }
-    }
-
-    fn must_hold(&mut self) -> bool {
-        let Some(held) = &mut self.held else { return false };
-        let delay = self.condition.backpressure.delay(held.len);
-        let must_hold = held.since.elapsed() < delay && self.condition.check().is_ok();
-        held.is_stall |= must_hold;
-        must_hold
-    }
-
-    fn release(&mut self) {
-        let Some(held) = self.held.take() else { return };
-        if held.is_stall {
-            self.condition.usage.stalled(held.answers.len(), held.since.elapsed());
-        }
-        for (answer, result) in held.answers {
-            // A caller that has left needs no answer.
-            let _ = answer.send(result);
-        }
+        answers.into_iter().for_each(|answer| self.throttle.pass(answer, result.clone()));
     }
 
     fn sync(&mut self) -> Result<(), StoreError> {
@@ -166,7 +124,8 @@ mod tests {
         SyncMark::create(dir.path(), 1).unwrap();
         let mark = Arc::new(SyncMark::open(dir.path()).unwrap());
         let (hour, opened) = (Duration::from_secs(3_600), File::open(dir.path()).unwrap());
-        let mut syncer = Syncer::new(segment(1), opened, mark, Arc::default(), hour);
+        let mut syncer =
+            Syncer::new(segment(1), opened, mark, Arc::default(), Throttle::new(Arc::default()).0, hour);
         syncer.serve(vec![Sync::Soon]);
         syncer.serve(vec![Sync::Next(segment(2))]);
         assert!(syncer.due.is_some());
