@@ -1,0 +1,74 @@
+//! The thread that holds back the answers to commits for as long as [backpressure](crate::backpressure) says.
+//!
+//! The sync thread cannot do that. On a slow disk one sync takes seconds, and commits that need none would wait for it.
+
+use crate::{StoreError, condition::Condition};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+        mpsc::{self, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::oneshot;
+
+/// How often the delay is computed anew. It changes as flushes go on.
+const POLL: Duration = Duration::from_millis(1);
+
+/// Tells a caller how its commit of `len` bytes has ended.
+pub(crate) struct Answer {
+    pub(crate) to: oneshot::Sender<Result<(), StoreError>>,
+    pub(crate) len: usize,
+}
+
+type Held = (Answer, Result<(), StoreError>);
+
+/// The way of answers to their callers. It keeps their order.
+#[derive(Clone)]
+pub(crate) struct Throttle {
+    condition: Arc<Condition>,
+    queue: mpsc::Sender<Held>,
+    held: Arc<AtomicUsize>,
+}
+
+impl Throttle {
+    /// Also returns the work of the thread. It ends when all clones are dropped.
+    pub(crate) fn new(condition: Arc<Condition>) -> (Self, impl FnOnce() + Send) {
+        let ((queue, answers), held) = (mpsc::channel(), Arc::default());
+        let throttle = Self { condition: Arc::clone(&condition), queue, held: Arc::clone(&held) };
+        (throttle, move || run(&answers, &held, &condition))
+    }
+
+    /// Answers at once, or has the thread answer later.
+    pub(crate) fn pass(&self, answer: Answer, result: Result<(), StoreError>) {
+        // A caller that has left needs no answer.
+        if self.condition.backpressure.is_on() || self.held.load(Ordering::Acquire) > 0 {
+            self.held.fetch_add(1, Ordering::Relaxed);
+            let _ = self.queue.send((answer, result));
+        } else {
+            let _ = answer.to.send(result);
+        }
+    }
+}
+
+fn run(answers: &mpsc::Receiver<Held>, count: &AtomicUsize, condition: &Condition) {
+    while let Ok(first) = answers.recv() {
+        let (since, mut len, mut held) = (Instant::now(), first.0.len, vec![first]);
+        while since.elapsed() < condition.backpressure.delay(len) && condition.check().is_ok() {
+            match answers.recv_timeout(POLL) {
+                Ok(next) => {
+                    len += next.0.len;
+                    held.push(next);
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        condition.usage.stalled(held.len(), since.elapsed());
+        for (answer, result) in held {
+            let _ = answer.to.send(result);
+            count.fetch_sub(1, Ordering::Release);
+        }
+    }
+}
