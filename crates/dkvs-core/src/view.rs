@@ -142,7 +142,7 @@ pub enum ChangeError {
     /// There is no change under way.
     #[error("no change is under way")]
     NothingToAbort,
-    /// A lost disk was replaced.
+    /// A disk was given up in this change.
     #[error("the disk of {0} is lost, so the old servers cannot go on as before: let the change end")]
     Replaced(ServerName),
 }
@@ -229,13 +229,15 @@ impl View {
         let without = |layout: &Layout| -> Vec<ServerEntry> {
             layout.servers.iter().filter(|entry| !lost.contains(&entry.name)).cloned().collect()
         };
-        let (servers, left) = (self.old.servers.len(), without(&self.old));
+        let (servers, mut left) = (self.old.servers.len(), without(&self.old));
+        // A disk that was given up earlier in this change has no vote, even if its server has a new one.
+        left.retain(|entry| !self.lost.contains(&entry.name));
         if left.is_empty() {
             return Err(ChangeError::AllLost);
         }
         let lost: BTreeSet<ServerName> =
             lost.iter().filter(|name| self.old.servers.position(name).is_some()).cloned().collect();
-        if 2 * left.len() > servers {
+        if crate::vote::is_enough(left.len(), servers, self.lost.len()) {
             return Err(ChangeError::Enough { left: left.len(), servers });
         }
         let goal = Some(without(self.goal())).filter(|goal| !goal.is_empty()).unwrap_or(left);
@@ -254,12 +256,12 @@ impl View {
     /// The next view if the change is given up: the old layout alone.
     ///
     /// # Errors
-    /// When there is no change, or no way back.
+    /// When there is no change, or no way back: a disk that was given up has missed deletions that may be forgotten.
     pub fn aborted(&self) -> Result<Self, ChangeError> {
-        let new = self.new.as_ref().ok_or(ChangeError::NothingToAbort)?;
-        match self.lost.iter().find(|name| new.servers.position(name).is_some()) {
-            Some(replaced) => Err(ChangeError::Replaced(replaced.clone())),
-            None => Ok(self.alone(self.old.clone())),
+        match (&self.new, self.lost.first()) {
+            (None, _) => Err(ChangeError::NothingToAbort),
+            (Some(_), Some(lost)) => Err(ChangeError::Replaced(lost.clone())),
+            (Some(_), None) => Ok(self.alone(self.old.clone())),
         }
     }
 

@@ -1,5 +1,6 @@
 //! `cluster status`: the servers, and how far a change is.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,7 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             out.text(format_args!("epoch {}: {}\n", view.epoch, sizes(&view.old, view.new.as_ref())))?;
             out.table(&table(&status), &[1])?;
             out.finish()?;
-            status.members.iter().filter_map(|member| advice(view, member)).for_each(|text| note(&text));
+            status.members.iter().filter_map(|member| advice(&status, member)).for_each(|text| note(&text));
             Ok(())
         }
         Format::Json => out.json(&status_json(&status)),
@@ -75,7 +76,7 @@ async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
                 progress.resize(most.max(1));
                 progress.update(most - left, || format!("{} partitions to compare", grouped(left)));
                 for member in &status.members {
-                    if let Some(text) = advice(&status.view, member)
+                    if let Some(text) = advice(&status, member)
                         && !advised.contains(&member.server)
                     {
                         progress.note(&text);
@@ -155,18 +156,15 @@ fn in_words(view: &View, Member { server, state }: &Member) -> String {
 }
 
 /// The way out if a server holds up the change or lacks its data.
-fn advice(view: &View, Member { server, state }: &Member) -> Option<String> {
+fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<String> {
+    let view = &status.view;
     if is_given_up(view, server) {
         return None;
     }
     let name = server.ring_text();
     match state {
         MemberState::Silent { .. } if view.new.is_some() => {
-            let without = match part(view, server) {
-                "joins" => "cluster abort".into(),
-                "gets a new disk" => return Some(format!("the change waits for {name}: start it")),
-                _ => format!("cluster remove --lost {name}"),
-            };
+            let without = command_without(status, server);
             Some(format!("the change waits for {name}: start it, or go on without it: dkvs-client {without}"))
         }
         MemberState::OtherDisk => Some(format!(
@@ -174,6 +172,28 @@ fn advice(view: &View, Member { server, state }: &Member) -> Option<String> {
              cluster replace --lost {name} {name}"
         )),
         MemberState::Silent { .. } | MemberState::Follows { .. } | MemberState::Behind { .. } => None,
+    }
+}
+
+/// The command that lets the change go on without a silent server.
+fn command_without(ClusterStatus { view, members }: &ClusterStatus, server: &ServerName) -> String {
+    let is_silent = |member: &&Member| {
+        matches!(member.state, MemberState::Silent { .. }) && !is_given_up(view, &member.server)
+    };
+    let silent: BTreeSet<_> = members.iter().filter(is_silent).map(|member| member.server.clone()).collect();
+    if view.recovered(&silent, view.disks.clone()).is_ok() {
+        let lost: Vec<_> = silent.iter().map(|server| format!("--lost {}", server.ring_text())).collect();
+        return format!("cluster recover {}", lost.join(" "));
+    }
+    let is_old = view.old.servers.position(server).is_some();
+    if !is_old && view.aborted().is_ok() {
+        return "cluster abort".into();
+    }
+    let (name, lost, goal) = (server.ring_text(), if is_old { " --lost" } else { "" }, view.goal());
+    if goal.servers.position(server).is_some() && goal.servers.len() <= goal.copies {
+        format!("cluster replace{lost} {name} NEW_IP NEW_PORT")
+    } else {
+        format!("cluster remove{lost} {name}")
     }
 }
 
@@ -216,8 +236,6 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use dkvs::servers::parse;
 
     use super::super::under_way;
@@ -255,9 +273,8 @@ mod tests {
                 "10.0.0.1 5|16|-|joins|in epoch 0|-",
             ]
         );
-        let advice: Vec<_> =
-            status.members.iter().filter_map(|member| advice(&status.view, member)).collect();
-        let expected = "the change waits for 10.0.0.1 3: start it, or go on without it: dkvs-client cluster remove \
+        let advice: Vec<_> = status.members.iter().filter_map(|member| advice(&status, member)).collect();
+        let expected = "the change waits for 10.0.0.1 3: start it, or go on without it: dkvs-client cluster recover \
                         --lost 10.0.0.1 3";
         assert_eq!(advice, [expected]);
         assert_eq!(
@@ -265,5 +282,29 @@ mod tests {
             "the servers are changing: 10.0.0.1:5 joins; 10.0.0.1:3, 10.0.0.1:4 leave; 1,204 partitions to compare; \
              10.0.0.1:3 holds it up"
         );
+    }
+
+    #[test]
+    fn the_advice_for_a_silent_server_is_a_command_that_the_servers_accept() {
+        let name = |letter: char| format!("{letter}:1").parse::<ServerName>().unwrap();
+        let layout = |letters: &str| {
+            let lines: Vec<_> = letters.chars().map(|letter| format!("{letter} 1 8\n")).collect();
+            Layout::new(parse(&lines.concat(), "test").unwrap())
+        };
+        for (old, new, lost, silent, expected) in [
+            ("abc", "abcd", "", 'd', "abort"),
+            ("abc", "abcd", "", 'c', "remove --lost c 1"),
+            ("abcd", "abc", "", 'c', "replace --lost c 1 NEW_IP NEW_PORT"),
+            ("abc", "abd", "c", 'd', "replace d 1 NEW_IP NEW_PORT"),
+            ("abcd", "abce", "d", 'e', "remove e 1"),
+            ("abc", "abc", "c", 'c', "replace --lost c 1 NEW_IP NEW_PORT"),
+            ("abc", "abc", "c", 'b', "recover --lost b 1"),
+        ] {
+            let before = View::first(layout(old));
+            let view = before.changed(layout(new), &lost.chars().map(name).collect(), before.disks.clone());
+            let members = vec![Member { server: name(silent), state: MemberState::Silent { since_ms: 1 } }];
+            let status = ClusterStatus { view: view.unwrap(), members };
+            assert_eq!(command_without(&status, &name(silent)), format!("cluster {expected}"));
+        }
     }
 }

@@ -71,6 +71,9 @@ fn impossible_changes_are_refused_with_the_reason() {
     // A server gets a new disk under its old name.
     let replaced = change("ABC", "ABC", "C").aborted().expect_err("the disk is gone").to_string();
     assert!(replaced.starts_with("the disk of c:1 is lost"), "{replaced}");
+    // A server is given up. Were it taken back, its disk could return deleted values.
+    let removed = change("ABCD", "ABC", "D").aborted().expect_err("the disk is given up").to_string();
+    assert!(removed.starts_with("the disk of d:1 is lost"), "{removed}");
 }
 
 #[test]
@@ -198,4 +201,23 @@ fn the_servers_that_are_left_go_on_alone_after_a_recovery() {
     assert_eq!(refused("C"), "2 of 3 servers are left, and can decide by themselves");
     assert_eq!(refused("ABC"), "all disks would be lost");
     assert_eq!(refused("BCD"), "d:1 is not in the cluster");
+}
+
+#[test]
+fn after_any_second_loss_the_others_can_vote_or_recover() {
+    for all in ["ABC", "ABCD", "ABCDE"] {
+        for renewed in ["A", "AB"] {
+            let view = change(all, all, renewed);
+            let ring = Ring::of(&view).expect("a ring");
+            for dead in (renewed.len() + 1..all.len()).map(|from| &all[from..]) {
+                let votes = all.len() - renewed.len() - dead.len();
+                let can_vote = ring.layouts()[0].is_decided_by(votes);
+                let recovered = view.recovered(&names(dead), disks(all));
+                assert_eq!(recovered.is_ok(), !can_vote, "{all}, new disks in {renewed}, without {dead}");
+                let Ok(recovered) = recovered else { continue };
+                assert_eq!(recovered.goal().servers.len(), all.len() - dead.len(), "healthy servers stay");
+                assert!(Ring::of(&recovered).expect("a ring").layouts()[0].is_decided_by(votes));
+            }
+        }
+    }
 }
