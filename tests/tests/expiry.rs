@@ -276,6 +276,26 @@ async fn the_bytes_of_what_expired_long_ago_are_dropped_and_counted_as_a_deletio
     assert_eq!(values(&client, "k").await, []);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_clock_that_is_far_ahead_destroys_no_value() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let plan = Plan { scrub_pause: Some(Duration::from_millis(10)), ..Plan::of(3) };
+    let cluster = Cluster::start(plan).await;
+    let client = cluster.client().await;
+    let [right, _, hasty] = cluster.owners("k", 3)[..] else { panic!("three owners") };
+    client.put("k", "v").ttl(HOUR).w(3).await.unwrap();
+    client.put("short", "v").ttl(TTL).w(3).await.unwrap();
+    cluster.advance_clocks(TTL_MS + 2 * SKEW_MS);
+    cluster.skew_clock(hasty, 2 * 3_600_000);
+    let is_dropped = async || (cluster.stored(hasty, "short").await.value_len() == 0).then_some(());
+    eventually("the bytes to be dropped that have expired by all clocks", is_dropped).await;
+    let scrubs = async || client.status(hasty).await.unwrap().scrubs;
+    let before = scrubs().await;
+    eventually("two more scrubs", async || (scrubs().await > before + 1).then_some(())).await;
+    assert_eq!(cluster.stored(hasty, "k").await.value_len(), 1);
+    assert_eq!(shown_by(&cluster, right, "k").await, [PutBody::Value("v".into())]);
+}
+
 /// A repeated put keeps the expiry time that its first coordinator chose.
 #[tokio::test]
 async fn a_second_execution_of_a_put_keeps_the_time_of_the_first() {

@@ -38,7 +38,7 @@ use crate::present::Present;
 use crate::requests::Requests;
 use crate::status::Status;
 use crate::upkeep::change::Changes;
-use crate::upkeep::{compare, forget, hand_off, mend, restored};
+use crate::upkeep::{compare, forget, hand_off, mend, restored, witness};
 
 /// A running server. To drop it without [`Server::stop`] is like a crash.
 pub struct Server<S: Socket, T: Store> {
@@ -120,7 +120,8 @@ impl<T: Store> Parts<T> {
         }
         upkeep.spawn_local(mend::run(owners.clone()));
         upkeep.spawn_local(read_tree::run(replica.clone()));
-        upkeep.spawn_local(expiry::run(replica.clone(), clock.clone()));
+        let peers = owners.peers.clone();
+        upkeep.spawn_local(expiry::run(replica.clone(), clock.clone(), move || witness::time(peers.clone())));
         let interval = config.reap_interval;
         upkeep.spawn_local(forget::run(owners.clone(), views.clone(), interval, message_life, number));
         upkeep.spawn_local(scrub::run(

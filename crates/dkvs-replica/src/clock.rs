@@ -21,6 +21,8 @@ pub struct Clock {
     skew_ms_max: u64,
     hybrid: RefCell<HybridClock>,
     skew_ms_seen: Cell<u64>,
+    /// The time that another server's clock has shown.
+    witnessed: Cell<WallMs>,
     /// Servers that the log has named. The set has a limit, because every sender that reaches the port may
     /// enter it.
     reported: RefCell<BTreeSet<SocketAddr>>,
@@ -35,6 +37,7 @@ impl Clock {
             skew_ms_max,
             hybrid: RefCell::new(HybridClock::new(skew_ms_max)),
             skew_ms_seen: Cell::new(0),
+            witnessed: Cell::new(0),
             reported: RefCell::default(),
             reported_gauge: Gauge::new(REPORTED_MAX),
         }
@@ -50,9 +53,20 @@ impl Clock {
     }
 
     /// A value that expired before this moment has expired on all servers whose clocks are within the allowed
-    /// skew. Its bytes may be dropped.
+    /// skew.
     pub fn long_ago(&self) -> WallMs {
         self.now().saturating_sub(self.skew_ms_max)
+    }
+
+    /// Like [`Clock::long_ago`], but by the clock of another server too. The bytes of a value that expired before this
+    /// moment may be dropped.
+    pub(crate) fn surely_long_ago(&self) -> WallMs {
+        self.now().min(self.witnessed.get()).saturating_sub(self.skew_ms_max)
+    }
+
+    /// Takes note of the time that another server's clock shows.
+    pub(crate) fn witness(&self, time: WallMs) {
+        self.witnessed.set(time);
     }
 
     /// Takes note of the timestamps that another server sent, so that later events here sort after them.

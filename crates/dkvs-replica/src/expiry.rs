@@ -1,7 +1,8 @@
 //! Drops the bytes of expired values, so that their space comes back and tombstone GC can take their keys.
 //!
 //! Readers hide a value from its time on. Its bytes stay until it has expired on every server whose clock is within the
-//! allowed skew. Then this task finds it in the [expiry index](crate::disk::expiry).
+//! allowed skew. Then this task finds it in the [expiry index](crate::disk::expiry). Dropping cannot be undone, and
+//! spreads to the other copies, so another server's clock must agree first.
 //!
 //! It does not pause for clients: each value that they write with an expiry comes here once, so it has to keep up
 //! with them. It takes turns with them instead, a piece at a time.
@@ -27,16 +28,28 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 256 << 10 };
 /// Bytes of records that are in memory for this task at a time, unless one record has more.
 const PIECE_BYTES_MAX: usize = 4 << 20;
 
-/// Runs until dropped.
-pub async fn run<T: Store>(replica: Rc<Replica<T>>, clock: Rc<Clock>) {
+/// Runs until dropped. `witness` asks another server for the time.
+pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
+    replica: Rc<Replica<T>>,
+    clock: Rc<Clock>,
+    witness: impl Fn() -> F,
+) {
     // A task that was dropped in the middle of its work has taken the time with it.
     replica.expires_at(0);
+    // On the ring before, this server may have been alone.
+    clock.witness(0);
+    let mut is_next_known = false;
     loop {
         sleep(TICK).await;
-        let long_ago = clock.long_ago();
-        if replica.next_expiry.get() >= long_ago {
+        if replica.next_expiry.get() >= clock.long_ago() {
             continue;
         }
+        if std::mem::replace(&mut is_next_known, true)
+            && let Some(time) = witness().await
+        {
+            clock.witness(time);
+        }
+        let long_ago = clock.surely_long_ago();
         // Commits that end from now on lower it again.
         let from = replica.next_expiry.replace(WallMs::MAX);
         replica.expires_at(drop_values(&replica, from, long_ago).await.unwrap_or_else(|error| {

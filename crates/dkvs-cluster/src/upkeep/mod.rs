@@ -5,6 +5,7 @@
 //! - [`mend`] repairs damaged records from the other owners.
 //! - [`forget`] removes a tombstone once no older value of its key is left anywhere.
 //! - [`restored`] notices an older copy of a disk, from which deleted values could return.
+//! - [`witness`] asks other servers for the time, before the bytes of expired values are dropped.
 //! - [`change`] brings a change of servers to its end.
 //!
 //! Each is a task that can be ended at any point. It changes records only through [`dkvs_replica::Replica`], and
@@ -23,3 +24,5 @@ pub(crate) mod hand_off;
 pub(crate) mod mend;
 
 pub(crate) mod restored;
+
+pub(crate) mod witness;

@@ -252,7 +252,7 @@ impl<T: Store> Replica<T> {
 
     fn stage(&self, state: &mut State, key: &Bytes, entry: &mut Entry) {
         if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
-            entry.record.drop_expired(self.clock.long_ago());
+            entry.record.drop_expired(self.clock.surely_long_ago());
         }
         let stored = Stored::new(key, entry, self.odd);
         state.change_bytes += key.len() + stored.len();
@@ -319,9 +319,13 @@ impl<T: Store> Replica<T> {
     pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {
         self.admit(&Validity::unlimited(), Cause::Upkeep)?;
         let state = &mut *self.state.borrow_mut();
-        let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        if entry.record.drop_expired(self.clock.long_ago()) || entry.is_deleted() {
+        let stored = Stored::trusted(state.records.newest(key));
+        let mut entry = stored.entry();
+        if entry.record.drop_expired(self.clock.surely_long_ago()) || entry.is_deleted() {
             self.stage(state, key, &mut entry);
+        } else if let Some(time) = stored.next_expiry() {
+            // The expiry index may have lost it. This has another server asked for the time.
+            self.expires_at(time);
         }
         Ok(())
     }
