@@ -281,3 +281,24 @@ async fn the_commands_of_the_operations_page_work_in_their_order() {
         assert_eq!(got.value().unwrap().unwrap(), "v");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_configured_w_holds_while_the_servers_change() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = "durability = \"memory\"\nn = 3\nr = 1\nw = 3";
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, settings);
+    fleet.start(&[0, 1, 2]);
+    let client = Client::connect_with(&fleet.address(0).to_string(), config()).await.unwrap();
+    let names = [0, 1, 2].map(|server| name(&fleet, server));
+    change_to(&client, &names, &[]).await;
+
+    // This change cannot end, for it waits for the server that is down.
+    fleet.kill(&[2]);
+    let view = client.cluster().await.unwrap().view;
+    let goal = dkvs::cluster::weight(view.goal(), &names[0], 17).unwrap();
+    client.change(view.epoch, Some(goal), &BTreeSet::new()).await.unwrap();
+    client.put("k", "chosen").w(2).await.unwrap();
+    assert!(client.ring().is_changing());
+    let put = client.put("k", "default").timeout(Duration::from_secs(2)).await;
+    assert!(put.is_err(), "two servers are too few for W = 3: {put:?}");
+}

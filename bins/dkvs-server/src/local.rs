@@ -65,10 +65,9 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
     let data = open_all(&servers, settings, directory).await?;
     for ((port, data), entry) in ports.into_iter().zip(data).zip(&servers) {
         let (start, data_dir) = (data.start(), data.path().map(Path::to_path_buf));
-        let (ring, settings) = match first.servers().position(&entry.name) {
-            Some(_) => (first.clone(), settings.clone()),
-            None => (Arc::new(Ring::new(ServerList::new(vec![entry.clone()])?)), settings.alone()),
-        };
+        let is_new = first.servers().position(&entry.name).is_none();
+        let ring =
+            if is_new { Arc::new(Ring::new(ServerList::new(vec![entry.clone()])?)) } else { first.clone() };
         // The directory may later serve a single server, which compares its ring with this one.
         data_dir.iter().try_for_each(|path| remembered::remember(path, ring.servers()))?;
         let me = ring.servers().position(&entry.name).context("each server is on its own ring")?;
@@ -77,7 +76,8 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
             ring.servers().iter().any(is_it)
         };
         let on_ring: Vec<SocketAddr> = addresses.iter().filter(on_ring).copied().collect();
-        let mut config = settings.server(&ring, me, on_ring, data_dir.as_ref())?;
+        let configure = if is_new { Settings::server_alone } else { Settings::server };
+        let mut config = configure(settings, &ring, me, on_ring, data_dir.as_ref())?;
         if let Some(view) = data.view().await? {
             config.quorum = settings.quorum_in(&view)?;
             quorum = config.quorum;

@@ -114,10 +114,20 @@ impl Settings {
         self.endpoint.keys.of_client_beside(Role::Admin, "(door)")
     }
 
-    /// The settings of a server that starts alone, to be added to a cluster. The cluster has its own N, R and W.
-    pub(crate) fn alone(&self) -> Self {
+    /// Like [`Settings::server`], for a server that starts alone, to be added to a cluster. Its R and W apply once
+    /// the cluster has N copies.
+    pub(crate) fn server_alone(
+        &self,
+        ring: &Arc<Ring>,
+        me: ServerIndex,
+        addresses: impl Into<Addresses>,
+        data_dir: Option<&PathBuf>,
+    ) -> anyhow::Result<ServerConfig> {
+        let Config { n, r, w, .. } = self.config;
         let config = Config { n: None, r: None, w: None, ..self.config.clone() };
-        Self { config, ..self.clone() }
+        let alone = Self { config, ..self.clone() }.server(ring, me, addresses, data_dir)?;
+        let later = Quorum::with_defaults(usize::MAX, n, r, w).ok().filter(|_| r.or(w).is_some());
+        Ok(ServerConfig { quorum: later.unwrap_or(alone.quorum), ..alone })
     }
 
     /// The default quorum of a server that goes on in this view.

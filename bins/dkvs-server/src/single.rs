@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::servers::{self, ServerEntry, ServerIndex, ServerList, ServerName};
 use dkvs_core::view::View;
@@ -55,10 +56,15 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     let addresses = Addresses::look_up(&ring).await;
     let ring = Arc::new(Ring::new(ring));
     // Then the cluster has its own number of copies.
-    let may_have_joined =
-        !matches!(source, Source::File(..)) && data_dir.as_ref().is_some_and(|path| path.is_dir());
-    let settings = if may_have_joined { &settings.alone() } else { settings };
-    let mut server_config = settings.server(&ring, me, addresses.clone(), data_dir.as_ref())?;
+    let may_join = !matches!(source, Source::File(..))
+        && (plan.join.is_some() || data_dir.as_ref().is_some_and(|path| path.is_dir()));
+    let (mut server_config, mut quorum) = if may_join {
+        (settings.server_alone(&ring, me, addresses.clone(), data_dir.as_ref())?, Quorum::new(1, 1, 1)?)
+    } else {
+        let config = settings.server(&ring, me, addresses.clone(), data_dir.as_ref())?;
+        let quorum = config.quorum;
+        (config, quorum)
+    };
 
     let (address, remedy) = match &config.listen {
         Some(listen) => (
@@ -89,7 +95,8 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     };
     match (data.view().await?, data.path()) {
         (Some(view), _) => {
-            server_config.quorum = settings.quorum_in(&view)?;
+            quorum = settings.quorum_in(&view)?;
+            server_config.quorum = quorum;
             source = Source::Data(view);
         }
         (None, Some(path)) => {
@@ -112,7 +119,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
             start: data.start(),
         }],
         hints: Vec::new(),
-        quorum: server_config.quorum,
+        quorum,
         durability: server_config.durability,
         pairs: plan.pairs.len(),
         note: None,

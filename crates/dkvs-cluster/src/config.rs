@@ -23,7 +23,7 @@ pub struct ServerConfig {
     pub me: ServerIndex,
     /// The addresses of the ring's servers, in the ring's order.
     pub addresses: Addresses,
-    /// The quorums for clients that do not choose their own.
+    /// The quorums for clients that do not choose their own. R and W apply while the cluster keeps N copies.
     pub quorum: Quorum,
     /// Whether other servers may stand in for owners, for clients that do not choose.
     pub sloppy: bool,

@@ -99,7 +99,7 @@ impl<T: Store> Parts<T> {
         };
         let requests = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
             let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
-            Requests::new(owners.clone(), value_len_max, config.timeout_max, background)
+            Requests::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
         });
         let (requests, metrics) = (Rc::new(requests), metrics.clone());
         Rc::new(Gate { owners, requests, comparisons, changes, status, metrics })
@@ -246,7 +246,8 @@ impl<S: Socket, T: Store> Server<S, T> {
         let clock = Rc::new(Clock::new(config.wall_clock.clone(), config.clock_skew_ms_max));
         let store = Arc::new(store);
         let kept = store.read(Notes::read).await?;
-        let (listed, copies) = (config.ring.servers(), config.quorum.n());
+        let listed = config.ring.servers();
+        let copies = config.quorum.n().min(listed.len());
         let name = listed[config.me].name.clone();
         let first = || View::first(Layout { copies, servers: listed.clone() });
         let view = kept.view.clone().unwrap_or_else(first);

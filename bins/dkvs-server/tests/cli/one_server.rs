@@ -543,6 +543,30 @@ async fn a_server_can_join_a_running_cluster_by_itself() {
     assert!(error.contains("cannot join the cluster of 127.0.0.1:9: no server answered"), "{error}");
 }
 
+#[tokio::test]
+async fn a_server_that_joins_keeps_its_configured_quorums() {
+    let directory = tempfile::tempdir().unwrap();
+    let local = up(directory.path(), &["--base-port", "0", "--servers", "2", "--memory"]);
+    let cluster = format!("127.0.0.1:{}", local.base_port());
+    std::fs::write(directory.path().join("joiner.toml"), "n = 3\nr = 1\nw = 3\n").unwrap();
+    let join = |port: u16| {
+        arguments(&["--config", "joiner.toml", "127.0.0.1", &port.to_string(), "--join", &cluster])
+    };
+    let quorum_at = async |port: u16| loop {
+        let client = Client::connect(&format!("127.0.0.1:{port}")).await.unwrap();
+        let quorum = client.quorum(None, None, None).unwrap();
+        if client.ring().epoch() > 0 && !client.ring().is_changing() {
+            return (quorum.n(), quorum.r(), quorum.w());
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    let (joiner, port) = up_on_free_port(directory.path(), join);
+    assert_eq!(quorum_at(port).await, (3, 1, 3));
+    joiner.end_with("TERM");
+    let _again = up(directory.path(), &["--config", "joiner.toml", "127.0.0.1", &port.to_string()]);
+    assert_eq!(quorum_at(port).await, (3, 1, 3), "after a restart");
+}
+
 #[test]
 fn deprecated_settings_and_flags_are_accepted_with_one_warning_each() {
     let directory = tempfile::tempdir().unwrap();

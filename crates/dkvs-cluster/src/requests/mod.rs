@@ -64,6 +64,8 @@ const READ_BYTES_MAX: usize = 64 << 20;
 /// State that all requests of a server share.
 pub(crate) struct Requests<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
+    /// The quorum for requests that choose none.
+    configured: Quorum,
     pub(crate) value_len_max: usize,
     pub(crate) timeout_max: Duration,
     /// Bytes of values that gets have at hand.
@@ -91,12 +93,14 @@ struct Times {
 impl<S: Socket, T: Store> Requests<S, T> {
     pub(crate) fn new(
         owners: Rc<Owners<S, T>>,
+        configured: Quorum,
         value_len_max: usize,
         timeout_max: Duration,
         background_bytes_max: usize,
     ) -> Self {
         Self {
             owners,
+            configured,
             value_len_max,
             timeout_max,
             read_bytes: Rc::new(Gauge::new(READ_BYTES_MAX)),
@@ -112,6 +116,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
     pub(crate) fn follow(&self, owners: Rc<Owners<S, T>>) -> Self {
         Self {
             owners,
+            configured: self.configured,
             value_len_max: self.value_len_max,
             timeout_max: self.timeout_max,
             read_bytes: self.read_bytes.clone(),
@@ -140,8 +145,20 @@ impl<S: Socket, T: Store> Requests<S, T> {
     fn quorums(&self, n: u16, r: u16, w: u16) -> Result<Vec<Quorum>, Refusal> {
         let ring = &self.owners.peers.ring;
         let number = |number: u16| (number > 0 || !ring.is_changing()).then_some(usize::from(number));
-        placement::quorums(ring, number(n), number(r), number(w))
-            .map_err(|error| Refusal::Invalid(error.to_string()))
+        let quorums = placement::quorums(ring, number(n), number(r), number(w));
+        Ok(self.at_least_configured(quorums.map_err(|error| Refusal::Invalid(error.to_string()))?, r, w))
+    }
+
+    /// Where a request has left R or W open, it gets a majority, or the configured number if that is more. The
+    /// configured numbers alone would do only if both layouts had the configured N.
+    fn at_least_configured(&self, quorums: Vec<Quorum>, r: u16, w: u16) -> Vec<Quorum> {
+        let configured = self.configured;
+        let raised = |quorum: Quorum| {
+            let r = if r == 0 { quorum.r().max(configured.r()) } else { quorum.r() };
+            let w = if w == 0 { quorum.w().max(configured.w()) } else { quorum.w() };
+            Quorum::new(quorum.n(), r, w).ok().filter(|_| quorum.n() == configured.n()).unwrap_or(quorum)
+        };
+        quorums.into_iter().map(raised).collect()
     }
 
     /// The quorums of a put that goes on after a change of servers. Numbers that the new ring has no room for give
@@ -151,7 +168,10 @@ impl<S: Socket, T: Store> Requests<S, T> {
         let number = |number: u16| (number > 0).then_some(usize::from(number));
         let quorums = placement::quorums(ring, number(n), Some(1), number(w));
         let own = || placement::quorums(ring, None, None, None).expect("a ring allows its own numbers");
-        quorums.unwrap_or_else(|_| own())
+        match quorums {
+            Ok(quorums) => self.at_least_configured(quorums, 1, w),
+            Err(_) => self.at_least_configured(own(), 1, 0),
+        }
     }
 
     /// The slots of a request: its owners, and in a sloppy one the servers that may stand in for them.
