@@ -48,12 +48,12 @@ Examples:
           One server with the settings of a file, and with more log messages
   dkvs-server check --data-dir dkvs-data/127.0.0.1-1234
           Look for damage in the data of a stopped server; exit status 1 if there is any
-  dkvs-server keygen > cluster.key
+  dkvs-server keygen cluster.key
           Make the key of a cluster; each server needs a copy and --cluster-key cluster.key
   dkvs-server keygen --client shop --role write
           Print the credential of the client shop, for its environment variable DKVS_CREDENTIAL
 
-servers.txt has one line IP PORT COUNT for each server. A server with twice the COUNT gets about twice the keys. \
+servers.txt has one line IP PORT COUNT for each server. IP:PORT COUNT works, too. A server with twice the COUNT gets about twice the keys. \
 A zone may follow, such as a rack: the copies of a key go to different zones. Start all servers with the same list. \
 Later, 'dkvs-client cluster' adds and removes servers.
 
@@ -125,12 +125,13 @@ enum Command {
     Man,
 }
 
-/// The work of `keygen`. Without options it prints a new file.
+/// The work of `keygen`. Without options it makes a new file.
 #[derive(clap::Args, Debug, PartialEq)]
 pub(crate) struct Keygen {
-    /// The file with the secrets of the cluster
-    #[arg(value_name = "FILE", default_value = "cluster.key")]
-    pub(crate) file: PathBuf,
+    /// The file with the secrets of the cluster. A new key is written to it if it does not exist, and printed without
+    /// FILE [default for --client, --add, --use and --drop: cluster.key]
+    #[arg(value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
 
     /// Print the credential of the client with this name
     #[arg(long, value_name = "NAME", requires = "role", value_parser = client_name)]
@@ -140,7 +141,7 @@ pub(crate) struct Keygen {
     #[arg(long, value_name = "ROLE", requires = "client")]
     pub(crate) role: Option<Role>,
 
-    /// Print the first key for a cluster that already runs without one. Its servers go on to accept everybody until you
+    /// Make the first key for a cluster that already runs without one. Its servers go on to accept everybody until you
     /// drop secret 0
     #[arg(long, action = ArgAction::SetTrue, conflicts_with_all = ["client", "add", "first", "drop"])]
     pub(crate) open: bool,

@@ -10,11 +10,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use clap::ValueEnum;
 use dkvs_cluster::SiblingLimits;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
+use dkvs_core::text;
 use dkvs_net::EndpointConfig;
 use dkvs_storage::{DiskConfig, Durability};
 use serde::Deserialize;
@@ -199,15 +200,29 @@ impl Default for Config {
 impl Config {
     /// Reads a file. Its relative paths start at the directory of the file.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
-        let text = fs::read_to_string(path)
-            .with_context(|| format!("cannot read the configuration file {}", path.display()))?;
-        let mut config = Self::parse(&text, &path.display().to_string())?;
+        let unreadable = || format!("cannot read the configuration file {}", path.display());
+        check_path("--config", path, Path::new(""))?;
+        let bytes = fs::read(path).with_context(unreadable)?;
+        let text = text::decode(&bytes).with_context(unreadable)?;
+        let mut config = Self::parse(text, &path.display().to_string())?;
         let directory = path.parent().unwrap_or(Path::new(""));
-        let Self { ring_file, data_dir, cluster_key, tls_cert, tls_key, .. } = &mut config;
-        for path in [ring_file, data_dir, cluster_key, tls_cert, tls_key].into_iter().flatten() {
-            *path = directory.join(&*path);
+        for (key, setting) in config.paths() {
+            check_path(&format!("{key} in {}", path.display()), setting, directory)?;
+            *setting = directory.join(&*setting);
         }
         Ok(config)
+    }
+
+    /// The settings that name a file or directory, with their keys.
+    pub(crate) fn paths(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
+        let paths = [
+            ("ring_file", &mut self.ring_file),
+            ("data_dir", &mut self.data_dir),
+            ("cluster_key", &mut self.cluster_key),
+            ("tls_cert", &mut self.tls_cert),
+            ("tls_key", &mut self.tls_key),
+        ];
+        paths.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)))
     }
 
     /// A warning for each deprecated setting that is given.
@@ -233,11 +248,34 @@ impl Config {
         toml::from_str(text).map_err(|error| {
             let line = error.span().map(|span| 1 + text[..span.start].matches('\n').count());
             let place = line.map_or(file.to_owned(), |line| format!("{file} line {line}"));
+            let content = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
             match unknown_key(error.message()) {
-                Some((key, suggestion)) => anyhow!("unknown key \"{key}\" in {place}; {suggestion}"),
-                None => anyhow!("{place}: {}", in_plain_words(error.message())),
+                Some((key, suggestion)) => anyhow!("unknown key {key:?} in {place}; {suggestion}"),
+                None => anyhow!("{place}: {}{}", in_plain_words(error.message()), likely_cause(content)),
             }
         })
+    }
+}
+
+/// Refuses a path that was meant for a shell, such as `~/dkvs`. If it exists in `directory` as it is written, it stays
+/// in use: a server may have its data there.
+pub(crate) fn check_path(name: &str, path: &Path, directory: &Path) -> anyhow::Result<()> {
+    match text::unexpanded(path) {
+        Some(error) if !directory.join(path).exists() => bail!("{name} is {path:?}, and {error}"),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The end of the message about a wrong line, for mistakes that are hard to see in an editor.
+fn likely_cause(line: &str) -> &'static str {
+    if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
+        "; the line has typographic quotation marks: write \" instead"
+    } else if line.contains('\u{a0}') {
+        "; the line has a no-break space: write a plain one"
+    } else if line.contains('\r') {
+        "; the lines end in CR: save the file with LF or CR LF"
+    } else {
+        ""
     }
 }
 
@@ -301,6 +339,7 @@ mod tests {
             ),
             ("n = 1\nn = 2", "dkvs.toml line 2: duplicate key"),
             ("n = ", "dkvs.toml line 1: "),
+            ("\"\\u001b[2J\" = 1", "unknown key \"\\u{1b}[2J\" in "),
         ];
         for (text, expected) in table {
             assert!(error(text).starts_with(expected), "{text:?} gave {}", error(text));
@@ -343,6 +382,29 @@ mod tests {
             assert_eq!(config, Config::default());
         }
         assert_eq!(ring.len(), 3);
+    }
+
+    #[test]
+    fn a_file_is_read_however_it_was_saved_or_the_cause_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("dkvs.toml");
+        let read = |content: &[u8]| {
+            fs::write(&path, content).unwrap();
+            Config::read(&path).map_err(|error| format!("{error:#}"))
+        };
+        assert_eq!(read(b"\xef\xbb\xbfn = 2\r\n").unwrap().n, Some(2));
+        for (content, part) in [
+            (&b"\xff\xfen\0"[..], "it is saved as UTF-16"),
+            (b"n = 2\n# gr\xfcn", "line 2 is not UTF-8"),
+            ("log = \u{201c}info\u{201d}".as_bytes(), "typographic quotation marks"),
+            (b"data_dir = \"~/dkvs\"", "is \"~/dkvs\", and only a shell expands ~"),
+            (b"tls_key = \"$HOME/key\"", "only a shell expands $HOME"),
+        ] {
+            let error = read(content).unwrap_err();
+            assert!(error.contains(part), "{error}");
+        }
+        fs::create_dir_all(directory.path().join("~/dkvs")).unwrap();
+        assert_eq!(read(b"data_dir = \"~/dkvs\"").unwrap().data_dir, Some(directory.path().join("~/dkvs")));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,7 +22,7 @@ use dkvs_net::{Addresses, EndpointConfig, Keys, Role, Secrets};
 use dkvs_storage::DiskConfig;
 use dkvs_tls::Tls;
 
-use crate::config::{Config, millis};
+use crate::config::{Config, check_path, millis};
 use crate::descriptors::ConnectionLimits;
 
 /// Largest number of anything. More would be a typing error.
@@ -48,7 +48,9 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Checks every number.
-    pub(crate) fn new(config: Config) -> anyhow::Result<Self> {
+    pub(crate) fn new(mut config: Config) -> anyhow::Result<Self> {
+        // Shells leave the ~ in --data-dir=~/dkvs alone.
+        config.paths().try_for_each(|(key, path)| check_path(key, path, Path::new("")))?;
         within("value_len_max", config.value_len_max, 1..=RECORD_LEN_MAX)?;
         within("siblings_max", config.siblings_max, 1..=SIBLINGS_LEN_MAX)?;
         within("siblings_warn", config.siblings_warn, 2..=SIBLINGS_LEN_MAX)?;

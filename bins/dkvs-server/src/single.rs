@@ -182,16 +182,25 @@ impl std::fmt::Display for Source {
 
 fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerList, Source)> {
     let path = file.unwrap_or(Path::new(RING_FILE_DEFAULT));
-    match fs::read_to_string(path) {
-        Ok(text) => {
-            let list = servers::parse(&text, &path.display().to_string())?;
+    let unreadable = || format!("cannot read the ring file {}", path.display());
+    match fs::read(path) {
+        Ok(bytes) => {
+            let text = dkvs_core::text::decode(&bytes).with_context(unreadable)?;
+            let list = servers::parse(text, &path.display().to_string())?;
+            for clash in list.zone_clashes() {
+                tracing::warn!(
+                    "{}: {clash}. If the cluster has data, leave the file as it is, and make them one zone with \
+                     'dkvs-client cluster zone'",
+                    path.display()
+                );
+            }
             let source = Source::File(path.into(), list.len());
             Ok((list, source))
         }
         Err(error) if error.kind() == ErrorKind::NotFound && file.is_none() => {
             Ok((alone(name)?, Source::Alone))
         }
-        Err(error) => Err(error).with_context(|| format!("cannot read the ring file {}", path.display())),
+        Err(error) => Err(error).with_context(unreadable),
     }
 }
 
@@ -243,6 +252,14 @@ fn check_ring(data_dir: &Path, name: &ServerName, ring: &ServerList, source: &So
         bail!("{reason}");
     }
     let before = remembered::recall(data_dir)?;
+    if let (None, Source::File(path, _), Some(clash)) = (&before, source, ring.zone_clashes().first()) {
+        bail!(
+            "{path}: {clash}. For a new cluster, spell them alike. If other servers already run with this list, \
+             keep it, and confirm it: cp {path} {copy}",
+            path = path.display(),
+            copy = data_dir.join(remembered::FILE).display(),
+        );
+    }
     // If the old ring lacks this server, the directory belongs to another one. Opening it will report that.
     let before = before.filter(|before| before.position(name).is_some());
     let Some(difference) = before.and_then(|before| remembered::difference(&before, ring)) else {

@@ -24,13 +24,14 @@
 //!
 //! Reading order: [`position`], [`servers`], [`ring`], [`placement`], [`view`], [`vote`]; [`version`], [`record`],
 //! [`hlc`]; [`quorum`], [`slots`], [`mod@write`], [`read`], [`route`]; [`liveness`], [`forgetting`]; [`hash_tree`];
-//! [`limits`].
+//! [`limits`], [`text`].
 //!
 //! The layout of records and messages in bytes is in `dkvs-proto`.
 
 pub mod limits;
 pub mod position;
 pub mod servers;
+pub mod text;
 
 pub mod ring;
 

@@ -14,9 +14,10 @@
 //! ```
 //!
 //! # The file
-//! Each line has one server: `IP PORT COUNT`, separated by spaces or tabs. A [`Zone`] may follow. Empty lines
-//! are allowed, and so are comments, from `#` to the end of the line. Lines may end in CR LF, and the file may start
-//! with a byte order mark. An IP is an IPv4 address, an IPv6 address without brackets, or a host name. Anything else is
+//! Each line has one server: `IP PORT COUNT` or `IP:PORT COUNT`, separated by spaces or tabs. A [`Zone`] may follow.
+//! Empty lines are allowed, and so are comments, from `#` to the end of the line. Lines may end in CR LF or CR, and the
+//! file may start with a byte order mark. An IP is an IPv4 address, an IPv6 address, or a host name. An IPv6 address
+//! has brackets before `:PORT`, and only there. Anything else is
 //! an error with its line, the text found and the allowed values. There are no warnings: a ring that differs
 //! on one server by one misread line sends its keys elsewhere.
 //!
@@ -33,7 +34,7 @@ mod name;
 mod tests;
 mod zone;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Index;
 use std::str::FromStr;
@@ -42,7 +43,8 @@ use serde::{Deserialize, Serialize};
 
 use self::name::excerpt;
 pub use self::name::{Host, NameError, ServerName};
-pub use self::zone::Zone;
+pub use self::zone::{Zone, ZoneClash};
+use crate::text;
 
 /// Most servers in one list. The ring's table holds an order of all servers for up to 65,536 places: 64 MiB then.
 pub const SERVERS_MAX: usize = 512;
@@ -159,6 +161,18 @@ impl ServerList {
     pub fn get(&self, index: ServerIndex) -> Option<&ServerEntry> {
         self.0.get(index.as_usize())
     }
+
+    /// The pairs of zones whose names differ only by case. A list may have them, because making them one zone would
+    /// move the keys of a cluster that runs with it.
+    #[must_use]
+    pub fn zone_clashes(&self) -> Vec<ZoneClash> {
+        let zones: BTreeSet<&Zone> = self.iter().filter_map(|entry| entry.zone.as_ref()).collect();
+        let pairs = zones.iter().flat_map(|&first| zones.iter().map(move |&second| (first, second)));
+        pairs
+            .filter(|(first, second)| first < second && first.as_str().eq_ignore_ascii_case(second.as_str()))
+            .map(|(first, second)| ZoneClash(first.clone(), second.clone()))
+            .collect()
+    }
 }
 
 /// The server with this index. Panics if the index is not one of this list's.
@@ -191,8 +205,7 @@ impl fmt::Display for ServerList {
 /// # Errors
 /// The first line that is not allowed, or a file without any server.
 pub fn parse(text: &str, file: &str) -> Result<ServerList, ServersError> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let content = text.lines().map(|line| line.split('#').next().unwrap_or(line).trim_ascii());
+    let content = text::lines(text).map(|line| line.split('#').next().unwrap_or(line).trim());
     let numbered = (1..).zip(content).filter(|(_, content)| !content.is_empty());
     Draft::read(numbered.map(|(line, content)| (line, parse_entry(content))), file)
 }
@@ -226,6 +239,12 @@ pub enum ServersFault {
     Missing {
         /// The first field that is missing: `PORT` or `COUNT`.
         field: &'static str,
+        /// The line without its comment, shortened if it is long.
+        content: String,
+    },
+    /// The line is from a spreadsheet.
+    #[error("{content:?} has commas or semicolons, like CSV; expected IP PORT COUNT, separated by spaces")]
+    Csv {
         /// The line without its comment, shortened if it is long.
         content: String,
     },
@@ -266,16 +285,25 @@ pub enum ServersFault {
 }
 
 fn parse_entry(content: &str) -> Result<ServerEntry, ServersFault> {
-    let mut fields = content.split_ascii_whitespace();
+    if content.matches([',', ';']).count() >= 2 {
+        return Err(ServersFault::Csv { content: excerpt(content) });
+    }
+    let mut fields = content.split_whitespace();
     let missing = |field| ServersFault::Missing { field, content: excerpt(content) };
     let ip = fields.next().ok_or_else(|| missing("IP"))?;
-    let port = fields.next().ok_or_else(|| missing("PORT"))?;
+    // An IPv6 address has at least two colons.
+    let has_port = ip.contains("]:") || ip.matches(':').count() == 1;
+    let name = if has_port {
+        ip.parse()
+    } else {
+        ServerName::from_fields(ip, fields.next().ok_or_else(|| missing("PORT"))?)
+    };
     let count = fields.next().ok_or_else(|| missing("COUNT"))?;
     let zone = fields.next();
     if let Some(value) = fields.next() {
         return Err(ServersFault::Surplus { value: excerpt(value) });
     }
-    let name = ServerName::from_fields(ip, port)?;
+    let name = name?;
     let nodes = digits(count).ok_or_else(|| ServersFault::Count { value: excerpt(count) })?;
     let zone = zone.map(|zone| Zone::new(zone).ok_or_else(|| ServersFault::Zone { value: excerpt(zone) }));
     Ok(ServerEntry { name, nodes, zone: zone.transpose()? })

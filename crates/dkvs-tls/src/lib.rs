@@ -9,6 +9,8 @@
 //! The servers themselves do not use TLS among each other: they share a secret instead of certificates.
 //! It leaves out certificates of clients, who have credentials.
 
+mod files;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -18,12 +20,13 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::pem;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
+
+use self::files::Files;
 
 /// Why a door cannot encrypt.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +46,16 @@ pub enum TlsError {
         path: PathBuf,
         /// The reason.
         error: pem::Error,
+    },
+    /// A file was read, and has something else than a door needs.
+    #[error("cannot use the {what} in {}: {reason}", path.display())]
+    Unsupported {
+        /// `certificate` or `private key`.
+        what: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// What it has, and what to do.
+        reason: String,
     },
     /// The files were read, and cannot be used together.
     #[error("cannot use the certificate in {} with its private key: {error}", path.display())]
@@ -68,12 +81,6 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-/// The PEM files.
-struct Files {
-    certificate: PathBuf,
-    private_key: PathBuf,
-}
-
 /// The certificate for new connections.
 #[derive(Debug)]
 struct Present(RwLock<Arc<CertifiedKey>>);
@@ -81,21 +88,6 @@ struct Present(RwLock<Arc<CertifiedKey>>);
 impl ResolvesServerCert for Present {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.read().unwrap_or_else(PoisonError::into_inner).clone())
-    }
-}
-
-impl Files {
-    fn read(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, TlsError> {
-        let path = self.certificate.clone();
-        let chain = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect);
-        let chain: Vec<CertificateDer<'static>> = match chain {
-            Ok(chain) => chain,
-            Err(error) => return Err(TlsError::Certificate { path, error }),
-        };
-        let private_key = PrivateKeyDer::from_pem_file(&self.private_key)
-            .map_err(|error| TlsError::PrivateKey { path: self.private_key.clone(), error })?;
-        let key = CertifiedKey::from_der(chain, private_key, provider);
-        key.map(Arc::new).map_err(|error| TlsError::Unfit { path, error })
     }
 }
 

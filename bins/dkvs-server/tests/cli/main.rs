@@ -8,6 +8,7 @@ mod support;
 mod check;
 #[cfg(target_os = "linux")]
 mod descriptors;
+mod files;
 mod local_cluster;
 mod one_server;
 mod security;

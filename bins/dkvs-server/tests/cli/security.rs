@@ -122,3 +122,21 @@ fn a_door_that_other_machines_reach_needs_a_key_and_encryption() {
         assert!(server.banner.contains(hint), "{}", server.banner);
     }
 }
+
+#[test]
+fn keygen_writes_the_file_that_it_is_given_and_never_overwrites_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let file = path.join("new.key");
+    assert_eq!(keygen(path, &["new.key"]).unwrap(), "");
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    let credential = || keygen(path, &["--client", "shop", "--role", "read", "new.key"]).unwrap();
+    let first = credential();
+    assert!(keygen(path, &["new.key"]).unwrap_err().contains("new.key exists, and was left as it is"));
+    assert_eq!(credential(), first);
+
+    std::os::unix::fs::symlink("new.key", path.join("link.key")).unwrap();
+    keygen(path, &["--add", "link.key"]).unwrap();
+    assert!(path.join("link.key").is_symlink());
+    assert!(fs::read_to_string(&file).unwrap().contains("\n2 "));
+}

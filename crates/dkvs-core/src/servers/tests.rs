@@ -22,6 +22,28 @@ fn spacing_comments_line_ends_and_order_do_not_matter() {
 }
 
 #[test]
+fn other_ways_to_write_a_list_give_the_same_list() {
+    let plain = parsed("10.0.0.1 1 8 a\nfe80::1 2 8\ndb 3 8\n");
+    for text in [
+        "10.0.0.1:1 8 a\n[fe80::1]:2 8\ndb:3 8\n",
+        "10.0.0.1 1 8 a # first\rfe80::1 2 8\rdb 3 8\r",
+        "\u{feff}10.0.0.1\u{a0}1\u{a0}8 a\n\u{feff}fe80::1 2 8\ndb 3 8",
+    ] {
+        assert_eq!(parsed(text), plain, "{text:?}");
+    }
+    assert!(message("10.0.0.1:1").contains("COUNT is missing"));
+    assert!(message("10.0.0.1:x 8").contains("PORT is \"x\""));
+    assert!(message("10.0.0.1;1;8").contains("like CSV"));
+}
+
+#[test]
+fn zones_that_differ_only_by_case_stay_apart_and_are_found() {
+    let list = parsed("a 1 1 rack-1\nb 1 1 Rack-1\nc 1 1 rack-1\nd 1 1 rack-2\ne 1 1\n");
+    let clashes: Vec<String> = list.zone_clashes().iter().map(ToString::to_string).collect();
+    assert_eq!(clashes, ["the zones Rack-1 and rack-1 differ only by case, and count as two zones"]);
+}
+
+#[test]
 fn servers_are_indexed_in_the_order_of_their_addresses() {
     let list = parsed("db-1 7 1\nfe80::1 7 1\n10.0.0.10 7 1\n10.0.0.2 80 1\n10.0.0.2 7 1\n");
     let names: Vec<String> = list.iter().map(|entry| entry.name.to_string()).collect();
@@ -215,7 +237,7 @@ proptest! {
     fn no_text_makes_the_parser_panic(text in prop_oneof![any::<String>(), near_miss()]) {
         if let Err(error) = parse(&text, "servers.txt") {
             prop_assert!(error.to_string().starts_with("servers.txt"));
-            prop_assert!(error.line.is_none_or(|line| (1..=text.lines().count()).contains(&line)));
+            prop_assert!(error.line.is_none_or(|line| (1..=text::lines(&text).count()).contains(&line)));
         }
         let _ = text.parse::<ServerName>();
     }

@@ -9,6 +9,11 @@ const LEN_MAX: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Zone(Box<str>);
 
+/// Two zones whose names differ only by case. Probably one zone was meant, and it may get two copies of a key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the zones {0} and {1} differ only by case, and count as two zones")]
+pub struct ZoneClash(pub Zone, pub Zone);
+
 impl Zone {
     /// The zone with this name; `None` if the name is not allowed.
     #[must_use]

@@ -15,10 +15,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use dkvs_core::text;
 use dkvs_proto::context::ContextKeys;
 use zeroize::Zeroizing;
 
-use super::{Credential, KEY_LEN, Role, SHOWN_LEN, Secret, read_key, show_key};
+use super::{Credential, KEY_LEN, PREFIX, Role, SHOWN_LEN, Secret, read_key, show_key};
 
 /// Most secrets in a file. A change of the secret needs two.
 const SECRETS_MAX: usize = 16;
@@ -81,6 +82,12 @@ pub enum LineProblem {
     /// It does not look like one.
     #[error("a line must have a number from 1 to 65535, a space and a secret")]
     Shape,
+    /// It is the credential of a client.
+    #[error("this is the credential of a client: a server needs the file that `dkvs-server keygen` made")]
+    Credential,
+    /// It begins a certificate or its key.
+    #[error("this is a PEM file, as for tls_key: a cluster key is the file that `dkvs-server keygen` made")]
+    Pem,
     /// Number and secret do not belong together.
     #[error("the secret is incomplete or was changed: copy the file again from another server")]
     Damaged,
@@ -120,7 +127,8 @@ impl Secrets {
         // With room for all of it, because a vector that grows leaves copies behind.
         let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_LEN_MAX));
         file.take(FILE_LEN_MAX as u64).read_to_end(&mut bytes).map_err(unreadable)?;
-        let text = std::str::from_utf8(&bytes).map_err(|_| unreadable(io::ErrorKind::InvalidData.into()))?;
+        let text = text::decode(&bytes)
+            .map_err(|error| unreadable(io::Error::new(io::ErrorKind::InvalidData, error)))?;
         Self::parse(text, &shown)
     }
 
@@ -130,7 +138,7 @@ impl Secrets {
     /// [`KeyFileError`] names the first wrong line.
     pub fn parse(text: &str, path: &str) -> Result<Self, KeyFileError> {
         let mut secrets: Vec<Secret> = Vec::new();
-        for (line, text) in (1..).zip(text.lines()) {
+        for (line, text) in (1..).zip(text::lines(text)) {
             let text = text.trim();
             if text.is_empty() || text.starts_with('#') {
                 continue;
@@ -235,7 +243,8 @@ impl Secrets {
 }
 
 fn parse_line(text: &str, before: &[Secret]) -> Result<Secret, LineProblem> {
-    let Secret { number, key } = if text == OPEN_LINE { Secret::open() } else { parse_secret(text)? };
+    let Secret { number, key } =
+        if text.split_whitespace().eq(OPEN_LINE.split(' ')) { Secret::open() } else { parse_secret(text)? };
     if before.iter().any(|other| other.number == number) {
         return Err(LineProblem::Repeated);
     }
@@ -246,7 +255,13 @@ fn parse_line(text: &str, before: &[Secret]) -> Result<Secret, LineProblem> {
 }
 
 fn parse_secret(text: &str) -> Result<Secret, LineProblem> {
-    let (number, key) = text.split_once(' ').ok_or(LineProblem::Shape)?;
+    if text.starts_with(PREFIX) {
+        return Err(LineProblem::Credential);
+    }
+    if text.starts_with("-----BEGIN") {
+        return Err(LineProblem::Pem);
+    }
+    let (number, key) = text.split_once(char::is_whitespace).ok_or(LineProblem::Shape)?;
     let number: u16 = number.parse().ok().filter(|&number| number > 0).ok_or(LineProblem::Shape)?;
     let key = read_key(&number.to_string(), key.trim_start()).ok_or(LineProblem::Damaged)?;
     Ok(Secret { number, key })

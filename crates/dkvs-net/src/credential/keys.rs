@@ -48,17 +48,21 @@ struct Shared {
 /// The holders of all credentials that follow from these secrets, but for some names.
 struct Accepted {
     secrets: Secrets,
+    /// In lower case. Servers know no clients, so nobody would notice that `Shop` has missed `shop`.
     revoked: BTreeSet<String>,
     contexts: Arc<ContextKeys>,
 }
 
 impl Accepted {
     fn new(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
+        let revoked = revoked.into_iter().map(|name| name.to_ascii_lowercase()).collect();
         Self { contexts: Arc::new(secrets.contexts()), secrets, revoked }
     }
 
     fn credential(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
-        let is_revoked = role != Role::Server && self.revoked.contains(name);
+        let is_revoked = role != Role::Server
+            && !self.revoked.is_empty()
+            && self.revoked.contains(&name.to_ascii_lowercase());
         self.secrets.credential_of(role, name, secret).filter(|_| !is_revoked)
     }
 }
@@ -91,7 +95,7 @@ impl Keys {
         Self(Kind::Client(own))
     }
 
-    /// For a server. It refuses clients whose names are `revoked`.
+    /// For a server. It refuses clients whose names are `revoked`, in upper or lower case.
     #[must_use]
     pub fn server(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
         let accepted = watch::Sender::new(Accepted::new(secrets, revoked));

@@ -179,7 +179,9 @@ impl FromStr for Credential {
     type Err = CredentialError;
 
     fn from_str(line: &str) -> Result<Self, CredentialError> {
-        let parts: Vec<&str> = line.trim().split('.').collect();
+        // Files of variables keep their quotation marks in Docker, and `$(cat FILE)` keeps a byte order mark.
+        let line = line.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}'));
+        let parts: Vec<&str> = line.split('.').collect();
         let [PREFIX, role, name, secret, key] = parts[..] else { return Err(CredentialError::Shape) };
         let (role, name) = (role.parse()?, client_name(name)?);
         let number = secret.parse().ok().filter(|&number: &u16| number > 0 && number.to_string() == secret);

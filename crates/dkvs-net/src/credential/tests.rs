@@ -158,7 +158,7 @@ fn a_wrong_file_is_refused_with_its_line_and_the_remedy() {
     assert_eq!(error("# nothing\n"), "cluster.key has no secret: dkvs-server keygen > cluster.key");
     let expected = "cluster.key, line 3: an earlier line has the same number";
     assert_eq!(error(&format!("\n{good}\n{good}")), expected);
-    for no_secret in ["secret", "0 x", "-1 x", "70000 x", "dkvs1.write.shop.1.x"] {
+    for no_secret in ["secret", "0 x", "-1 x", "70000 x"] {
         let expected = "cluster.key, line 1: a line must have a number from 1 to 65535, a space and a secret";
         assert_eq!(error(no_secret), expected, "{no_secret}");
     }
@@ -243,4 +243,28 @@ proptest! {
         let key = |(role, name): &(Role, String)| *secrets.credential(*role, name).key();
         prop_assert_ne!(key(&a), key(&b));
     }
+}
+
+#[test]
+fn a_name_is_revoked_in_any_case() {
+    let secrets = Secrets::new([7; KEY_LEN]);
+    let keys = Keys::server(secrets.clone(), ["Shop".to_owned()].into());
+    let accepts = |name| keys.accepts(&secrets.credential(Role::Write, name));
+    assert_eq!(["shop", "Shop", "SHOP", "shop2"].map(accepts), [false, false, false, true]);
+}
+
+#[test]
+fn secrets_and_credentials_are_read_however_they_were_saved() {
+    let secrets = Secrets::beside_open([7; KEY_LEN]);
+    let text = secrets.text();
+    for saved in [format!("\u{feff}{}", *text), text.replace('\n', "\r"), text.replace(' ', "\t")] {
+        assert_eq!(Secrets::parse(&saved, "key").unwrap().text(), text);
+    }
+    let credential = secrets.credential(Role::Read, "shop");
+    let line = credential.line();
+    for saved in [format!("\u{feff}{}\r\n", *line), format!("\"{}\"", *line)] {
+        assert_eq!(saved.parse(), Ok(credential.clone()));
+    }
+    let mistaken = Secrets::parse(&line, "key").map(drop).unwrap_err().to_string();
+    assert!(mistaken.contains("the credential of a client"), "{mistaken}");
 }

@@ -1,0 +1,41 @@
+//! Files and paths as people save and type them.
+
+use std::fs;
+
+use super::support::{refused, start, up_on_free_port};
+
+#[test]
+fn other_encodings_and_a_tilde_are_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let utf16: Vec<u8> = "\u{feff}127.0.0.1 1234 8".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(path.join("list.txt"), utf16).unwrap();
+    for (flag, part) in [
+        ("--ring=list.txt", "list.txt: it is saved as UTF-16"),
+        ("--data-dir=~/dkvs", "only a shell expands ~"),
+    ] {
+        let (status, error) = refused(path, &["127.0.0.1", "1234", flag]);
+        assert!(status == Some(1) && error.contains(part), "{error}");
+    }
+    assert!(!path.join("~").exists());
+}
+
+#[test]
+fn zones_that_differ_by_case_stop_a_new_cluster_and_not_a_running_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let (_other, other_port) = super::support::occupied_port();
+    let (server, _) = up_on_free_port(path, |port| {
+        let list = format!("127.0.0.1:{port} 8 Rack-1\n127.0.0.1:{other_port} 8 rack-1\n");
+        fs::write(path.join("servers.txt"), list).unwrap();
+        let arguments = ["127.0.0.1".to_owned(), port.to_string()];
+        let error = start(path, &[&arguments[0], &arguments[1]]).map(drop).unwrap_err().stderr;
+        if !error.contains("is in use") {
+            // With the copy, the directory is that of a server that has run with this list.
+            let (_, copy) = error.split_once("confirm it: cp servers.txt ").expect(&error);
+            fs::copy(path.join("servers.txt"), path.join(copy.trim_end())).unwrap();
+        }
+        arguments.into()
+    });
+    server.wait_for_log("the zones Rack-1 and rack-1 differ only by case");
+}
