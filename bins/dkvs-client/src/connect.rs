@@ -19,6 +19,7 @@ use dkvs::{
 
 use crate::args::Common;
 use crate::failure::Failure;
+use crate::input::check_path;
 use crate::output::{counted, note};
 
 const SERVERS_TXT: &str = "servers.txt";
@@ -215,14 +216,16 @@ fn is_about_ring(error: &dkvs::Error) -> bool {
 
 pub(crate) fn read_servers(file: &Path) -> Result<ServerList, String> {
     let unreadable = |error: io::Error| format!("cannot read {}: {error}", file.display());
-    let mut text = String::new();
+    check_path(file)?;
+    let mut bytes = Vec::new();
     let opened = File::open(file).map_err(unreadable)?;
-    opened.take(SERVERS_LEN_MAX + 1).read_to_string(&mut text).map_err(unreadable)?;
-    if text.len() as u64 > SERVERS_LEN_MAX {
+    opened.take(SERVERS_LEN_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() as u64 > SERVERS_LEN_MAX {
         return Err(format!(
             "{} is not a list of servers: it has more than {SERVERS_LEN_MAX} bytes",
             file.display()
         ));
     }
-    servers::parse(&text, &file.display().to_string()).map_err(|error| error.to_string())
+    let text = dkvs_core::text::decode(&bytes).map_err(|error| unreadable(io::Error::other(error)))?;
+    servers::parse(text, &file.display().to_string()).map_err(|error| error.to_string())
 }

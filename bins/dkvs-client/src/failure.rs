@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use bytes::Bytes;
 use dkvs::{Got, QuorumKind, QuorumReport};
 
+use crate::output::counted;
 use crate::printable::escaped;
 
 /// Exit status of the program. Scripts depend on the numbers.
@@ -89,10 +90,16 @@ pub(crate) enum Failure {
     /// A file cannot be written.
     #[error("cannot write {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    /// A file to import is malformed. The lines before it may have been imported.
-    #[error("{file}, line {number}: {reason}")]
-    BadLine { file: String, number: u64, reason: String },
-    /// The last lines of an export are missing. All others were imported.
+    /// A file to import is malformed. The lines before it were imported, and none after it.
+    #[error("{file}, line {number}: {reason}. {}", imported_before(*keys))]
+    BadLine { file: String, number: u64, reason: String, keys: u64 },
+    /// A file to import has no line, as after an export into a pipe that has failed.
+    #[error(
+        "{0} is empty, and even an export without keys has two lines: the command that wrote it may have failed. \
+         Nothing was imported"
+    )]
+    EmptyFile(String),
+    /// The first or last lines of an export are missing. All others were imported.
     #[error(
         "{file} is not whole: its export was interrupted, or it was cut off since. The {keys} keys in it were \
          imported"
@@ -141,6 +148,16 @@ fn with_advice(error: &dkvs::Error) -> String {
     error.to_string()
 }
 
+fn imported_before(keys: u64) -> String {
+    match keys {
+        0 => "Nothing was imported".into(),
+        keys => format!(
+            "Imported before this line: {}. Correct the file, and import it again",
+            counted(keys, "key")
+        ),
+    }
+}
+
 fn interrupted(can_go_on: bool) -> &'static str {
     if can_go_on { "interrupted; run the same command again to go on" } else { "interrupted" }
 }
@@ -176,7 +193,7 @@ impl Failure {
             Self::OutOfRange { .. } => ("out_of_range", Exit::Other),
             Self::TooLong { .. } => ("too_long", Exit::Other),
             Self::Interrupted { .. } => ("interrupted", Exit::Interrupted),
-            Self::BadLine { .. } | Self::CutOff { .. } => ("bad_file", Exit::Other),
+            Self::BadLine { .. } | Self::CutOff { .. } | Self::EmptyFile(_) => ("bad_file", Exit::Other),
             Self::NotAllImported(_) | Self::NotChanged(_) => ("refused", Exit::Other),
             Self::UnknownChange(_) => ("unknown", Exit::Unavailable),
             Self::Redis { .. } => ("redis", Exit::Other),

@@ -11,7 +11,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
@@ -42,11 +42,20 @@ pub(crate) fn load(value: &ValueArg, len_max: usize) -> Result<Bytes, Failure> {
     match value {
         ValueArg::Text(text) => Ok(text.clone()),
         ValueArg::File(file) => {
+            check_path(file).map_err(Failure::Usage)?;
             let name = file.display().to_string();
             let opened = File::open(file).map_err(|error| unreadable(&name, &error))?;
             read_limited(opened, &name, len_max)
         }
         ValueArg::Stdin => read_limited(io::stdin().lock(), "stdin", len_max),
+    }
+}
+
+/// Refuses a path that was meant for a shell. No shell sees `~` at the prompt, or expands it in `@~/FILE`.
+pub(crate) fn check_path(path: &Path) -> Result<(), String> {
+    match dkvs_core::text::unexpanded(path) {
+        Some(error) if !Path::new(&error.start).exists() => Err(format!("{}: {error}", path.display())),
+        Some(_) | None => Ok(()),
     }
 }
 

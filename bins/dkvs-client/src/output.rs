@@ -168,6 +168,7 @@ impl<W: Write> Output<W> {
             | Failure::File { .. }
             | Failure::BadLine { .. }
             | Failure::CutOff { .. }
+            | Failure::EmptyFile(_)
             | Failure::Stopped { .. }
             | Failure::Redis { .. }
             | Failure::NotChanged(_)

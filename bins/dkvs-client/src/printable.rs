@@ -13,6 +13,11 @@ pub(crate) fn for_terminal(bytes: &[u8]) -> String {
     escape(bytes, |c| c.is_control() && !matches!(c, '\n' | '\t'))
 }
 
+/// Makes a message safe that quotes a file or another program. It stays one line, so it cannot pose as another.
+pub(crate) fn one_line(text: &str) -> String {
+    escape(text.as_bytes(), char::is_control)
+}
+
 fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     let hex = |text: &mut String, bytes: &[u8]| {

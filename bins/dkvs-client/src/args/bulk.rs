@@ -26,14 +26,15 @@ The file has a line of JSON for each key:
 docs/cli.md explains the fields.
 
 The export grows in FILE.partial, which becomes FILE at the end. After an interruption, run the
-same command again: it goes on with FILE.partial. Remove that file to begin anew.
+same command again: within an hour it goes on with FILE.partial, and later it begins anew.
+A FILE that ends in .gz is compressed, and always begins anew.
 
 An export does not show a single moment. A key that changes meanwhile is in the file with its old or
 its new value.
 
 Examples:
   dkvs-client export backup.jsonl
-  dkvs-client export - | gzip > backup.jsonl.gz";
+  dkvs-client export backup.jsonl.gz";
 
 const IMPORT_HELP: &str = "\
 From a file of 'dkvs-client export':
@@ -43,14 +44,16 @@ From a file of 'dkvs-client export':
 
 From a running Redis or Valkey:
   Copies strings with their expiries, and counts the keys of other types. The value in Redis
-  replaces the one in the cluster.
+  replaces the one in the cluster. A second run does not delete keys that Redis has lost since.
+  Any node of a Redis Cluster stands for all its masters.
 
 After an interruption, run the same command again. Importing a line twice changes nothing: the
 import reads the keys that the cluster has already, and goes on with the others.
 
 Examples:
   dkvs-client import backup.jsonl
-  gunzip < backup.jsonl.gz | dkvs-client import -
+  dkvs-client import backup.jsonl.gz
+  zstd -dc backup.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379/0
   dkvs-client import redis://:PASSWORD@HOST:6379";
 

@@ -1,8 +1,7 @@
 //! `export`: writes all keys with their siblings, one line for each.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, BufWriter, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dkvs::{Bytes, Got, Partition};
@@ -11,16 +10,13 @@ use futures::stream::FuturesOrdered;
 use serde::Serialize;
 
 use super::line::Origin;
-use super::partial::{self, Place};
+use super::target::Target;
 use super::window::Window;
-use super::{PARTITIONS, line, pages, persist};
+use super::{PARTITIONS, line, now_ms, pages, persist};
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped};
-
-/// The end of the name of an unfinished export.
-const PARTIAL: &str = ".partial";
 
 /// The results of an export.
 struct Exported {
@@ -36,12 +32,15 @@ struct ExportedJson {
     keys: u64,
     with_siblings: u64,
     has_resumed: bool,
+    /// When the first run began, in milliseconds since 1970.
+    started: u64,
     seconds: f64,
 }
 
 pub(super) async fn to_stdout(cluster: &Cluster, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let is_on_terminal = out.is_terminal();
-    let exported = export(cluster, Partition::new(0), is_on_terminal, |line| out.bytes(line)).await?;
+    let origin = Origin::of(&cluster.client.ring(), now_ms());
+    let exported = export(cluster, origin, Partition::new(0), is_on_terminal, |line| out.bytes(line)).await?;
     out.finish()?;
     note(&exported.in_words(false));
     Ok(())
@@ -52,20 +51,28 @@ pub(super) async fn to_file(
     path: &Path,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let (mut target, place) = Target::open(path, &Origin::of(&cluster.client.ring()))?;
-    let has_resumed = place.len > 0;
+    let now = now_ms();
+    let origin = Origin::of(&cluster.client.ring(), now);
+    let (mut target, place) = Target::open(path, &origin)?;
+    let (has_resumed, started) = (place.len > 0, place.started.unwrap_or(now));
     if has_resumed {
         let percent = u64::from(place.from.number()) * 100 / PARTITIONS;
-        note(&format!("going on with {}, which has {percent}% of the keys", target.partial.display()));
+        note(&format!(
+            "going on with {}, which has {percent}% of the keys, from an export that began {}. It may lack changes \
+             since then; remove it to begin anew",
+            target.partial().display(),
+            ago(now.saturating_sub(started)),
+        ));
     }
+    let can_go_on = target.can_go_on();
     let exported = tokio::select! {
-        exported = export(cluster, place.from, false, |line| target.write(line)) => exported,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on: true }),
+        exported = export(cluster, origin, place.from, false, |line| target.write(line)) => exported,
+        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on }),
     };
     // Also keep the lines of an export that has failed: the next one goes on after them.
     target.flush()?;
     let exported = exported?;
-    target.finish(path)?;
+    target.finish()?;
     match out.format() {
         Format::Text | Format::Raw => out.text(format_args!("OK {}\n", exported.in_words(has_resumed))),
         Format::Json => {
@@ -75,15 +82,25 @@ pub(super) async fn to_file(
                 keys,
                 with_siblings,
                 has_resumed,
+                started,
                 seconds: time.as_secs_f64(),
             })
         }
     }
 }
 
+/// `40 s ago`, `95 min ago`.
+fn ago(ms: u64) -> String {
+    match ms / 1_000 {
+        seconds @ ..120 => format!("{seconds} s ago"),
+        seconds => format!("{} min ago", seconds / 60),
+    }
+}
+
 /// Passes the lines of an export to `write`, from this partition on.
 async fn export(
     cluster: &Cluster,
+    origin: Origin,
     from: Partition,
     is_hidden: bool,
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
@@ -92,7 +109,7 @@ async fn export(
     let mut progress = Progress::new(Some(PARTITIONS)).hidden_if(is_hidden);
     let (mut keys, mut with_siblings) = (0, 0);
     if from == Partition::new(0) {
-        write(&line::start(Origin::of(&cluster.client.ring())))?;
+        write(&line::start(origin))?;
     }
     let mut pages = pages(cluster, vec![from..=Partition::new(u16::MAX)]);
     let (mut waiting, mut done) = (Vec::new().into_iter(), u64::from(from.number()));
@@ -141,75 +158,5 @@ impl Exported {
             count => format!(", {} of them with siblings,", grouped(count)),
         };
         format!("{}{more} keys{siblings} in {:.1} s", grouped(self.keys), self.time.as_secs_f64())
-    }
-}
-
-/// An unfinished file.
-struct Target {
-    partial: PathBuf,
-    file: BufWriter<File>,
-    /// Pipes and devices are written as they are.
-    is_regular: bool,
-}
-
-impl Target {
-    /// Opens the file that an interrupted export has left, or a new one.
-    fn open(path: &Path, origin: &Origin) -> Result<(Self, Place), Failure> {
-        let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
-        let partial = if is_regular {
-            let mut name = path.as_os_str().to_owned();
-            name.push(PARTIAL);
-            PathBuf::from(name)
-        } else {
-            path.to_owned()
-        };
-        let failed = |error| Failure::File { path: partial.clone(), error };
-        if !is_regular {
-            let file = BufWriter::new(OpenOptions::new().write(true).open(&partial).map_err(failed)?);
-            return Ok((Self { partial, file, is_regular }, Place { len: 0, from: Partition::new(0) }));
-        }
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        // The file holds all data of the cluster, so only its owner may read it.
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.open(&partial).map_err(failed)?;
-        if file.try_lock().is_err() {
-            return Err(Failure::Usage(format!("another export is writing {}", partial.display())));
-        }
-        let place = partial::place(&mut file, origin).map_err(failed)?.map_err(|reason| {
-            let partial = partial.display();
-            Failure::Usage(format!(
-                "cannot go on with {partial}: {reason}. Remove it, or choose another name"
-            ))
-        })?;
-        // A file that was there already keeps its mode when it is opened. Some file systems have no modes.
-        #[cfg(unix)]
-        let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
-        file.set_len(place.len).map_err(failed)?;
-        file.seek(SeekFrom::Start(place.len)).map_err(failed)?;
-        Ok((Self { partial, file: BufWriter::new(file), is_regular }, place))
-    }
-
-    fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(line).map_err(|error| self.failed(error))
-    }
-
-    fn flush(&mut self) -> Result<(), Failure> {
-        self.file.flush().map_err(|error| self.failed(error))
-    }
-
-    /// Gives the whole file its name.
-    fn finish(&mut self, path: &Path) -> Result<(), Failure> {
-        if self.is_regular {
-            // After a power cut, the name must not stand for half a file.
-            self.file.get_ref().sync_all().map_err(|error| self.failed(error))?;
-            std::fs::rename(&self.partial, path).map_err(|error| self.failed(error))?;
-        }
-        Ok(())
-    }
-
-    fn failed(&self, error: io::Error) -> Failure {
-        Failure::File { path: self.partial.clone(), error }
     }
 }

@@ -1,11 +1,15 @@
 //! `import` from a file: restores the keys of an export, many at the same time.
 //!
-//! A thread reads the file, because stdin may pause for any time. It passes on blocks of whole lines.
+//! A thread reads the file, because stdin may pause for any time. It unpacks gzip, and passes on blocks of
+//! whole lines.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::time::Instant;
 
+use dkvs_core::text::{self, BOM, GZIP_MAGIC, START_LEN};
+use flate2::read::MultiGzDecoder;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
@@ -19,8 +23,9 @@ use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
 use crate::failure::Failure;
+use crate::input::check_path;
 use crate::output::{Format, Output};
-use crate::printable::escaped;
+use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
 
 /// Bytes in a block, about. A line may be longer.
@@ -43,6 +48,8 @@ struct Imported {
     beside: u64,
     known: u64,
     expired: u64,
+    /// Keys that have only deletions in the file.
+    deleted: u64,
     refused: u64,
     seconds: f64,
 }
@@ -52,6 +59,8 @@ struct Block {
     lines: Vec<u8>,
     /// The number of the first line, from 1.
     first: u64,
+    /// Bytes of the file up to here, before unpacking.
+    read: u64,
 }
 
 pub(super) async fn run(
@@ -61,6 +70,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let (name, size, reader): (_, _, Box<dyn Read + Send>) = match source {
         Source::File(path) => {
+            check_path(path).map_err(Failure::Usage)?;
             let unreadable =
                 |error: io::Error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
             let file = File::open(path).map_err(unreadable)?;
@@ -92,8 +102,9 @@ async fn import(
     let mut progress = Progress::new(size);
     let (mut imported, mut window, mut under_way) =
         (Imported::default(), Window::new(), FuturesUnordered::new());
-    let (mut has_start, mut has_end, mut done) = (false, false, 0);
-    loop {
+    // Exports may be joined, so each first line needs a last one.
+    let (mut starts, mut ends, mut last_number) = (0_u64, 0_u64, 0);
+    let bad_line = 'file: loop {
         // Requests go on while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
             biased;
@@ -103,24 +114,29 @@ async fn import(
             }
             block = blocks.recv() => block,
         };
-        let Some(block) = block else { break };
-        let unreadable = |error| Failure::Usage(format!("cannot read {name}: {error}"));
-        let Block { lines, first } = block.map_err(unreadable)?;
+        let Block { lines, first, read } = match block {
+            None => break None,
+            Some(Ok(block)) => block,
+            Some(Err(error)) if last_number == 0 && error.raw_os_error().is_some() => {
+                return Err(Failure::Usage(format!("cannot read {name}: {error}")));
+            }
+            Some(Err(error)) => break Some((last_number + 1, unreadable(&error))),
+        };
         for (number, line) in (first..).zip(lines.split_inclusive(|&byte| byte == b'\n')) {
-            done += line.len() as u64;
-            let wrong = |reason| Failure::BadLine { file: name.into(), number, reason };
-            let (key, values) = match line.trim_ascii() {
+            last_number = number;
+            let (key, values) = match line.strip_prefix(BOM.as_bytes()).unwrap_or(line).trim_ascii() {
                 b"" => continue,
-                line => match Line::read(line).map_err(wrong)? {
-                    Line::Start { .. } => {
-                        has_start = true;
+                line => match Line::read(line) {
+                    Ok(Line::Start { .. }) => {
+                        starts += 1;
                         continue;
                     }
-                    Line::End => {
-                        has_end = true;
+                    Ok(Line::End) => {
+                        ends += 1;
                         continue;
                     }
-                    Line::Key { key, values } => (key, values),
+                    Ok(Line::Key { key, values }) => (key, values),
+                    Err(reason) => break 'file Some((number, reason)),
                 },
             };
             window.saw(line.len());
@@ -130,18 +146,36 @@ async fn import(
                 imported.add(restored, &progress)?;
             }
             under_way.push(restore_key(cluster, key, values));
-            progress.update(done, || format!("{} keys", grouped(imported.keys)));
+            progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
-    }
+    };
+    // Also after a bad line, so that the error can say what was imported.
     while let Some(restored) = under_way.next().await {
         imported.add(restored, &progress)?;
     }
-    if has_start && !has_end {
-        return Err(Failure::CutOff { file: name.into(), keys: imported.keys });
+    let (file, keys) = (name.to_owned(), imported.keys - imported.refused);
+    if let Some((number, reason)) = bad_line {
+        return Err(Failure::BadLine { file, number, reason: one_line(&reason), keys });
+    }
+    if starts != ends {
+        return Err(Failure::CutOff { file, keys });
+    }
+    if starts == 0 && imported.keys == 0 {
+        return Err(Failure::EmptyFile(file));
     }
     imported.ok = imported.refused == 0;
     imported.seconds = begun.elapsed().as_secs_f64();
     Ok(imported)
+}
+
+fn unreadable(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        "the gzip data is cut off".into()
+    } else if error.kind() == io::ErrorKind::InvalidInput {
+        format!("the gzip data is corrupt, and values before this line may be wrong: {error}")
+    } else {
+        error.to_string()
+    }
 }
 
 async fn restore_key(
@@ -169,6 +203,7 @@ impl Imported {
             }
             Ok(Restored::Known) => self.known += 1,
             Ok(Restored::Expired) => self.expired += 1,
+            Ok(Restored::Deleted) => self.deleted += 1,
             Err(
                 error @ (dkvs::Error::Usage(_)
                 | dkvs::Error::Refused { .. }
@@ -185,7 +220,7 @@ impl Imported {
                 | dkvs::Error::Siblings(_)
                 | dkvs::Error::Unknown(_)
                 | dkvs::Error::Unavailable(_)),
-            ) => return Err(Failure::Stopped { error: error.into(), keys: self.keys - 1 }),
+            ) => return Err(Failure::Stopped { error: error.into(), keys: self.keys - self.refused - 1 }),
         }
         Ok(())
     }
@@ -196,6 +231,7 @@ impl Imported {
             (self.beside, "now have siblings, because the cluster had other values"),
             (self.known, "were there already"),
             (self.expired, "have expired"),
+            (self.deleted, "were skipped, because an import does not delete"),
             (self.refused, "were refused"),
         ] {
             if count > 0 {
@@ -210,9 +246,13 @@ impl Imported {
 fn read_blocks(reader: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Block>> {
     let (sender, blocks) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let (mut reader, mut first) = (BufReader::with_capacity(BLOCK_LEN, reader), 1);
+        let read = Cell::new(0);
+        let (mut reader, mut first) = match text_of(Counted { reader, read: &read }) {
+            Ok(reader) => (BufReader::with_capacity(BLOCK_LEN, reader), 1),
+            Err(error) => return drop(sender.blocking_send(Err(error))),
+        };
         loop {
-            let block = read_block(&mut reader, first);
+            let block = read_lines(&mut reader).map(|lines| Block { lines, first, read: read.get() });
             let is_last = block.as_ref().map_or(true, |block| block.lines.is_empty());
             first += block.as_ref().map_or(0, Block::count);
             if sender.blocking_send(block).is_err() || is_last {
@@ -223,8 +263,37 @@ fn read_blocks(reader: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<
     blocks
 }
 
+/// Unpacks gzip, and refuses what is not UTF-8. The first bytes decide, because stdin has no name.
+fn text_of<'a>(reader: impl Read + 'a) -> io::Result<impl Read + 'a> {
+    let (start, reader) = peek(reader)?;
+    let reader: Box<dyn Read + 'a> =
+        if start.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(reader)) } else { Box::new(reader) };
+    let (start, reader) = peek(reader)?;
+    text::check_start(&start).map_err(io::Error::other)?;
+    Ok(reader)
+}
+
+/// The first bytes, and a reader of all bytes.
+fn peek(mut reader: impl Read) -> io::Result<(Vec<u8>, impl Read)> {
+    let mut start = Vec::new();
+    reader.by_ref().take(START_LEN as u64).read_to_end(&mut start)?;
+    Ok((start.clone(), io::Cursor::new(start).chain(reader)))
+}
+
+/// Counts the bytes that are read, for the progress bar.
+struct Counted<'a, R> {
+    reader: R,
+    read: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Counted<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(into).inspect(|&len| self.read.set(self.read.get() + len as u64))
+    }
+}
+
 /// Reads what is there, and the rest of the last line.
-fn read_block(reader: &mut impl BufRead, first: u64) -> io::Result<Block> {
+fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut lines = reader.fill_buf()?.to_vec();
     reader.consume(lines.len());
     if !lines.ends_with(b"\n") {
@@ -233,7 +302,7 @@ fn read_block(reader: &mut impl BufRead, first: u64) -> io::Result<Block> {
             return Err(io::Error::other(format!("a line has more than {LINE_LEN_MAX} bytes")));
         }
     }
-    Ok(Block { lines, first })
+    Ok(lines)
 }
 
 impl Block {

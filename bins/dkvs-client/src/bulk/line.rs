@@ -1,7 +1,7 @@
 //! The lines of an export: one JSON object for each key.
 //!
 //! ```text
-//!   {"dkvs_export":1,"ring":"…","servers":["…"]}                            the first line
+//!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
 //!   {"dkvs_export_end":true}                                                the last line
@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dkvs::{Got, Hlc, Ring, Version, WallMs};
+use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
 use serde::{Deserialize, Serialize};
 
 /// The version of the format.
@@ -23,6 +23,12 @@ const FORMAT: u32 = 1;
 
 /// Bits of a timestamp's counter. Its milliseconds stand above them.
 const COUNTER_BITS: u32 = 16;
+
+/// The earliest expiry of a value in a file: 1973 in milliseconds, and the year 5138 in seconds.
+const EXPIRES_MIN: WallMs = 100_000_000_000;
+
+/// Follows the reason if a line has another shape.
+const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color","value":"green"}"#;
 
 /// A line of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,18 +38,21 @@ pub(super) enum Line {
     End,
 }
 
-/// The cluster of an export.
+/// The cluster and the time of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     pub(super) ring: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) servers: Vec<String>,
+    /// When the export began. Not every export says it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) started: Option<WallMs>,
 }
 
 impl Origin {
-    pub(super) fn of(ring: &Ring) -> Self {
+    pub(super) fn of(ring: &Ring, started: WallMs) -> Self {
         let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
-        Self { ring: ring.id().to_string(), servers }
+        Self { ring: ring.id().to_string(), servers, started: Some(started) }
     }
 
     /// Whether both are one cluster. Its servers may have changed, but not all at once.
@@ -185,13 +194,20 @@ impl Line {
             }
             return Ok(Self::Start(start.origin));
         }
-        let mut fields: FieldsJson<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+        // Serde would also take an array for the fields in their order.
+        if !line.trim_ascii_start().starts_with(b"{") {
+            return Err(format!("{}. {RIGHT_LINE}", other_format(line)));
+        }
+        let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
+            .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
         let key = bytes(fields.key.take(), fields.key_base64.take(), "key")?
             .ok_or("it has no \"key\" and no \"key_base64\"")?;
         dkvs::check_key(&key).map_err(|error| error.to_string())?;
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
             vec![fields.value()?]
+        } else if fields.value.is_some() || fields.value_base64.is_some() || fields.expires.is_some() {
+            return Err("it has \"siblings\", so \"value\" and \"expires\" belong into each of them".into());
         } else {
             siblings.into_iter().map(FieldsJson::value).collect::<Result<_, _>>()?
         };
@@ -214,10 +230,69 @@ impl FieldsJson<'_> {
                 return Err("\"deleted\" does not go with \"value\" or \"expires\"".into());
             }
         };
+        if let (Content::Value(_), Some(expires)) = (&content, expires)
+            && !(EXPIRES_MIN..=EXPIRES_MAX).contains(&expires)
+        {
+            let unit = if expires < EXPIRES_MIN { "seconds or a duration" } else { "micro- or nanoseconds" };
+            return Err(format!(
+                "\"expires\" is {expires}, which looks like {unit}: it must be in milliseconds since 1970, or absent \
+                 for a value that does not expire"
+            ));
+        }
         let written = written.map(|(ms, counter)| {
             Hlc::from_bits(ms.saturating_mul(1 << COUNTER_BITS).saturating_add(counter.into()))
         });
         Ok(Value { content, written, expires })
+    }
+}
+
+/// Names the format of a line that does not begin like an object.
+fn other_format(line: &[u8]) -> &'static str {
+    match line.trim_ascii_start() {
+        [b'[', ..] => "it is a JSON array; jq -c '.[]' makes a line of each element",
+        line if line.starts_with(b"REDIS0") || line.starts_with(b"VALKEY0") => {
+            "it is an RDB file; load it into a Redis, and import redis://HOST:PORT"
+        }
+        [b'*', b'0'..=b'9', ..] => {
+            "it is the Redis protocol; load it into a Redis, and import redis://HOST:PORT"
+        }
+        line if line.contains(&0) => "it is binary data",
+        [b'#', ..] | [b'/', b'/', ..] => "it is a comment, which JSON does not have",
+        line if line.iter().any(|byte| b",;\t".contains(byte)) => "it looks like CSV or TSV, not JSON",
+        _ => "it is not a JSON object",
+    }
+}
+
+/// Says what is wrong with an object. Serde names neither the field nor the cause, and counts each line as line 1.
+fn mistake(line: &[u8], error: &serde_json::Error) -> String {
+    let Ok(text) = std::str::from_utf8(line) else {
+        let cause = if error.is_eof() { "it is cut off" } else { "it is not UTF-8: save the file as UTF-8" };
+        return cause.into();
+    };
+    let object: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
+    for name in ["key", "value"] {
+        let kind = match object[name] {
+            serde_json::Value::Null | serde_json::Value::String(_) => continue,
+            serde_json::Value::Bool(_) => "a boolean",
+            serde_json::Value::Number(_) => "a number",
+            serde_json::Value::Array(_) => "an array",
+            serde_json::Value::Object(_) => "an object",
+        };
+        return format!(
+            "\"{name}\" is {kind}, and must be a string; jq -c '.{name} |= tostring' converts it"
+        );
+    }
+    if !object["expires"].is_null() && !object["expires"].is_u64() {
+        return "\"expires\" must be a whole number of milliseconds since 1970".into();
+    }
+    if error.is_eof() {
+        "the object does not end in this line: the file is cut off, or indented (jq -c . undoes that)".into()
+    } else if text.contains("}\r{") {
+        "the lines end in CR: save the file with LF or CR LF".into()
+    } else if text.ends_with("},") {
+        "it ends in a comma, as in a JSON array".into()
+    } else {
+        error.to_string().replace(" at line 1 column ", " at column ")
     }
 }
 
@@ -263,12 +338,12 @@ mod tests {
     #[test]
     fn siblings_keep_their_times() {
         let (_, values) = key(
-            r#"{"key":"k","siblings":[{"value":"v","written":[5,1],"expires":9},{"deleted":true},{"expires":3}]}"#,
+            r#"{"key":"k","siblings":[{"value":"v","written":[5,1],"expires":900000000000},{"deleted":true},{"expires":3}]}"#,
         )
         .unwrap();
         let value = |content, written, expires| Value { content, written, expires };
         let expected = [
-            value(Content::Value("v".into()), Some(Hlc::from_bits((5 << 16) + 1)), Some(9)),
+            value(Content::Value("v".into()), Some(Hlc::from_bits((5 << 16) + 1)), Some(900_000_000_000)),
             value(Content::Deleted, None, None),
             value(Content::Expired, None, Some(3)),
         ];
@@ -278,8 +353,17 @@ mod tests {
     #[test]
     fn wrong_lines_say_why() {
         for (line, part) in [
-            ("", "EOF"),
-            ("7", "invalid type"),
+            ("", "not a JSON object"),
+            ("7", "not a JSON object"),
+            ("key,value", "CSV"),
+            (r#"["k",null,"v"]"#, "a JSON array"),
+            ("{", "indented"),
+            (r#"{"key":"k","value":"v"},"#, "ends in a comma"),
+            (r#"{"key":"k","value":5}"#, "\"value\" is a number"),
+            (r#"{"key":"k","value":"v","expires":1966080000}"#, "looks like seconds"),
+            (r#"{"key":"k","value":"v","expires":1966080000.5}"#, "milliseconds since 1970"),
+            (r#"{"key":"k","value":"v","expires":1966080000000000000}"#, "nanoseconds"),
+            (r#"{"key":"k","value":"v","siblings":[{"value":"w"}]}"#, "belong into each"),
             (r#"{"value":"v"}"#, "no \"key\""),
             (r#"{"key":"","value":"v"}"#, "the key is empty"),
             (r#"{"key":"k"}"#, "no \"value\""),
@@ -304,7 +388,7 @@ mod tests {
 
     #[test]
     fn the_first_and_the_last_line_are_read_back() {
-        let origin = Origin { ring: "ab".into(), servers: vec!["a:1".into()] };
+        let origin = Origin { ring: "ab".into(), servers: vec!["a:1".into()], started: Some(7) };
         assert_eq!(Line::read(&start(origin.clone())), Ok(Line::Start(origin)));
         assert_eq!(Line::read(&end()), Ok(Line::End));
     }

@@ -19,6 +19,8 @@ mod keys;
 
 mod partial;
 
+mod target;
+
 mod export;
 
 mod restore;
@@ -32,7 +34,7 @@ mod redis;
 use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use dkvs::{Bytes, KeyPage, Partition};
 use tokio::sync::mpsc;
@@ -144,8 +146,12 @@ fn may_pass(error: &dkvs::Error) -> bool {
 
 /// Milliseconds since 1970, by this machine's clock.
 fn now_ms() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+    wall_ms(SystemTime::now())
+}
+
+fn wall_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

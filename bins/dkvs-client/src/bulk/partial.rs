@@ -2,16 +2,24 @@
 //!
 //! An export writes partition by partition, so the last partition in the file may lack keys. It is cut off and
 //! written again. The file itself is the only state: nothing else can be lost or belong to another export.
+//!
+//! The keys in the file are not read again. So only a recent export goes on: last night's would lack today's keys.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
-use dkvs::Partition;
+use dkvs::{Partition, WallMs};
 
 use super::line::{self, Line, Origin};
 
 /// Bytes that are read at the end of the file. Twice as many are read if they hold one partition only.
 const TAIL_LEN: u64 = 1 << 20;
+
+/// Longest interruption of an export that goes on.
+const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
+
+/// Greatest age of an export that goes on. It is below a day, so that a nightly one never has keys of the night before.
+const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
 
 /// The place at which an export goes on.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,22 +27,33 @@ pub(super) struct Place {
     /// Bytes of the file that stay; none before partition 0.
     pub(super) len: u64,
     pub(super) from: Partition,
+    /// When the export of these bytes began, if the file says it.
+    pub(super) started: Option<WallMs>,
+}
+
+impl Place {
+    pub(super) const BEGINNING: Self = Self { len: 0, from: Partition::new(0), started: None };
+
+    /// Whether an export may go on here, given the last write to its file. A time in the future proves nothing.
+    pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
+        let age = self.started.and_then(|started| now.checked_sub(started));
+        age.is_some_and(|age| age <= AGE_MS_MAX) && now.abs_diff(modified) <= PAUSE_MS_MAX
+    }
 }
 
 /// Finds the place in a file. `Err` holds the reason why it is no part of an export from this cluster.
 pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<Place, String>> {
-    const BEGINNING: Place = Place { len: 0, from: Partition::new(0) };
     file.rewind()?;
     let mut first = Vec::new();
     BufReader::new(&mut *file).take(TAIL_LEN).read_until(b'\n', &mut first)?;
     if !first.ends_with(b"\n") && line::may_start(&first) {
-        return Ok(Ok(BEGINNING));
+        return Ok(Ok(Place::BEGINNING));
     }
-    match Line::read(&first) {
-        Ok(Line::Start(theirs)) if theirs.is_same(origin) => {}
+    let started = match Line::read(&first) {
+        Ok(Line::Start(theirs)) if theirs.is_same(origin) => theirs.started,
         Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
         Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
-    }
+    };
     let (start, end) = (first.len() as u64, file.metadata()?.len());
     let mut tail_len = TAIL_LEN;
     loop {
@@ -44,9 +63,9 @@ pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<Place
         file.take(end - tail_start).read_to_end(&mut tail)?;
         match last_partition(&tail) {
             Err(reason) if tail_start == start => return Ok(Err(reason)),
-            Ok(Some((len, from))) => return Ok(Ok(Place { len: tail_start + len, from })),
+            Ok(Some((len, from))) => return Ok(Ok(Place { len: tail_start + len, from, started })),
             // All whole lines are of one partition, or there is none.
-            Ok(None) if tail_start == start => return Ok(Ok(BEGINNING)),
+            Ok(None) if tail_start == start => return Ok(Ok(Place::BEGINNING)),
             // The tail may begin within a line.
             Ok(None) | Err(_) => tail_len = tail_len.saturating_mul(2),
         }
@@ -77,7 +96,11 @@ mod tests {
     use super::*;
 
     fn origin(ring: &str, servers: &[&str]) -> Origin {
-        Origin { ring: ring.into(), servers: servers.iter().map(ToString::to_string).collect() }
+        Origin {
+            ring: ring.into(),
+            servers: servers.iter().map(ToString::to_string).collect(),
+            started: None,
+        }
     }
 
     fn ours() -> Origin {
@@ -109,7 +132,7 @@ mod tests {
             writeln!(content, r#"{{"key":"{key}","value":"{}"}}"#, "v".repeat(400_000)).unwrap();
             ends.push(content.len());
         }
-        let at = |len: usize, from| Ok(Place { len: len as u64, from });
+        let at = |len: usize, from| Ok(Place { len: len as u64, from, started: None });
         assert_eq!(place_in(&content), at(ends[2], second), "the tail grows to the whole partition");
         assert_eq!(place_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");
         for len in [ends[2] + 9, start, start - 1, 0] {
@@ -126,8 +149,7 @@ mod tests {
         assert_eq!(place_in(b"my notes\n"), Err("it is not from an export".into()));
         let other_ring = |servers: &[&str]| place_in(&line::start(origin("fedcba9876543210", servers)));
         assert_eq!(other_ring(&["c:1"]), Err("it is from another cluster".into()));
-        let beginning = Place { len: 0, from: Partition::new(0) };
-        assert_eq!(other_ring(&["b:1", "c:1"]), Ok(beginning), "a server was replaced meanwhile");
+        assert_eq!(other_ring(&["b:1", "c:1"]), Ok(Place::BEGINNING), "a server was replaced meanwhile");
         let mut content = line::start(ours());
         content.extend(b"{}\n");
         assert!(place_in(&content).is_err());

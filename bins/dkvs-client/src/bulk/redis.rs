@@ -2,6 +2,9 @@
 //!
 //! The import walks through the keys with `SCAN`, which Redis does beside its other work. `SCAN` may return a key
 //! twice, and misses none that is there the whole time. Keys of other types are counted and named.
+//!
+//! A node of a Redis Cluster has only the keys of its slots, so the import walks through all masters. A key that moves
+//! between them could be missed, so the import fails unless the slots are the same before and after.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -18,8 +21,8 @@ use super::{now_ms, persist};
 use crate::args::redis_url::RedisUrl;
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
-use crate::printable::escaped;
+use crate::output::{Format, Output, counted, note};
+use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
 
 /// Keys that Redis returns at once, about.
@@ -36,6 +39,17 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
 /// Names that are shown of the keys of each type that is not copied.
 const NAMES_SHOWN: usize = 3;
+
+/// Slots of a Redis Cluster.
+const SLOTS: u32 = 16_384;
+
+/// A master of a Redis Cluster.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Master {
+    slots: Vec<(u32, u32)>,
+    host: String,
+    port: u16,
+}
 
 /// The results of an import.
 #[derive(Default, Serialize)]
@@ -66,14 +80,23 @@ pub(super) async fn run(
     url: &RedisUrl,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let imported = tokio::select! {
-        imported = import(cluster, url) => imported?,
+    let mut imported = Imported::default();
+    let ended = tokio::select! {
+        ended = import(cluster, url, &mut imported) => ended,
         _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
+    match (ended, imported.written + imported.known) {
+        (Err(Failure::Redis { url, reason }), keys @ 1..) => {
+            let reason = format!("{reason}; {keys} keys were imported. Run the same command again to go on");
+            return Err(Failure::Redis { url, reason });
+        }
+        (ended, _) => ended?,
+    }
     for (reason, LeftOut { keys, first }) in &imported.left_out {
         let (names, more) = (first.join(", "), if *keys > first.len() as u64 { ", ..." } else { "" });
         note(&format!("left out {} keys, {reason}: {names}{more}", grouped(*keys)));
     }
+    note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
     match out.format() {
         Format::Text | Format::Raw => {
             let Imported { written, known, seconds, .. } = &imported;
@@ -85,22 +108,97 @@ pub(super) async fn run(
     }
 }
 
-async fn import(cluster: &Cluster, url: &RedisUrl) -> Result<Imported, Failure> {
+async fn import(cluster: &Cluster, url: &RedisUrl, imported: &mut Imported) -> Result<(), Failure> {
     let begun = Instant::now();
     let mut redis = Redis::open(url).await?;
+    match redis.masters().await? {
+        None => {
+            redis.check_standalone().await?;
+            copy(cluster, &mut redis, imported).await?;
+        }
+        Some(masters) => {
+            let url_of =
+                |master: &Master| RedisUrl { host: master.host.clone(), port: master.port, ..url.clone() };
+            let urls: Vec<RedisUrl> = masters.iter().map(url_of).collect();
+            check_slots(&urls, &masters).await?;
+            note(&format!("this is a Redis Cluster: copying from {}", counted(urls.len() as u64, "master")));
+            for url in &urls {
+                copy(cluster, &mut Redis::open(url).await?, imported).await?;
+            }
+            check_slots(&urls, &masters).await?;
+        }
+    }
+    imported.ok = true;
+    imported.seconds = begun.elapsed().as_secs_f64();
+    Ok(())
+}
+
+/// Asks each master, because only the two ends of a migration know of it.
+async fn check_slots(urls: &[RedisUrl], masters: &[Master]) -> Result<(), Failure> {
+    for url in urls {
+        let theirs = Redis::open(url).await?.masters().await?.unwrap_or_default();
+        if !theirs.iter().map(|master| &master.slots).eq(masters.iter().map(|master| &master.slots)) {
+            return Err(failed(url, MOVING));
+        }
+    }
+    Ok(())
+}
+
+const MOVING: &str =
+    "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
+
+/// Reads the reply to `CLUSTER NODES` from the node at `url`.
+fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
+    let mut masters = Vec::new();
+    for line in nodes.lines() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        // Only masters have slots.
+        let [_, address, flags, _, _, _, _, _, ranges @ ..] = &fields[..] else { continue };
+        if ranges.iter().any(|range| range.starts_with('[')) {
+            return Err(MOVING.into());
+        }
+        let range = |range: &&str| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some((first.parse::<u16>().ok()?.into(), last.parse::<u16>().ok()?.into()))
+        };
+        let master = || {
+            let slots = ranges.iter().map(range).collect::<Option<_>>()?;
+            // A node may not know the address under which others reach it.
+            if flags.contains("myself") {
+                return Some(Master { slots, host: url.host.clone(), port: url.port });
+            }
+            let (host, port) = address.split('@').next()?.rsplit_once(':')?;
+            Some(Master { slots, host: host.into(), port: port.parse().ok()? })
+        };
+        if !ranges.is_empty() {
+            masters.push(master().ok_or_else(|| format!("CLUSTER NODES has the unknown line {line:?}"))?);
+        }
+    }
+    masters.sort_unstable();
+    let ranges = masters.iter().flat_map(|master| &master.slots);
+    let served: u64 = ranges.map(|&(first, last)| u64::from((last + 1).saturating_sub(first))).sum();
+    if served != u64::from(SLOTS) {
+        return Err(format!(
+            "the masters of this Redis Cluster have {served} of {SLOTS} slots: see redis-cli --cluster check"
+        ));
+    }
+    Ok(masters)
+}
+
+/// Copies the keys of one Redis server.
+async fn copy(cluster: &Cluster, redis: &mut Redis<'_>, imported: &mut Imported) -> Result<(), Failure> {
     let size = match redis.ask(&[b"DBSIZE"]).await? {
         Reply::Number(size) => u64::try_from(size).ok(),
         Reply::Text(_) | Reply::Error(_) | Reply::Value(_) | Reply::List(_) => None,
     };
     let (mut progress, mut seen) = (Progress::new(size), 0);
-    let mut imported = Imported::default();
     let mut cursor = Bytes::from_static(b"0");
     loop {
         let (next, keys) = redis.scan(&cursor).await?;
         seen += keys.len() as u64;
         let mut strings = redis.strings(keys, cluster.value_len_max(), &mut imported.left_out).await?;
         while !strings.is_empty() {
-            let entries = redis.values(&mut strings).await?;
+            let entries = redis.values(&mut strings, &mut imported.left_out).await?;
             let written =
                 stream::iter(entries).map(|entry| write(cluster, entry)).buffer_unordered(WRITES_MAX);
             let written: Vec<bool> = written
@@ -117,9 +215,7 @@ async fn import(cluster: &Cluster, url: &RedisUrl) -> Result<Imported, Failure> 
         }
         cursor = next;
     }
-    imported.ok = true;
-    imported.seconds = begun.elapsed().as_secs_f64();
-    Ok(imported)
+    Ok(())
 }
 
 /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
@@ -187,6 +283,50 @@ impl<'a> Redis<'a> {
         }
     }
 
+    /// The text of a reply. `None` if the command is unknown or not allowed.
+    async fn text_if_allowed(&mut self, command: &[&[u8]]) -> Result<Option<String>, Failure> {
+        match self.ask_all(&[command.to_vec()]).await?.pop() {
+            Some(Reply::Value(Some(text))) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// The masters of its cluster, in the order of their slots. `None` if it names no cluster.
+    async fn masters(&mut self) -> Result<Option<Vec<Master>>, Failure> {
+        let nodes = self.text_if_allowed(&[b"CLUSTER", b"NODES"]).await?;
+        nodes
+            .map(|nodes| masters_in(&nodes, self.url).map_err(|reason| failed(self.url, &reason)))
+            .transpose()
+    }
+
+    /// Checks that a server which names no cluster has all keys, and mentions those in other databases.
+    async fn check_standalone(&mut self) -> Result<(), Failure> {
+        let info = self.text_if_allowed(&[b"INFO"]).await?.unwrap_or_default();
+        // A user without INFO and CLUSTER can still tell a cluster by its answer to SELECT.
+        let database = self.url.database.to_string();
+        let selects = [vec![&b"SELECT"[..], b"1"], vec![b"SELECT", database.as_bytes()]];
+        let replies = self.ask_all(&selects).await?;
+        let [probe, Reply::Text(_)] = &replies[..] else { return Err(self.nonsense()) };
+        if info.contains("cluster_enabled:1") || is_error(probe, "cluster mode") {
+            let reason =
+                "it is one node of a Redis Cluster: allow this user CLUSTER NODES, to find the others";
+            return Err(failed(self.url, reason));
+        }
+        if info.contains("master_link_status:down") {
+            let reason = "it is a replica that has lost its master, and may lack keys: import from the master, or \
+                          promote it with REPLICAOF NO ONE";
+            return Err(failed(self.url, reason));
+        }
+        let databases = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
+        for (other, _) in databases.filter(|(number, _)| *number != database) {
+            note(&format!(
+                "database {0} has keys, too: end the URL with /{0} to import them",
+                one_line(other)
+            ));
+        }
+        Ok(())
+    }
+
     /// The next cursor, and some keys.
     async fn scan(&mut self, cursor: &[u8]) -> Result<(Bytes, Vec<Bytes>), Failure> {
         let reply = self.ask(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]).await?;
@@ -198,7 +338,7 @@ impl<'a> Redis<'a> {
             Reply::Value(Some(key)) => Some(key),
             Reply::Value(None) | Reply::Text(_) | Reply::Error(_) | Reply::Number(_) | Reply::List(_) => None,
         };
-        Ok((next, keys.into_iter().filter_map(key).collect()))
+        Ok((next, keys.into_iter().map(key).collect::<Option<_>>().ok_or_else(|| self.nonsense())?))
     }
 
     /// Finds the keys that hold strings, and counts the others.
@@ -213,9 +353,16 @@ impl<'a> Redis<'a> {
         let replies = self.ask_all(&commands).await?;
         let (mut strings, mut others) = (Vec::new(), Vec::new());
         for (key, replies) in keys.iter().zip(replies.chunks_exact(2)) {
-            let &[Reply::Number(len), Reply::Number(ttl_ms)] = replies else {
-                others.push(key);
-                continue;
+            let (len, ttl_ms) = match replies {
+                &[Reply::Number(len), Reply::Number(ttl_ms)] => (len, ttl_ms),
+                [len, Reply::Number(_)] if is_error(len, WRONG_TYPE) => {
+                    others.push(key);
+                    continue;
+                }
+                [_, Reply::Error(reason)] | [Reply::Error(reason), _] => {
+                    return Err(self.unreadable(key, reason));
+                }
+                _ => return Err(self.nonsense()),
             };
             let len = usize::try_from(len).unwrap_or(usize::MAX);
             // Redis says -1 if the key does not expire, and -2 if it is gone.
@@ -233,7 +380,11 @@ impl<'a> Redis<'a> {
         let commands: Vec<_> = others.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
         for (key, reply) in others.iter().zip(self.ask_all(&commands).await?) {
             match reply {
-                Reply::Text(kind) => leave_out(left_out, &format!("which have the type {kind}"), key),
+                Reply::Text(kind) if kind == "none" => {}
+                Reply::Text(kind) if kind == "string" => leave_out(left_out, CHANGED, key),
+                Reply::Text(kind) => {
+                    leave_out(left_out, &format!("which have the type {}", one_line(&kind)), key)
+                }
                 Reply::Error(reason) => return Err(failed(self.url, &reason)),
                 Reply::Value(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),
             }
@@ -242,7 +393,11 @@ impl<'a> Redis<'a> {
     }
 
     /// Reads as many values as may be in memory together.
-    async fn values(&mut self, strings: &mut Vec<Found>) -> Result<Vec<Entry>, Failure> {
+    async fn values(
+        &mut self,
+        strings: &mut Vec<Found>,
+        left_out: &mut BTreeMap<String, LeftOut>,
+    ) -> Result<Vec<Entry>, Failure> {
         let mut len = 0;
         let count = strings.iter().take_while(|found| {
             let is_first = len == 0;
@@ -253,17 +408,36 @@ impl<'a> Redis<'a> {
         let batch: Vec<Found> = strings.drain(..count).collect();
         let commands: Vec<_> = batch.iter().map(|found| vec![&b"GET"[..], &found.key]).collect();
         let replies = self.ask_all(&commands).await?;
-        let entry = |(found, reply): (Found, Reply)| match reply {
-            Reply::Value(Some(value)) => Some(Entry { key: found.key, value, ttl_ms: found.ttl_ms }),
-            // It was deleted or replaced meanwhile.
-            Reply::Value(None) | Reply::Error(_) | Reply::Text(_) | Reply::Number(_) | Reply::List(_) => None,
-        };
-        Ok(batch.into_iter().zip(replies).filter_map(entry).collect())
+        let mut entries = Vec::with_capacity(batch.len());
+        for (Found { key, ttl_ms, .. }, reply) in batch.into_iter().zip(replies) {
+            match reply {
+                Reply::Value(Some(value)) => entries.push(Entry { key, value, ttl_ms }),
+                // It was deleted meanwhile. No other reply means that.
+                Reply::Value(None) => {}
+                Reply::Error(reason) if reason.starts_with(WRONG_TYPE) => leave_out(left_out, CHANGED, &key),
+                Reply::Error(reason) => return Err(self.unreadable(&key, &reason)),
+                Reply::Text(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),
+            }
+        }
+        Ok(entries)
+    }
+
+    fn unreadable(&self, key: &[u8], reason: &str) -> Failure {
+        failed(self.url, &format!("cannot read the key {}: {reason}", escaped(key)))
     }
 
     fn nonsense(&self) -> Failure {
         failed(self.url, "it sent another reply than Redis would")
     }
+}
+
+/// The start of the error for a command on a key of another type.
+const WRONG_TYPE: &str = "WRONGTYPE";
+
+const CHANGED: &str = "whose type changed during the import";
+
+fn is_error(reply: &Reply, part: &str) -> bool {
+    matches!(reply, Reply::Error(reason) if reason.contains(part))
 }
 
 fn leave_out(left_out: &mut BTreeMap<String, LeftOut>, reason: &str, key: &[u8]) {
@@ -275,5 +449,5 @@ fn leave_out(left_out: &mut BTreeMap<String, LeftOut>, reason: &str, key: &[u8])
 }
 
 fn failed(url: &RedisUrl, reason: &str) -> Failure {
-    Failure::Redis { url: url.to_string(), reason: reason.to_owned() }
+    Failure::Redis { url: one_line(&url.to_string()), reason: one_line(reason) }
 }

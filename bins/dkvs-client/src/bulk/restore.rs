@@ -23,6 +23,8 @@ pub(super) enum Restored {
     Known,
     /// All values have expired.
     Expired,
+    /// The line has only deletions. An import removes no value.
+    Deleted,
 }
 
 /// The values to write, and whether they replace the deletions that the cluster has.
@@ -42,6 +44,9 @@ pub(super) async fn restore(
         if value.expires.is_some_and(|expires| expires <= now_ms) {
             value.content = Content::Expired;
         }
+    }
+    if values.iter().all(|value| value.content == Content::Deleted) {
+        return Ok(Restored::Deleted);
     }
     if !values.iter().any(Value::is_live) {
         return Ok(Restored::Expired);

@@ -174,6 +174,11 @@ fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
         ClusterCommand::Status { .. } => unreachable!("it changes nothing"),
     };
     let goal = goal.map_err(|error| Failure::NotChanged(error.to_string()))?;
+    // A cluster that has such zones already must be able to change, not least to make them one.
+    let known = latest.servers.zone_clashes();
+    if let Some(clash) = goal.servers.zone_clashes().iter().find(|clash| !known.contains(clash)) {
+        return Err(Failure::NotChanged(format!("{clash}: spell them alike")));
+    }
     // The servers know the disks of those that join.
     let next = view.changed(goal.clone(), &lost, view.disks.clone()).map_err(refused)?;
     Ok(Plan { step: Step::ChangeTo(goal), lost, next })
@@ -300,6 +305,16 @@ mod tests {
                     .into()
             )
         );
+    }
+
+    #[test]
+    fn no_command_adds_a_zone_that_differs_only_by_case() {
+        let view = View::first(layout("10.0.0.1 1 8 a\n10.0.0.1 2 8 A\n10.0.0.1 3 8 b\n"));
+        let refused = planned(&view, "zone 10.0.0.1 1 B").unwrap_err();
+        assert!(refused.starts_with("the zones B and b differ only by case"), "{refused}");
+        for line in ["zone 10.0.0.1 2 a", "replace --lost 10.0.0.1 2 10.0.0.1 4", "weight 10.0.0.1 3 4"] {
+            assert!(planned(&view, line).is_ok(), "{line}");
+        }
     }
 
     #[test]

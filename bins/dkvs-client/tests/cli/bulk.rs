@@ -161,12 +161,102 @@ fn an_export_goes_on_with_its_unfinished_file() {
             (0, len > 10),
             "{ran:?}"
         );
-        assert!(std::fs::read(&path).expect("the export") == whole, "after {len} bytes");
+        let again = std::fs::read(&path).expect("the export");
+        assert!(after_first_line(&again) == after_first_line(&whole), "after {len} bytes");
+        assert_eq!(ran.stderr.contains("from an export that began "), len > 10, "{ran:?}");
     }
     cluster.file("notes.partial", b"my notes\n");
     cluster
         .run("export notes")
         .is_usage_error("cannot go on with notes.partial: it is not from an export. Remove it");
+}
+
+/// The first line has the time of the export.
+fn after_first_line(export: &[u8]) -> &[u8] {
+    &export[export.iter().position(|&byte| byte == b'\n').expect("a line")..]
+}
+
+#[test]
+fn an_old_unfinished_export_begins_anew() {
+    let cluster = Cluster::start_with(3, 3, pairs(100));
+    let whole = cluster.run("export -").stdout;
+    let first: serde_json::Value =
+        serde_json::from_slice(&whole[..whole.len() - after_first_line(&whole).len()]).expect("JSON");
+    let now = first["started"].as_u64().expect("its time");
+    let hour = Duration::from_secs(3_600);
+    for (started, pause) in
+        [(Some(now), 2 * hour), (Some(now - 86_400_000), Duration::ZERO), (None, Duration::ZERO)]
+    {
+        let first = serde_json::json!({"dkvs_export": 1, "ring": first["ring"], "started": started});
+        cluster.file("night.partial", &[first.to_string().as_bytes(), after_first_line(&whole)].concat());
+        let file = std::fs::File::options().write(true).open(cluster.directory.path().join("night.partial"));
+        file.and_then(|file| file.set_modified(std::time::SystemTime::now() - pause)).expect("the file");
+        let ran = cluster.run("export night");
+        assert!(ran.text().starts_with("OK 100 keys") && ran.stderr.starts_with("beginning anew"), "{ran:?}");
+    }
+}
+
+#[test]
+fn an_export_has_the_format_that_its_name_promises() {
+    let (from, to) = (Cluster::start_with(3, 3, pairs(500)), Cluster::start());
+    from.file("all.jsonl.gz.partial", b"\x1f\x8b\x08 interrupted");
+    assert_eq!(from.run("export all.jsonl.gz").code, 0);
+    let packed = std::fs::read(from.directory.path().join("all.jsonl.gz")).expect("the export");
+    assert!(packed.starts_with(b"\x1f\x8b"));
+    assert!(to.run_with_stdin("import -", &packed).text().starts_with("OK 500 keys"));
+    assert!(export(&to) == export(&from), "the records differ");
+    for len in [packed.len() / 2, packed.len() - 1] {
+        to.file("cut.gz", &packed[..len]);
+        let cut = to.run("import cut.gz");
+        assert!(cut.code == 4 && cut.stderr.contains("the gzip data is cut off"), "{cut:?}");
+    }
+    from.run("export all.jsonl.zst").is_usage_error("is no .zst file");
+    from.run("export ~/all.jsonl").is_usage_error("only a shell expands ~");
+}
+
+#[cfg(unix)]
+#[test]
+fn an_export_writes_through_a_symbolic_link() {
+    let cluster = Cluster::start_with(1, 1, pairs(3));
+    let path = |name| cluster.directory.path().join(name);
+    std::fs::create_dir(path("disk")).expect("a directory");
+    std::os::unix::fs::symlink("night.jsonl", path("disk/latest")).expect("a link");
+    for _dangling_then_not in 0..2 {
+        assert_eq!(cluster.run("export disk/latest").code, 0);
+        assert!(path("disk/latest").is_symlink() && path("disk/night.jsonl").is_file());
+    }
+}
+
+#[test]
+fn a_file_is_imported_however_it_was_saved_or_the_cause_is_named() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    let import = |content: &[u8]| {
+        cluster.file("in", content);
+        cluster.run("import in")
+    };
+    let (start, end) = ("{\"dkvs_export\":1,\"ring\":\"\"}\n", "{\"dkvs_export_end\":true}\n");
+    let key = "\u{feff}{\"key\":\"a\",\"value\":\"b\"}\r\n";
+    for content in [key.to_owned(), [start, end].concat(), [start, key, end].concat().repeat(2)] {
+        assert_eq!(import(content.as_bytes()).code, 0, "{content}");
+    }
+    let deleted = import(b"{\"key\":\"a\",\"deleted\":true}");
+    assert!(deleted.text().contains("1 were skipped, because an import does not delete"), "{deleted:?}");
+    cluster.run("get a").is(0, "OK b\n", "");
+    for (content, part) in [
+        (&b""[..], "in is empty"),
+        (b"\xef\xbb\xbf\r\n", "in is empty"),
+        (b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x03\0\0\0\0\0\0\0\0\0", "in is empty"),
+        (b"\xff\xfe{\0", "it is saved as UTF-16"),
+        (b"{\"key\":\"gr\xfcn\",\"value\":\"b\"}", "it is not UTF-8"),
+        (br#"{"key":"a","\u001b[31m\nFAKE":1}"#, "`\\x1b[31m\\x0aFAKE`"),
+        ([start, key, start, key, end].concat().as_bytes(), "in is not whole"),
+        ([key, end].concat().as_bytes(), "in is not whole"),
+    ] {
+        let ran = import(content);
+        assert!(ran.code == 4 && ran.stderr.contains(part), "{part}: {ran:?}");
+    }
+    cluster.file("list.txt", b"\xff\xfe1\x002\0");
+    cluster.run("--servers list.txt get a").is_usage_error("list.txt: it is saved as UTF-16");
 }
 
 /// Imports half of a file, and then sends a signal. The pipe stays open, so the import is under way until then.
@@ -206,7 +296,10 @@ fn an_import_that_was_stopped_goes_on_without_new_siblings() {
 fn a_damaged_file_is_reported_with_its_line() {
     let cluster = Cluster::start();
     let wrong = cluster.run_with_stdin("import -", b"{\"key\":\"a\",\"value\":\"1\"}\n\n{\"key\":\"b\"}\n");
-    wrong.is(4, "FAIL\n", "stdin, line 3: it has no \"value\" and no \"value_base64\"\n");
+    let reason = "stdin, line 3: it has no \"value\" and no \"value_base64\". Imported before this line: 1 key. \
+                  Correct the file, and import it again\n";
+    wrong.is(4, "FAIL\n", reason);
+    cluster.run("get a").is(0, "OK 1\n", "");
     let cut = cluster
         .run_with_stdin("import -", b"{\"dkvs_export\":1,\"ring\":\"\"}\n{\"key\":\"c\",\"value\":\"1\"}\n");
     assert_eq!((cut.code, cut.text()), (4, "FAIL\n"), "{cut:?}");

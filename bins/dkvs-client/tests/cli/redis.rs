@@ -20,13 +20,16 @@ struct Redis {
 impl Redis {
     /// `None` if this machine has no Redis.
     fn start(test: &str) -> Option<Self> {
+        Self::start_with(test, &[])
+    }
+
+    fn start_with(test: &str, options: &[&str]) -> Option<Self> {
         if Command::new("redis-server").arg("--version").output().is_err() {
             skip(test, "there is no program named redis-server");
             return None;
         }
         let directory = TempDir::new().expect("a directory");
-        let port =
-            TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port").port();
+        let port = free_port();
         let mut server = Command::new("redis-server");
         server.current_dir(directory.path()).args([
             "--bind",
@@ -36,7 +39,7 @@ impl Redis {
             "--requirepass",
             "secret",
         ]);
-        server.args(["--port", &port.to_string()]).stdout(Stdio::null());
+        server.args(["--port", &port.to_string()]).args(options).stdout(Stdio::null());
         let redis = Self { process: server.spawn().expect("Redis to start"), port, _directory: directory };
         let begun = Instant::now();
         while redis.ask("PING") != "PONG\n" {
@@ -55,6 +58,10 @@ impl Redis {
     fn url(&self, database: u32) -> String {
         format!("redis://:secret@127.0.0.1:{}/{database}", self.port)
     }
+}
+
+fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port").port()
 }
 
 impl Drop for Redis {
@@ -110,4 +117,50 @@ fn a_redis_that_refuses_says_why() {
     drop(redis);
     let gone = cluster.run(&format!("import redis://127.0.0.1:{port}"));
     assert!(gone.code == 4 && gone.stderr.contains("/0: cannot connect: Connection refused"), "{gone:?}");
+}
+
+#[test]
+fn an_error_of_redis_is_no_deleted_key() {
+    let Some(redis) = Redis::start("an_error_of_redis_is_no_deleted_key") else { return };
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    redis.ask("SET color green");
+    for command in ["get", "strlen", "pttl"] {
+        assert_eq!(redis.ask(&format!("ACL SETUSER ann on >pass ~* +@all -{command}")), "OK\n");
+        let ran = cluster.run(&format!("import redis://ann:pass@127.0.0.1:{}", redis.port));
+        assert!(ran.code == 4 && ran.stderr.contains("cannot read the key color: NOPERM"), "{ran:?}");
+    }
+}
+
+#[test]
+fn one_node_of_a_redis_cluster_stands_for_all_masters() {
+    let node = || {
+        let bus = free_port().to_string();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
+        Some((
+            Redis::start_with("one_node_of_a_redis_cluster_stands_for_all_masters", &options)?,
+            bus.clone(),
+        ))
+    };
+    let (Some((first, _)), Some((second, bus))) = (node(), node()) else { return };
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    let fails = |url: &str, part: &str| {
+        let ran = cluster.run(&format!("import {url}"));
+        assert!(ran.code == 4 && ran.stderr.contains(part), "{ran:?}");
+    };
+    first.ask("CLUSTER ADDSLOTSRANGE 0 8191");
+    fails(&first.url(0), "have 8192 of 16384 slots");
+    second.ask("CLUSTER ADDSLOTSRANGE 8192 16383");
+    first.ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", second.port));
+    let begun = Instant::now();
+    // The slots of these keys are 3300 and 15495.
+    while first.ask("SET b 1") != "OK\n" || second.ask("SET a 2") != "OK\n" {
+        assert!(begun.elapsed() < DEADLINE, "the nodes do not form a cluster");
+    }
+    let ran = cluster.run(&format!("import {}", first.url(0)));
+    assert!(ran.text().starts_with("OK 2 keys") && ran.stderr.contains("deletes nothing"), "{ran:?}");
+
+    first.ask("ACL SETUSER ann on >pass ~* +@all -cluster -info");
+    fails(&format!("redis://ann:pass@127.0.0.1:{}", first.port), "one node of a Redis Cluster");
+    second.ask(&format!("CLUSTER SETSLOT 15495 MIGRATING {}", first.ask("CLUSTER MYID").trim()));
+    fails(&first.url(0), "slots of this Redis Cluster are moving");
 }
