@@ -31,6 +31,12 @@ const SIZE_DEFAULT: (u16, u16) = (80, 24);
 
 const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t turn    r reverse";
 
+/// The columns of numbers, which are aligned to the right.
+const NUMBERS: [&str; 7] = ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TURN"];
+
+/// The columns that a narrow terminal does without, the least important first.
+const OPTIONAL: [&str; 7] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TURN", "HINTS"];
+
 /// A column of the table, by which the rows can be sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
@@ -177,11 +183,13 @@ impl View {
     }
 
     /// The lines of the screen. Lines that do not fit are left out, the table's last rows first.
-    fn lines(&self, height: usize) -> Vec<(Look, String)> {
+    fn lines(&self, width: usize, height: usize) -> Vec<(Look, String)> {
         let up = self.rows.iter().filter(|row| row.status.is_some()).count();
         let summary = format!("{up} of {} servers up", self.rows.len());
         let mut lines = vec![(if up == self.rows.len() { Look::Good } else { Look::Bad }, summary)];
-        lines.extend(self.change.iter().map(|change| (Look::Plain, change.clone())));
+        lines.extend(
+            self.change.iter().flat_map(|change| wrapped(change, width)).map(|line| (Look::Plain, line)),
+        );
         lines.push((Look::Plain, String::new()));
         let heading = [
             "SERVER",
@@ -201,15 +209,47 @@ impl View {
         table.extend(rows.iter().map(|row| row.cells()));
         let looks = rows.iter().map(|row| if row.state() == "up" { Look::Plain } else { Look::Bad });
         let looks = std::iter::once(Look::Heading).chain(looks);
+        let problems: Vec<String> =
+            self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
         // A line for the help, one above it, and the problems.
-        let room = height.saturating_sub(lines.len() + 2 + self.problems.len().min(height / 3)).max(2);
-        lines.extend(looks.zip(crate::output::aligned(&table, &[3, 4, 5, 6, 8, 9, 10])).take(room));
+        let room = height.saturating_sub(lines.len() + 2 + problems.len().min(height / 3)).max(2);
+        lines.extend(looks.zip(fitted(table, width)).take(room));
         lines.push((Look::Plain, String::new()));
-        lines.extend(self.problems.iter().map(|problem| (Look::Bad, problem.clone())));
+        lines.extend(problems.into_iter().map(|line| (Look::Bad, line)));
         lines.truncate(height.saturating_sub(1));
         lines.push((Look::Plain, HELP.to_owned()));
         lines
     }
+}
+
+/// Aligns a table whose first row is the heading. Leaves out whole columns to fit, because half a number misleads.
+fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
+    let mut optional = OPTIONAL.iter();
+    loop {
+        let numbers: Vec<usize> =
+            (0..table[0].len()).filter(|&at| NUMBERS.contains(&&*table[0][at])).collect();
+        let lines: Vec<String> = crate::output::aligned(&table, &numbers).collect();
+        let fits = lines.iter().all(|line| line.chars().count() <= width);
+        let column = optional.next().and_then(|name| table[0].iter().position(|heading| heading == name));
+        let (false, Some(column)) = (fits, column) else { return lines };
+        for row in table.iter_mut().filter(|row| column < row.len()) {
+            row.remove(column);
+        }
+    }
+}
+
+/// Breaks a text into lines between its words. It may quote a server, so control characters are escaped.
+fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in crate::printable::one_line(text).split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
+                line.extend([" ", word])
+            }
+            Some(_) | None => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 impl Row {
@@ -280,7 +320,9 @@ impl Screen {
         let (width, height) = size.unwrap_or(SIZE_DEFAULT);
         let mut frame = Vec::new();
         let empty = std::iter::repeat((Look::Plain, String::new()));
-        for (line, (look, text)) in (0..height).zip(view.lines(height.into()).into_iter().chain(empty)) {
+        for (line, (look, text)) in
+            (0..height).zip(view.lines(width.into(), height.into()).into_iter().chain(empty))
+        {
             let text: String = text.chars().take(width.into()).collect();
             queue!(frame, cursor::MoveTo(0, line), Clear(ClearType::CurrentLine))?;
             match look {
@@ -306,5 +348,23 @@ impl Drop for Screen {
         // The terminal may be gone.
         let _is_restored = crossterm::execute!(io::stdout(), cursor::Show, LeaveAlternateScreen);
         let _is_restored = disable_raw_mode();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_narrow_terminal_loses_whole_columns_and_no_words() {
+        let mut view = View::new();
+        view.rows.push(Row::new("192.168.100.100:12345".into(), None, None));
+        view.problems.push("many words ".repeat(10) + "end");
+        let lines = |width| view.lines(width, 24).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
+        let narrow = lines(80);
+        assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");
+        assert!(narrow[2].ends_with("TURN") && !narrow[2].contains("COPIED"), "{narrow:#?}");
+        assert!(narrow.iter().any(|line| line.ends_with("words end")), "{narrow:#?}");
+        assert!(lines(200)[2].contains("COPIED"));
     }
 }

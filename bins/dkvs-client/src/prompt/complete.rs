@@ -57,14 +57,15 @@ impl Completion {
     /// The texts that may stand in the place of the last word.
     fn candidates(&self, before: &[String], word: &str) -> Vec<String> {
         let starting = |texts: Vec<String>| texts.into_iter().filter(|text| text.starts_with(word)).collect();
-        let Some(place) = self.operation(before) else {
+        let Some(place) = operation(&self.command, before) else {
             if let Some(option) = before.last().and_then(|last| taking_value(&self.command, last)) {
                 return self.values(option, word);
             }
             if word.starts_with('-') {
                 return starting(options(&self.command));
             }
-            return starting(self.command.get_subcommands().map(|op| op.get_name().to_owned()).collect());
+            let names = self.command.get_subcommands().map(|op| op.get_name().to_owned());
+            return names.filter(|name| name.starts_with(&word.to_ascii_lowercase())).collect();
         };
         let Some(mut op) = self.command.find_subcommand(&before[place]) else { return Vec::new() };
         let mut after = &before[place + 1..];
@@ -88,15 +89,6 @@ impl Completion {
             Some(argument) => self.values(argument, word),
             None => Vec::new(),
         }
-    }
-
-    /// The place of the operation among the words.
-    fn operation(&self, words: &[String]) -> Option<usize> {
-        let mut place = 0;
-        while words.get(place)?.starts_with('-') {
-            place += if taking_value(&self.command, &words[place]).is_some() { 2 } else { 1 };
-        }
-        Some(place)
     }
 
     fn values(&self, argument: &Arg, word: &str) -> Vec<String> {
@@ -124,7 +116,9 @@ impl Completion {
             while let Some(from) = next.filter(|_| found.len() < KEYS_MAX) {
                 let Ok(page) = cluster.client.keys(from, PAGE_RECORDS).await else { return };
                 let texts = page.keys.iter().filter_map(|key| std::str::from_utf8(key).ok());
-                found.extend(texts.filter(|key| key.starts_with(prefix)).map(str::to_owned));
+                found.extend(
+                    texts.filter(|key| key.starts_with(prefix) && can_be_typed(key)).map(str::to_owned),
+                );
                 next = page.next;
             }
         };
@@ -134,6 +128,30 @@ impl Completion {
         found.truncate(KEYS_MAX);
         found
     }
+}
+
+/// The place of the operation among the words.
+fn operation(command: &Command, words: &[String]) -> Option<usize> {
+    let mut place = 0;
+    while words.get(place)?.starts_with('-') {
+        place += if taking_value(command, &words[place]).is_some() { 2 } else { 1 };
+    }
+    Some(place)
+}
+
+/// Writes the names of operations in lower case, because users of Redis type `GET`. Keys and values keep their case.
+pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
+    while let Some(place) = operation(command, words) {
+        let name = words[place].to_ascii_lowercase();
+        let Some(op) = command.find_subcommand(&name) else { return };
+        words[place] = name;
+        (command, words) = (op, &mut words[place + 1..]);
+    }
+}
+
+/// A terminal would obey control characters, and the line editor prints candidates as they are.
+fn can_be_typed(text: &str) -> bool {
+    !text.contains(char::is_control)
 }
 
 /// The option with this name, if a value follows it as the next word.
@@ -173,7 +191,7 @@ fn files(start: &str) -> Vec<String> {
         return Vec::new();
     };
     let path = |entry: std::fs::DirEntry| {
-        let file = entry.file_name().into_string().ok()?;
+        let file = entry.file_name().into_string().ok().filter(|file| can_be_typed(file))?;
         let is_wanted = file.starts_with(name) && (!file.starts_with('.') || name.starts_with('.'));
         let slash = if entry.path().is_dir() { "/" } else { "" };
         is_wanted.then(|| format!("{directory}{file}{slash}"))
@@ -193,7 +211,8 @@ impl Completer for Completion {
             open_quote.is_none() && before.ends_with(char::is_whitespace) && !before.ends_with("\\ ");
         let last = if is_new_word { None } else { words.pop() };
         let (start, word) = last.map_or((cursor, String::new()), |word| (word.start, word.text));
-        let before: Vec<String> = words.into_iter().map(|word| word.text).collect();
+        let mut before: Vec<String> = words.into_iter().map(|word| word.text).collect();
+        lower_operation(&self.command, &mut before);
         let candidates = self.candidates(&before, &word);
         // The only candidate is complete, and a space begins the next word. A directory goes on.
         let end = if candidates.len() == 1 && !candidates[0].ends_with('/') { " " } else { "" };

@@ -17,7 +17,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 
-use self::complete::Completion;
+use self::complete::{Completion, lower_operation};
 use self::words::Line;
 use crate::args::{Args, Common};
 use crate::failure::{Exit, Failure};
@@ -129,13 +129,18 @@ impl Typed {
         let mut words = words.into_iter().map(|word| word.text).peekable();
         // Examples in the documentation begin with the program's name.
         words.next_if(|word| word == PROGRAM);
-        match words.peek().map(String::as_str) {
+        let mut words: Vec<String> = words.collect();
+        match words.first().map(|word| word.to_ascii_lowercase()).as_deref() {
             None => return Self::Nothing,
             Some("quit" | "exit") => return Self::Quit,
             Some(_) => {}
         }
+        let mut command = crate::args::command();
+        command.build();
+        lower_operation(&command, &mut words);
         let program = std::iter::once(PROGRAM.into());
-        match Args::read(program.chain(options.iter().cloned()).chain(words.map(OsString::from))) {
+        match Args::read(program.chain(options.iter().cloned()).chain(words.into_iter().map(OsString::from)))
+        {
             Ok(args) => Self::Command(args.into()),
             Err(not_run) => {
                 help_or_usage(&not_run);

@@ -103,6 +103,8 @@ fn the_prompt_runs_operations_until_ctrl_d() {
         ("put 'my key' \"a \\\"b\\\"\"", "OK\r\n"),
         ("get my\\ key", "OK a \"b\"\r\n"),
         ("dkvs-client find --json 'my key' 'my key'", "{\"ok\":true,\"index\":0}\r\n"),
+        ("GET 'my key'", "OK a \"b\"\r\n"),
+        ("-n 3 Get 'MY KEY'", "not found\r\n"),
         ("get nothing", "not found\r\n"),
         ("nonsense", "error: unrecognized subcommand 'nonsense'"),
         ("get 'open", "a quotation mark is not closed: '\r\n"),
@@ -126,6 +128,9 @@ fn the_prompt_runs_operations_until_ctrl_d() {
 fn the_prompt_completes_operations_options_keys_and_files() {
     let cluster = Cluster::start();
     cluster.run_args(["put", "long name", "green"]).is(0, "OK\n", "");
+    // With these two among the candidates, Tab would complete nothing.
+    cluster.run_args(["put", "long\x1b[2J", "red"]).is(0, "OK\n", "");
+    cluster.file("val\x1b[2J", b"");
     cluster.file("value.txt", b"from a file");
     let test = "the_prompt_completes_operations_options_keys_and_files";
     let Some(mut terminal) = Terminal::start(test, &cluster, "--raw") else { return };
