@@ -3,7 +3,7 @@
 //! A connection without progress is closed, whether its client sends no request, stops in the middle of one, or
 //! does not read the answer. Hyper has a limit only for the head of a request.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -46,6 +47,10 @@ const CLOSE_TIME_MAX: Duration = Duration::from_millis(500);
 /// The pause after a failure to accept. Usually the process has run out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Finds clients whose machines are gone.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
+
 /// The address that a request comes from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller(IpAddr);
@@ -68,12 +73,20 @@ pub(crate) async fn serve(
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let (stream, caller) = match accepted {
             Ok((stream, from)) => (stream, Caller(from.ip())),
+            // A load balancer's health check resets its connection. That says nothing about the next one.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) =>
+            {
+                continue;
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection; trying again");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
+        // This fails only if the connection has ended, which its first read shows.
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         match Gauge::try_hold(connections.clone(), 1) {
             Some(place) => {
                 let (tls, router, stop) = (tls.clone(), router.clone(), stop.clone());

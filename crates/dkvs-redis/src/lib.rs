@@ -33,11 +33,13 @@ mod time;
 pub use door::Config;
 pub use metrics::Metrics;
 
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, Socket};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
@@ -52,6 +54,10 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause after a connection could not be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Finds clients whose machines are gone, and keeps idle connections in the tables of NATs and load balancers.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(20));
 
 /// Time that commands have to end after a stop.
 const STOP_GRACE: Duration = Duration::from_secs(2);
@@ -69,11 +75,16 @@ pub async fn serve<S: Socket>(
     let mut key_changes = door.config.credentials.changes();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted.and_then(|(stream, _)| open(&door, stream)) {
-                Ok((stream, Some(session))) => {
-                    connections.spawn(connection::serve(stream, session, stop.clone()));
-                }
-                Ok((stream, None)) => refuse(stream),
+            accepted = listener.accept() => match accepted {
+                Ok((stream, address)) => match open(&door, &stream, address) {
+                    Ok(Some(session)) => {
+                        connections.spawn(connection::serve(stream, session, stop.clone()));
+                    }
+                    Ok(None) => refuse(stream),
+                    Err(error) => tracing::debug!(client = %address, %error, "a Redis client has left at once"),
+                },
+                // A load balancer's health check resets its connection. That says nothing about the next one.
+                Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a Redis client");
                     sleep(ACCEPT_PAUSE).await;
@@ -91,11 +102,11 @@ pub async fn serve<S: Socket>(
 }
 
 /// Adds a connection. There is no session if there are too many.
-fn open(door: &Arc<Door>, stream: TcpStream) -> io::Result<(TcpStream, Option<Session>)> {
+fn open(door: &Arc<Door>, stream: &TcpStream, address: SocketAddr) -> io::Result<Option<Session>> {
     stream.set_nodelay(true)?;
-    let (address, local) = (stream.peer_addr()?, stream.local_addr()?);
-    let client = door.clients.add(address, local, door.config.connections_max);
-    Ok((stream, client.map(|client| Session::new(client, door.clone()))))
+    SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE)?;
+    let client = door.clients.add(address, stream.local_addr()?, door.config.connections_max);
+    Ok(client.map(|client| Session::new(client, door.clone())))
 }
 
 /// Tells the client why, and closes the connection before the next one is accepted: it counts against no limit.

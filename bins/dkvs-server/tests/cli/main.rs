@@ -9,6 +9,8 @@ mod check;
 #[cfg(target_os = "linux")]
 mod descriptors;
 mod files;
+#[cfg(target_os = "linux")]
+mod load_balancer;
 mod local_cluster;
 mod one_server;
 mod security;
