@@ -111,6 +111,33 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
 }
 
 #[test]
+fn a_condition_or_a_range_is_honoured_or_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
+    let door = doors[0];
+    assert_eq!(put(door, "/v1/keys/k", b"kept").status, 204);
+    let cases = [
+        (("If-Match", "\"tag\""), 412),
+        (("If-Match", "*"), 200),
+        (("If-None-Match", "\"tag\""), 200),
+        (("If-None-Match", "*"), 304),
+        (("If-Unmodified-Since", "Sat, 01 Jan 2000 00:00:00 GMT"), 200),
+        (("Content-Range", "bytes 1-1/4"), 200),
+        (("Range", "bytes=1-1"), 200),
+    ];
+    for (header, status_of_get) in cases {
+        for (request, body) in [("PUT /v1/keys/k", &b"x"[..]), ("DELETE /v1/keys/k", b"")] {
+            let answer = http(door, request, &[header], body);
+            assert_eq!(answer.status, 400, "{request} with {header:?}");
+            assert!(answer.json()["error"].as_str().unwrap().starts_with(header.0), "{answer:?}");
+        }
+        assert_eq!(http(door, "GET /v1/keys/k", &[header], b"").status, status_of_get, "{header:?}");
+        assert_eq!(http(door, "GET /v1/keys/none", &[header], b"").status, 404, "{header:?}");
+    }
+    assert_eq!(get(door, "/v1/keys/k").body, b"kept");
+}
+
+#[test]
 fn a_door_behind_a_proxy_accepts_the_names_that_it_is_told() {
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, doors) = fleet_with_doors(directory.path(), "http_hosts = [\"kv.example.org\"]");

@@ -7,6 +7,9 @@
 //!   204 written                202 nobody knows whether it was written
 //!   400, 409, 413 change the request                            503 nothing was written, try again
 //! ```
+//!
+//! Values have no entity tags, and a quorum cannot compare and set. So a get evaluates its preconditions as RFC 9110
+//! says for a resource without tags, and a conditional or partial write is refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dkvs::{Context, Got, Operation, Put, check_key};
@@ -89,9 +92,10 @@ pub(crate) async fn get(
     State(door): State<Arc<Door>>,
     uri: Uri,
     query: Result<Query<Reading>, QueryRejection>,
+    headers: HeaderMap,
 ) -> Response {
     let start = Instant::now();
-    let done = try_get(&door, &uri, query).await;
+    let done = try_get(&door, &uri, query, &headers).await;
     answered(&door, Operation::Get, start, done)
 }
 
@@ -99,6 +103,7 @@ async fn try_get(
     door: &Door,
     uri: &Uri,
     query: Result<Query<Reading>, QueryRejection>,
+    headers: &HeaderMap,
 ) -> Result<Early, Early> {
     let (key, settings) = (key(uri)?, settings(query)?);
     let mut get = door.client.get(key);
@@ -114,6 +119,14 @@ async fn try_get(
     let got = get.await.map_err(|failure| error(&failure))?;
     let value = if settings.latest.is_some() { Ok(got.latest()) } else { got.value() };
     let (outcome, mut answer) = match value {
+        Ok(Some(_)) if is_any(headers, header::IF_MATCH) == Some(false) => refused(
+            StatusCode::PRECONDITION_FAILED,
+            "usage",
+            "If-Match names an entity tag, and values have none: leave it out",
+        ),
+        Ok(Some(_)) if is_any(headers, header::IF_NONE_MATCH) == Some(true) => {
+            (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
+        }
         Ok(Some(value)) => {
             let Some(value) = Value::new(value.clone(), &door.value_bytes) else { return Err(no_room()) };
             let kind = HeaderValue::from_static("application/octet-stream");
@@ -124,6 +137,11 @@ async fn try_get(
     };
     add_context(&mut answer, got.context());
     Ok((outcome, answer))
+}
+
+/// Whether a precondition is `*`, which any value matches. `None` if the request does not have it.
+fn is_any(headers: &HeaderMap, precondition: HeaderName) -> Option<bool> {
+    headers.get(precondition).map(|tags| tags == "*")
 }
 
 /// All siblings, as `dkvs-client --json` shows them.
@@ -173,6 +191,7 @@ async fn try_put(
 ) -> Result<Early, Early> {
     let (head, body) = request.into_parts();
     let (key, settings) = (key(&head.uri)?, settings(query)?);
+    check_unconditional(&head.headers)?;
     let context = context(door, &key, &head.headers)?;
     let len_max = door.value_len_max;
     let announced = head.headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
@@ -219,6 +238,7 @@ async fn try_delete(
     if settings.ttl.is_some() {
         return Err(usage("a deletion does not expire: leave out ttl"));
     }
+    check_unconditional(headers)?;
     let context = context(door, &key, headers)?;
     write(door.client.delete(key), &settings, context).await
 }
@@ -240,6 +260,24 @@ async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Re
     let mut answer = StatusCode::NO_CONTENT.into_response();
     add_context(&mut answer, written.context());
     Ok((Outcome::Ok, answer))
+}
+
+/// Refuses a write that asks for a condition or a range. To ignore either would destroy a value that the client
+/// means to keep.
+fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
+    let has = |name: &&str| headers.contains_key(*name);
+    if let Some(name) = ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(has) {
+        return Err(usage(&format!(
+            "{name} is not supported for writes, because a quorum cannot compare and set; nothing was written. Send \
+             the DKVS-Context of a get instead: the write then replaces only the values of that get"
+        )));
+    }
+    if let Some(name) = ["Content-Range", "Range"].into_iter().find(has) {
+        return Err(usage(&format!(
+            "{name} is not supported for writes, because they replace the whole value; nothing was written"
+        )));
+    }
+    Ok(())
 }
 
 /// The context in the request. An empty one says that the client has seen no value; none at all, that the write
