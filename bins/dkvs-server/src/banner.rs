@@ -6,10 +6,14 @@ use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::mpsc;
+use std::thread;
 
 use dkvs_core::quorum::Quorum;
 use dkvs_core::servers::ServerName;
 use dkvs_storage::{Durability, Start};
+
+use crate::stderr;
 
 /// The contents of the banner.
 pub(crate) struct Banner {
@@ -74,9 +78,16 @@ impl Banner {
     }
 }
 
+/// Prints behind the log's lines. Stdout may be the same pipe as stderr, so this waits for no reader that has stalled.
 fn print(text: impl Display) {
-    let mut stdout = io::stdout().lock();
-    let _ = write!(stdout, "{text}").and_then(|()| stdout.flush());
+    stderr::flush();
+    let (text, (printing, printed)) = (text.to_string(), mpsc::channel::<()>());
+    let _ = thread::Builder::new().name("banner".into()).spawn(move || {
+        let mut stdout = io::stdout().lock();
+        let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+        drop(printing);
+    });
+    let _ = printed.recv_timeout(stderr::STALL_MAX);
 }
 
 impl Display for Banner {

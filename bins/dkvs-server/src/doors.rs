@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::listen;
 use crate::settings::Settings;
+use crate::stderr;
 
 /// The value of a setting that closes a door.
 const OFF: &str = "off";
@@ -64,7 +65,7 @@ struct Setup {
     credentials: Keys,
     tls: Option<Tls>,
     metrics: ServerMetrics,
-    /// The numbers of other doors.
+    /// The numbers of other doors, and of the log.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
     http_hosts: Vec<String>,
@@ -139,13 +140,17 @@ impl Ports {
         };
         let value_len_max = settings.config.value_len_max;
         let redis = redis_settings(settings, is_local);
+        let mut other_metrics: Vec<Arc<dyn Source>> = vec![Arc::new(stderr::Metrics)];
+        if has_redis {
+            other_metrics.push(redis.metrics.clone());
+        }
         let setup = Setup {
             servers: servers.join(","),
             client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
             credentials: settings.keys().clone(),
             tls: settings.tls.clone(),
             metrics,
-            other_metrics: has_redis.then(|| redis.metrics.clone() as Arc<dyn Source>).into_iter().collect(),
+            other_metrics,
             redis,
             http_hosts: settings.config.http_hosts.clone(),
             http_connections_max: settings.connections.http,

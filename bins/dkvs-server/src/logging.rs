@@ -10,11 +10,12 @@
 use std::env;
 use std::io::{self, IsTerminal};
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::{Config, LogFormat};
+use crate::stderr;
 
 const ENVIRONMENT: &str = "RUST_LOG";
 const LEVEL_DEFAULT: &str = "warn";
@@ -34,8 +35,9 @@ pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     }
     let filter = EnvFilter::try_new(with_quiet_engine(text))
         .map_err(|error| anyhow!("{source} is {text:?}: {error}"))?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
-    // A line that cannot be written is lost. Reporting the failure on stderr would fail as well, and panic.
+    stderr::start().context("cannot start to log")?;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| stderr::Queued);
+    // The subscriber would report its own errors past the queue, and block or panic there.
     let builder = builder.log_internal_errors(false);
     let started = match config.log_format {
         LogFormat::Human => builder.with_ansi(io::stderr().is_terminal()).try_init(),

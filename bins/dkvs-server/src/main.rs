@@ -29,6 +29,8 @@ mod descriptors;
 
 mod logging;
 
+mod stderr;
+
 mod local;
 
 mod join;
@@ -57,7 +59,6 @@ mod keygen;
 
 mod manual;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -94,14 +95,15 @@ fn main() -> ExitCode {
         Plan::Local(local) => run(&flags, Servers::Local(local)),
         Plan::Single(single) => run(&flags, Servers::Single(single)),
     };
-    match ended {
+    let status = match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // If stderr is closed, the exit status must do.
-            let _ = writeln!(std::io::stderr(), "error: {error:#}");
+            stderr::last_line(&format!("error: {error:#}"));
             ExitCode::FAILURE
         }
-    }
+    };
+    stderr::flush();
+    status
 }
 
 /// The servers to run.
@@ -161,7 +163,13 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
 fn end_at_any_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        // The report blocks if stderr is full.
+        let _ = std::thread::Builder::new().spawn(|| {
+            std::thread::sleep(2 * stderr::STALL_MAX);
+            std::process::abort();
+        });
         report(panic);
+        stderr::flush();
         // After a panic the state in memory may be wrong. It is safer to end: a restart loses nothing.
         std::process::abort();
     }));

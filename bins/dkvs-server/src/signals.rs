@@ -71,6 +71,7 @@ impl Signals {
         tokio::spawn(async move {
             while self.next().await != Asked::Stop {}
             tracing::warn!("stopped at once by a second signal; the next start will recover the data");
+            crate::stderr::flush();
             std::process::exit(STATUS_INTERRUPTED);
         });
     }

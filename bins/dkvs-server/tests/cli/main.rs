@@ -12,5 +12,6 @@ mod files;
 #[cfg(target_os = "linux")]
 mod load_balancer;
 mod local_cluster;
+mod log;
 mod one_server;
 mod security;
