@@ -20,6 +20,7 @@ mod lossy;
 mod placement;
 mod reaping;
 mod redis;
+mod redis_coalescing;
 mod redis_replies;
 mod releases;
 

@@ -1,8 +1,8 @@
 //! One connection: reads requests, runs them, and writes the replies.
 //!
-//! A client may send many requests without waiting. Those that have arrived are run side by side where nobody
-//! can tell the difference: reads of any keys, and writes of different keys. The others wait for each other
-//! ([`Access`]). The replies leave in the order of the requests, with one write for all that are ready.
+//! A client may send many requests without waiting. Those that have arrived are run side by side if they
+//! have different keys, or share a read or a write. The others wait for each other
+//! ([`Footprint`]). The replies leave in the order of the requests, with one write for all that are ready.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -25,10 +25,11 @@ use crate::clients::State;
 use crate::commands::{COMMANDS, checked, refused};
 use crate::door::{Door, ROOM_UNIT};
 use crate::failure::Failure;
+use crate::footprint::Footprint;
 use crate::protocol::{Decoder, ProtocolError, Reply, Version};
 use crate::queue::Queue;
 use crate::session::{Replies, Session};
-use crate::spec::{Access, Answer, Run, Running, Spec};
+use crate::spec::{Answer, Run, Running, Spec};
 
 /// Bytes to read at once.
 const READ_LEN: usize = 16 * 1024;
@@ -52,9 +53,6 @@ const VALUE_LEN_FIRST: usize = 256 * 1024;
 /// Time between two looks at the connection while `WAIT` waits.
 const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A command with more keys than this waits for all others, because comparing the keys would take too long.
-const KEYS_MAX: usize = 16;
-
 pub(crate) struct Connection {
     stream: Stream<TcpStream>,
     decoder: Decoder,
@@ -73,8 +71,7 @@ pub(crate) struct Connection {
 /// A command whose reply is not written yet.
 struct UnderWay {
     spec: &'static Spec,
-    access: Access,
-    arguments: Vec<Bytes>,
+    footprint: Footprint,
     running: Running,
     /// The time at which the command began, and began to wait for others.
     begun: Instant,
@@ -331,11 +328,12 @@ impl Connection {
         match spec.run {
             Run::Keys(access, start) => {
                 let begun = Instant::now();
-                self.make_way(spec, access, &arguments).await?;
+                let mut footprint = Footprint::new(spec, access, &arguments);
+                self.make_way(&mut footprint).await?;
                 let running = start(&self.session.keys, &arguments);
                 let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
                 let version = self.wants_reply().then_some(self.session.version);
-                self.under_way.push_back(UnderWay { spec, access, arguments, running, begun, version });
+                self.under_way.push_back(UnderWay { spec, footprint, running, begun, version });
                 Ok(())
             }
             Run::Session(run) => {
@@ -429,32 +427,15 @@ impl Connection {
     }
 
     /// Waits until a command can run beside those that are left.
-    async fn make_way(&mut self, spec: &Spec, access: Access, arguments: &[Bytes]) -> Result<(), End> {
+    async fn make_way(&mut self, footprint: &mut Footprint) -> Result<(), End> {
         let most = (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX);
-        while self.under_way.len() >= most
-            || self.under_way.iter().any(|other| other.excludes(spec, access, arguments))
-        {
-            self.retire().await?;
-        }
-        Ok(())
-    }
-}
-
-impl UnderWay {
-    /// Whether another command has to wait for this one.
-    fn excludes(&self, spec: &Spec, access: Access, arguments: &[Bytes]) -> bool {
-        match (self.access, access) {
-            (Access::Read, Access::Read) | (Access::Replace, Access::Replace) => false,
-            (Access::All, _) | (_, Access::All) => true,
-            (
-                Access::Read | Access::Replace | Access::Change,
-                Access::Read | Access::Replace | Access::Change,
-            ) => {
-                let mine = self.spec.places.keys(&self.arguments);
-                let theirs = spec.places.keys(arguments);
-                mine.clone().count().max(theirs.clone().count()) > KEYS_MAX
-                    || mine.into_iter().any(|key| theirs.clone().any(|other| other == key))
+        loop {
+            footprint.begin_in(self.session.keys.door.reads.generation());
+            let is_excluded = self.under_way.iter().any(|other| other.footprint.excludes(footprint));
+            if self.under_way.len() < most && !is_excluded {
+                return Ok(());
             }
+            self.retire().await?;
         }
     }
 }

@@ -67,9 +67,10 @@ pub(crate) struct Door {
 
 impl Door {
     pub(crate) fn new(store: Arc<dyn Store>, config: Config) -> Self {
+        let reads = Reads::new(store.clone());
         Self {
-            reads: Reads::new(store.clone()),
-            writes: Writes::new(store.clone()),
+            writes: Writes::new(store.clone(), reads.clone()),
+            reads,
             store,
             room: Arc::new(Semaphore::new(config.request_bytes_max / ROOM_UNIT)),
             config,

@@ -20,6 +20,7 @@ mod commands;
 mod connection;
 mod door;
 mod failure;
+mod footprint;
 mod gathered;
 mod glob;
 mod metrics;
@@ -63,6 +64,8 @@ const KEEPALIVE: TcpKeepalive =
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Serves Redis clients on `listener` until `stop` is cancelled. Then it answers the requests that have arrived.
+///
+/// Run it on a current-thread runtime: the order of a pipeline's reads relies on tasks taking turns.
 pub async fn serve<S: Socket>(
     listener: TcpListener,
     client: Client<S>,

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use dkvs::{Context, Got, Version as Found};
 use dkvs_net::Role;
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 
 use crate::clients::Client;
 use crate::door::Door;
 use crate::failure::Failure;
+use crate::gathered::{Edit, Updated};
 use crate::protocol::Version;
 use crate::store::{Change, Numbers};
 
@@ -83,7 +84,10 @@ impl Keys {
     /// under way when this returns.
     pub(crate) fn put(&self, change: Change) -> impl Future<Output = Result<Context, Failure>> + use<> {
         let key = change.key.clone();
-        let putting = if change.context.is_none() {
+        // A value that is too long must get its error, even if a later write would replace it.
+        let is_valid =
+            change.value.as_ref().is_none_or(|value| value.len() <= self.door.store.value_len_max());
+        let putting = if change.context.is_none() && is_valid {
             Either::Left(self.door.writes.put(change, self.numbers))
         } else {
             let putting = self.door.store.put(change, self.numbers);
@@ -96,12 +100,35 @@ impl Keys {
             Ok(written.context().clone())
         }
     }
+
+    /// Edits the value of a key, if it has one. `edit` gets the end of the value. The update is under way when this
+    /// returns.
+    pub(crate) fn update(
+        &self,
+        key: Bytes,
+        edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
+    ) -> BoxFuture<'static, Result<Arc<Updated>, Failure>> {
+        let updating = self.door.writes.update(key.clone(), self.numbers, Box::new(edit));
+        let unsettled = self.unsettled.clone();
+        Box::pin(async move {
+            let updated = updating.await?;
+            if let Some(acked) = updated.acked {
+                unsettled.add(key, acked);
+            }
+            Ok(updated)
+        })
+    }
 }
 
 /// The value that Redis clients see: the last write, if it is a value that has not expired.
 pub(crate) fn shown(got: &Got) -> Option<(&Bytes, &Found)> {
     let last = got.versions().first()?;
     last.value.as_ref().map(|value| (value, last))
+}
+
+/// The end of that value, in milliseconds since 1970; `None` if it has none.
+pub(crate) fn expires(got: &Got) -> Option<i64> {
+    got.versions().first()?.expires.map(|time| i64::try_from(time).unwrap_or(i64::MAX))
 }
 
 impl Unsettled {

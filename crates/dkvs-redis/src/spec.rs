@@ -59,7 +59,7 @@ pub(crate) enum Run {
 /// The order that a command needs among the commands of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It reads keys. It may run beside other reads.
+    /// It reads keys. It may run beside reads of other keys, and beside those that share its result.
     Read,
     /// It replaces keys without reading them. It may run beside others of its kind, because the last one wins.
     Replace,

@@ -41,6 +41,17 @@ pub(crate) enum Expiry {
     At(WallMs),
 }
 
+impl Expiry {
+    /// In milliseconds since 1970, for a value that is written now.
+    pub(crate) fn time(self) -> i64 {
+        let time = match self {
+            Self::After(ttl) => crate::time::in_future(ttl),
+            Self::At(time) => time,
+        };
+        i64::try_from(time).unwrap_or(i64::MAX)
+    }
+}
+
 impl Change {
     pub(crate) fn set(key: Bytes, value: Bytes) -> Self {
         Self { key, value: Some(value), expires: None, context: None, written: None }
@@ -62,6 +73,9 @@ pub(crate) trait Store: Send + Sync + 'static {
     fn get_many(&self, keys: Vec<Bytes>, numbers: Numbers) -> BoxFuture<'_, Vec<Option<Got>>>;
 
     fn put(&self, change: Change, numbers: Numbers) -> BoxFuture<'static, Result<Written, Error>>;
+
+    /// The longest value that [`Store::put`] takes.
+    fn value_len_max(&self) -> usize;
 
     /// The keys that Redis clients see.
     fn keys(&self, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>>;
@@ -145,6 +159,10 @@ impl<S: Socket> Store for Cluster<S> {
         } else {
             put.into_future()
         }
+    }
+
+    fn value_len_max(&self) -> usize {
+        self.client.value_len_max()
     }
 
     fn keys(&self, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>> {

@@ -209,6 +209,12 @@ impl<S: Socket> Client<S> {
         &self.inner.asked
     }
 
+    /// The longest value that this client writes, in bytes.
+    #[must_use]
+    pub fn value_len_max(&self) -> usize {
+        self.inner.config.value_len_max
+    }
+
     pub(crate) fn config(&self) -> &ClientConfig {
         &self.inner.config
     }

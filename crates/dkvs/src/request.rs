@@ -137,7 +137,11 @@ impl Got {
             };
             Version { value, written, expires }
         };
-        let versions: Vec<Version> = done.values.into_iter().map(version).collect();
+        let mut versions: Vec<Version> = done.values.into_iter().map(version).collect();
+        // Clients that write a value again at the same time, with its old timestamp, leave copies of one write.
+        versions.dedup_by(|copy, first| {
+            copy.written == first.written && copy.value.is_some() && copy.value == first.value
+        });
         let shown = versions.iter().filter(|version| !version.has_expired());
         Self {
             siblings: shown.map(|version| version.value.clone()).collect(),
@@ -287,7 +291,8 @@ impl<S: Socket> Put<S> {
     }
 
     /// Keeps the time of a value that was [read](Got::versions) and is written again, for example to expire
-    /// later. Otherwise it would look newer than a write that came in between, and hide it.
+    /// later. Otherwise it would look newer than a write that came in between, and hide it. Gets
+    /// show siblings with the same time and the same value as one.
     pub fn written(mut self, time: Hlc) -> Self {
         self.written = Some(time);
         self

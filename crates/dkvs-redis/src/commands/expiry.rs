@@ -4,18 +4,15 @@
 //! time of writing. So a session that is refreshed while its user logs out stays deleted, and a new value that
 //! comes in between is not replaced by the old one.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use dkvs::{EXPIRES_MAX, Got};
+use dkvs::EXPIRES_MAX;
 
 use super::options::{End, Options, Unit, is};
-use super::start;
 use crate::failure::Failure;
+use crate::gathered::Edit;
 use crate::protocol::{Reply, integer};
-use crate::session::{Keys, shown};
-use crate::spec::{Answer, Running};
-use crate::store::Change;
+use crate::session::{Keys, expires, shown};
+use crate::spec::Running;
 use crate::time;
 
 /// The reply for a key without a value.
@@ -56,11 +53,6 @@ fn left(end: i64) -> i64 {
     (end - time::now()).max(0)
 }
 
-/// The end of a value, in milliseconds since 1970; `None` if it has none.
-fn expires(got: &Got) -> Option<i64> {
-    got.versions().first()?.expires.map(|time| i64::try_from(time).unwrap_or(i64::MAX))
-}
-
 fn end_of(keys: &Keys, arguments: &[Bytes], reply: fn(i64) -> i64) -> Result<Running, Failure> {
     let got = keys.get(&arguments[1]);
     Ok(Box::pin(async move {
@@ -94,16 +86,30 @@ fn change_end(keys: &Keys, arguments: &[Bytes], unit: Unit, command: &str) -> Re
     let conditions = Conditions::read(&arguments[3..])?;
     let number = integer(&arguments[2]).ok_or(Failure::NO_INTEGER)?;
     let time = unit.time(number).ok_or_else(|| Failure::expire_time(command))?;
-    let (keys, key) = (keys.clone(), arguments[1].clone());
-    let latest = i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX);
-    start(async move {
-        let got = keys.get(&key).await?;
-        if shown(&got).is_none() || !conditions.allow(expires(&got), time.min(latest)) {
-            return Ok(Reply::Integer(0));
-        }
-        write_again(&keys, key, &got, Some(unit.end(number, time))).await?;
-        Ok(Reply::Integer(1))
-    })
+    let edit = edit(unit.end(number, time));
+    let time = time.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
+    count_edit(keys, &arguments[1], move |end| if conditions.allow(end, time) { edit } else { Edit::Keep })
+}
+
+/// Replies 1 if the value was edited, and otherwise 0.
+fn count_edit(
+    keys: &Keys,
+    key: &Bytes,
+    edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
+) -> Result<Running, Failure> {
+    let updated = keys.update(key.clone(), edit);
+    Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
+}
+
+fn edit(end: End) -> Edit {
+    match end {
+        End::Later(expiry) => Edit::Expire(Some(expiry)),
+        End::Passed => Edit::ExpireNow,
+    }
+}
+
+fn remove_end(end: Option<i64>) -> Edit {
+    end.map_or(Edit::Keep, |_| Edit::Expire(None))
 }
 
 impl Conditions {
@@ -144,46 +150,26 @@ impl Conditions {
 
 /// `PERSIST key`
 pub(super) fn persist(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (keys, key) = (keys.clone(), arguments[1].clone());
-    start(async move {
-        let got = keys.get(&key).await?;
-        if shown(&got).is_none() || expires(&got).is_none() {
-            return Ok(Reply::Integer(0));
-        }
-        write_again(&keys, key, &got, None).await?;
-        Ok(Reply::Integer(1))
-    })
+    count_edit(keys, &arguments[1], remove_end)
 }
 
 /// `GETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST]`
 pub(super) fn getex(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let options = Options::of_get(&arguments[2..])?;
-    let (keys, key) = (keys.clone(), arguments[1].clone());
-    start(async move { getex_of(&keys, key, &options).await })
-}
-
-async fn getex_of(keys: &Keys, key: Bytes, options: &Options) -> Answer {
-    let got: Arc<Got> = keys.get(&key).await?;
-    let Some((value, _)) = shown(&got) else { return Ok(Reply::Null) };
-    // Like Redis, look at the time only if there is a value.
-    let end = options.end("getex")?;
-    if end.is_some() || (options.persist && expires(&got).is_some()) {
-        write_again(keys, key, &got, end).await?;
-    }
-    Ok(Reply::Bulk(value.clone()))
-}
-
-/// Writes the value that was read with another end, or deletes it if that has passed.
-async fn write_again(keys: &Keys, key: Bytes, got: &Got, end: Option<End>) -> Result<(), Failure> {
-    let Some((value, version)) = shown(got) else { return Ok(()) };
-    let again = Change { written: Some(version.written), ..Change::set(key.clone(), value.clone()) };
-    let change = match end {
-        None => again,
-        Some(End::Later(expiry)) => Change { expires: Some(expiry), ..again },
-        Some(End::Passed) => Change::delete(key),
+    let (key, end) = (arguments[1].clone(), options.end("getex"));
+    let updated = match end {
+        Ok(Some(end)) => keys.update(key, move |_| edit(end)),
+        Ok(None) if options.persist => keys.update(key, remove_end),
+        Ok(None) | Err(_) => keys.update(key, |_| Edit::Keep),
     };
-    keys.put(Change { context: Some(got.context().clone()), ..change }).await?;
-    Ok(())
+    Ok(Box::pin(async move {
+        let updated = updated.await?;
+        let Some((value, _)) = updated.found.as_ref().and_then(|got| shown(got)) else {
+            return Ok(Reply::Null);
+        };
+        // Like Redis, look at the time only if there is a value.
+        end.map(|_| Reply::Bulk(value.clone()))
+    }))
 }
 
 #[cfg(test)]

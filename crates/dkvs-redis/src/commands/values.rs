@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use super::options::{End, Options, Unit, end, is};
 use super::{all_written, each, start};
 use crate::failure::Failure;
+use crate::gathered::Edit;
 use crate::protocol::{BULK_LEN_MAX, Reply, integer};
 use crate::session::{Keys, shown};
 use crate::spec::{Answer, Running};
@@ -117,11 +118,12 @@ fn read(
 pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let (keys, names) = (keys.clone(), arguments[1..].to_vec());
     start(async move {
+        let Distinct { names, counts, places } = Distinct::of(names);
         let (mut values, mut len) = (Vec::with_capacity(names.len()), 0);
         let mut reads = stream::iter(names).map(|name| keys.get(&name)).buffered(super::BESIDE_MAX);
         while let Some(got) = reads.next().await {
             let value = shown(&*got?).map(|(value, _)| value.clone());
-            len += value.as_ref().map_or(0, Bytes::len);
+            len += value.as_ref().map_or(0, Bytes::len) * counts[values.len()];
             values.push(value.map_or(Reply::Null, Reply::Bulk));
             if len > VALUES_LEN_MAX {
                 let max = VALUES_LEN_MAX;
@@ -130,20 +132,46 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
                 )));
             }
         }
-        Ok(Reply::Array(values))
+        Ok(Reply::Array(places.into_iter().map(|place| values[place].clone()).collect()))
     })
+}
+
+/// The keys of a command, each once. Two reads of one key could find different values.
+struct Distinct {
+    names: Vec<Bytes>,
+    /// How often the command has each of the names.
+    counts: Vec<usize>,
+    /// For each key of the command, its place among the names.
+    places: Vec<usize>,
+}
+
+impl Distinct {
+    fn of(keys: Vec<Bytes>) -> Self {
+        let (mut names, mut counts, mut known) = (Vec::new(), Vec::new(), HashMap::with_capacity(keys.len()));
+        let place = |key| {
+            let place = *known.entry(key).or_insert_with(|| {
+                names.push(Bytes::clone(key));
+                counts.push(0);
+                names.len() - 1
+            });
+            counts[place] += 1;
+            place
+        };
+        let places = keys.iter().map(place).collect();
+        Self { names, counts, places }
+    }
 }
 
 /// `EXISTS key [key …]` and `TOUCH key [key …]`: a key counts each time that it is named.
 pub(super) fn exists(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let (keys, names) = (keys.clone(), arguments[1..].to_vec());
     start(async move {
-        let found = each(names, |name| {
+        let Distinct { names, counts, .. } = Distinct::of(names);
+        let found = each(names.into_iter().zip(counts), |(name, count)| {
             let got = keys.get(&name);
-            async move { Ok(shown(&*got.await?).is_some()) }
+            async move { Ok(shown(&*got.await?).map_or(0, |_| count)) }
         });
-        let found: Vec<bool> = found.await.into_iter().collect::<Result<_, _>>()?;
-        Ok(Reply::count(found.into_iter().filter(|exists| *exists).count()))
+        found.await.into_iter().sum::<Result<_, _>>().map(Reply::count)
     })
 }
 
@@ -155,14 +183,8 @@ pub(super) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> 
     check_keys(&names)?;
     start(async move {
         let delete = |name: Bytes| {
-            let keys = keys.clone();
-            async move {
-                let exists = shown(&*keys.get(&name).await?).is_some();
-                if exists {
-                    keys.put(Change::delete(name)).await?;
-                }
-                Ok(exists)
-            }
+            let updated = keys.update(name, |_| Edit::Delete);
+            async move { Ok(updated.await?.acked.is_some()) }
         };
         let deleted = all_written(each(names, delete).await)?;
         Ok(Reply::count(deleted.into_iter().filter(|existed| *existed).count()))

@@ -3,6 +3,7 @@
 //! A group takes no more reads once it has left. So each read sees every write that was acknowledged before it.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ pub(crate) struct Reads {
     store: Arc<dyn Store>,
     /// The groups that have not left yet.
     open: Mutex<Vec<Group>>,
+    generation: AtomicU64,
 }
 
 struct Group {
@@ -30,7 +32,12 @@ struct Group {
 
 impl Reads {
     pub(crate) fn new(store: Arc<dyn Store>) -> Arc<Self> {
-        Arc::new(Self { store, open: Mutex::default() })
+        Arc::new(Self { store, open: Mutex::default(), generation: AtomicU64::new(0) })
+    }
+
+    /// Changes when a group is full or leaves. Reads of a key that begin in one generation get the same result.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Reads a key. The read is under way when this returns, whether or not anybody polls the future.
@@ -51,6 +58,9 @@ impl Reads {
         });
         let (reader, got) = oneshot::channel();
         open[group].readers.entry(key.clone()).or_default().push(reader);
+        if open[group].readers.len() == KEYS_MAX {
+            self.generation.fetch_add(1, Ordering::Relaxed);
+        }
         answered(got)
     }
 
@@ -59,6 +69,7 @@ impl Reads {
     }
 
     async fn send_all(self: Arc<Self>) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
         for group in self.open().drain(..) {
             tokio::spawn(self.clone().send(group));
         }
@@ -70,7 +81,7 @@ impl Reads {
         let found = self.store.get_many(keys, numbers).await;
         for ((key, readers), got) in readers.into_iter().zip(found) {
             if let Some(got) = got {
-                tell(readers, Ok(got));
+                tell(readers, Ok::<_, Failure>(got));
             } else {
                 // The key needs a get of its own. The other keys do not wait for it.
                 let getting = self.store.get(key, numbers);

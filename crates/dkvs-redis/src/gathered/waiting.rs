@@ -9,14 +9,17 @@ use tokio::sync::oneshot;
 use crate::failure::Failure;
 
 /// Both sides are pointers, because each command has room for an outcome.
-type Outcome<A> = Result<Arc<A>, Box<Error>>;
+pub(super) type Outcome<A> = Result<Arc<A>, Box<Failure>>;
 
 /// Usually there is one command.
 pub(super) type Waiting<A> = SmallVec<[oneshot::Sender<Outcome<A>>; 1]>;
 
 /// Gives all commands the result of their request.
-pub(super) fn tell<A>(waiting: Waiting<A>, result: Result<A, Error>) {
-    let outcome = result.map(Arc::new).map_err(Box::new);
+pub(super) fn tell<A>(
+    waiting: impl IntoIterator<Item = oneshot::Sender<Outcome<A>>>,
+    result: Result<A, impl Into<Failure>>,
+) {
+    let outcome = result.map(Arc::new).map_err(|error| Box::new(error.into()));
     // A connection may have ended meanwhile.
     waiting.into_iter().for_each(|command| drop(command.send(outcome.clone())));
 }
@@ -25,5 +28,5 @@ pub(super) fn tell<A>(waiting: Waiting<A>, result: Result<A, Error>) {
 pub(super) async fn answered<A>(outcome: oneshot::Receiver<Outcome<A>>) -> Result<Arc<A>, Failure> {
     // The other end is dropped only while the door closes.
     let outcome = outcome.await.map_err(|_| Error::Usage("the server is stopping".into()))?;
-    outcome.map_err(|error| Failure::from(*error))
+    outcome.map_err(|failure| *failure)
 }

@@ -1,0 +1,79 @@
+//! Decides which commands of a pipeline may run side by side.
+//!
+//! Commands with the same key keep their order. That includes reads: of two that travel apart, the later one could
+//! find the older value.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::spec::{Access, Spec};
+
+/// A command with more keys than this waits for all others, because comparing the keys would take too long.
+const KEYS_MAX: usize = 16;
+
+/// The keys that a command touches, and how.
+pub(crate) struct Footprint {
+    access: Access,
+    /// Hashes of the keys. A collision only makes a command wait.
+    keys: SmallVec<[u64; 2]>,
+    /// The [generation](crate::gathered::Reads::generation) in which it begins. `None` for a command that takes
+    /// several keys, because it reads them later.
+    generation: Option<u64>,
+}
+
+impl Footprint {
+    pub(crate) fn new(spec: &Spec, access: Access, arguments: &[Bytes]) -> Self {
+        let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+        let keys: SmallVec<_> = spec.places.keys(arguments).take(KEYS_MAX + 1).map(hash).collect();
+        let access = if keys.len() > KEYS_MAX { Access::All } else { access };
+        Self { access, keys, generation: (spec.places.last >= 0).then_some(0) }
+    }
+
+    /// Notes the generation in which the command would begin now.
+    pub(crate) fn begin_in(&mut self, generation: u64) {
+        self.generation = self.generation.map(|_| generation);
+    }
+
+    /// Whether a later command has to wait for this one.
+    pub(crate) fn excludes(&self, later: &Self) -> bool {
+        match (self.access, later.access) {
+            (Access::All, _) | (_, Access::All) => true,
+            (Access::Replace, Access::Replace) => false,
+            (Access::Read, Access::Read)
+                if self.generation.is_some() && self.generation == later.generation =>
+            {
+                false
+            }
+            (
+                Access::Read | Access::Replace | Access::Change,
+                Access::Read | Access::Replace | Access::Change,
+            ) => self.keys.iter().any(|key| later.keys.contains(key)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::COMMANDS;
+
+    fn read(command: &'static str, generation: u64) -> Footprint {
+        let arguments: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+        let spec = COMMANDS.iter().find(|spec| spec.name == arguments[0]).unwrap();
+        let mut footprint = Footprint::new(spec, Access::Read, &arguments);
+        footprint.begin_in(generation);
+        footprint
+    }
+
+    #[test]
+    fn reads_of_one_key_run_side_by_side_only_if_they_share_their_result() {
+        assert!(!read("get a", 1).excludes(&read("ttl a", 1)));
+        assert!(!read("get a", 1).excludes(&read("get b", 2)));
+        assert!(!read("mget a b", 1).excludes(&read("mget c d", 1)));
+        assert!(read("get a", 1).excludes(&read("get a", 2)));
+        assert!(read("mget b a", 1).excludes(&read("get a", 1)));
+        assert!(read("exists a", 1).excludes(&read("mget a", 1)));
+    }
+}
