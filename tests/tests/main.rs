@@ -22,6 +22,7 @@ mod reaping;
 mod redis;
 mod redis_coalescing;
 mod redis_replies;
+mod redis_slow_clients;
 mod releases;
 
 mod repair;

@@ -239,7 +239,7 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
         request_bytes_max: config.redis_request_bytes_max,
         flush: config.redis_flush.unwrap_or(is_local),
-        metrics: Arc::default(),
+        ..dkvs_redis::Config::default()
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! The length of a value is unknown until it is read. A few reads at a time simply fetch it. The others ask for
 //! [short values only](Get::if_short), and wait for the budget if theirs is long. So short values never wait behind
-//! long ones.
+//! long ones. Long values also wait while clients have not taken those before them: see [`Budget`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,6 +14,9 @@ use bytes::Bytes;
 use dkvs::{Error, Get, Got, Put, Socket, Written};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
+
+use crate::budget::Budget;
+use crate::failure::Failure;
 
 /// Reads under way have this many shares together, and so have writes. Each operation takes at least one.
 const SHARES: u32 = 32;
@@ -41,6 +44,7 @@ pub(crate) struct Backpressure {
     writes: Semaphore,
     timeout: Duration,
     recent: Mutex<Recent>,
+    replies: Arc<Budget>,
 }
 
 /// What is known of the values that were read lately.
@@ -53,7 +57,7 @@ struct Recent {
 
 impl Backpressure {
     /// For a client whose operations have this timeout.
-    pub(crate) fn new(timeout: Duration) -> Arc<Self> {
+    pub(crate) fn new(timeout: Duration, replies: Arc<Budget>) -> Arc<Self> {
         let [reads, writes] = [(); 2].map(|()| Semaphore::new(SHARES as usize));
         let recent = Mutex::new(Recent { len: 0, long_at: None });
         Arc::new(Self {
@@ -62,21 +66,24 @@ impl Backpressure {
             writes,
             timeout: timeout.saturating_mul(TIMEOUTS),
             recent,
+            replies,
         })
     }
 
-    pub(crate) async fn get<S: Socket>(self: Arc<Self>, get: Get<S>) -> Result<Got, Error> {
+    pub(crate) async fn get<S: Socket>(self: Arc<Self>, get: Get<S>) -> Result<Got, Failure> {
         let began = Instant::now();
         let first = match self.reads.try_acquire_many(UNKNOWN_SHARES) {
-            Ok(_shares) => get.clone().await.map(Some).inspect(|got| self.saw(got.as_ref())),
-            Err(_) => get.clone().if_short().await,
+            Ok(_shares) if !self.replies.is_exhausted() => {
+                get.clone().await.map(Some).inspect(|got| self.saw(got.as_ref()))
+            }
+            Ok(_) | Err(_) => get.clone().if_short().await,
         };
         match first {
             Ok(Some(got)) => return Ok(got),
             Ok(None) => {}
             // A server that has to read many long values from its disk may be too late even to say that they are long.
             Err(Error::Unavailable(_)) if self.has_long_since(began) => {}
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
         let get = get.timeout(self.timeout);
         let send = || async {
@@ -84,12 +91,16 @@ impl Backpressure {
                 // The length is estimated at the head of the queue, when the reads before have shown theirs.
                 let _head = self.read_queue.lock().await;
                 let len = self.recent().len;
-                take(&self.reads, len).await
+                let shares = take(&self.reads, len).await;
+                if let Err(failure) = self.replies.admit().await {
+                    return Ok(Err(failure));
+                }
+                shares
             };
-            get.clone().await.inspect(|got| self.saw(Some(got)))
+            get.clone().await.inspect(|got| self.saw(Some(got))).map(Ok)
         };
         // Boxed, so that short reads need no memory for it.
-        Box::pin(persist(send)).await
+        Box::pin(persist(send)).await?
     }
 
     /// Writes a value of `len` bytes.

@@ -3,11 +3,15 @@
 //! A client may send many requests without waiting. Those that have arrived are run side by side if they
 //! have different keys, or share a read or a write. The others wait for each other
 //! ([`Footprint`]). The replies leave in the order of the requests, with one write for all that are ready.
+//!
+//! Many clients send a whole pipeline before they read a reply. So a connection that cannot write goes on reading,
+//! into its [`Backlog`]. It runs these requests only when the replies before them are sent.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -17,10 +21,12 @@ use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
+use crate::budget::STALL_MAX;
+use crate::buffers::{Backlog, Output};
 use crate::clients::State;
 use crate::commands::{COMMANDS, checked, refused};
 use crate::door::{Door, ROOM_UNIT};
@@ -57,7 +63,8 @@ pub(crate) struct Connection {
     stream: Stream<TcpStream>,
     decoder: Decoder,
     input: BytesMut,
-    output: BytesMut,
+    backlog: Backlog,
+    output: Output,
     session: Session,
     /// The commands since `MULTI`.
     queue: Option<Queue>,
@@ -77,6 +84,16 @@ struct UnderWay {
     begun: Instant,
     /// `None` if the client wants no reply.
     version: Option<Version>,
+}
+
+/// What has happened at a connection whose replies wait.
+enum Progress {
+    /// All replies are sent.
+    Sent,
+    /// The client has taken or sent some bytes.
+    Moved,
+    /// The client sends no more.
+    InputEnded,
 }
 
 /// The end of a connection.
@@ -101,7 +118,8 @@ impl Connection {
             stream,
             decoder: Decoder::default(),
             input: BytesMut::new(),
-            output: BytesMut::new(),
+            backlog: Backlog::default(),
+            output: Output::default(),
             session,
             queue: None,
             under_way: VecDeque::new(),
@@ -137,7 +155,7 @@ impl Connection {
         if self.settle().await.is_err() {
             return false;
         }
-        Reply::from(Failure::other(error)).encode(self.session.version, &mut self.output);
+        self.output.push(&Failure::other(error).into(), self.session.version);
         self.write().await.is_ok()
     }
 
@@ -166,12 +184,17 @@ impl Connection {
         if self.input.is_empty() {
             self.input = BytesMut::new();
         }
-        if self.output.capacity() > KEPT_LEN {
-            self.output = BytesMut::new();
-        }
+        self.output.shrink(KEPT_LEN);
         let has_begun = self.decoder.has_begun() || !self.input.is_empty();
         self.session.client.enter(if has_begun { State::Stalled } else { State::Idle });
         let len = self.take_room()?;
+        if let Some(chunk) = self.backlog.pop() {
+            self.input.extend_from_slice(&chunk);
+            self.session.client.enter(State::Busy);
+            // A long backlog must not keep other connections waiting.
+            tokio::task::yield_now().await;
+            return Ok(());
+        }
         let Self { stream, input, .. } = self;
         let read = poll_fn(|cx| {
             input.reserve(len);
@@ -223,18 +246,72 @@ impl Connection {
     }
 
     async fn write(&mut self) -> std::io::Result<()> {
-        if self.output.is_empty() {
+        if self.output.len() == 0 {
             return Ok(());
         }
-        self.session.client.enter(State::Stalled);
-        let written = async {
-            self.stream.write_all(&self.output).await?;
-            self.stream.flush().await
-        };
-        let written = written.await;
-        self.session.client.enter(State::Busy);
-        self.output.clear();
-        written
+        match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
+            Poll::Ready(sent) => sent,
+            // Boxed, so that idle connections need no memory for it.
+            Poll::Pending => Box::pin(self.write_and_read_ahead()).await,
+        }
+    }
+
+    /// Waits for the client to take its replies. Fails if it has stalled while others need the memory.
+    async fn write_and_read_ahead(&mut self) -> std::io::Result<()> {
+        let mut is_reading = !self.session.is_strangers();
+        let Self { stream, output, backlog, session: Session { client, keys, .. }, .. } = self;
+        let budget = &keys.door.budget;
+        let _charge = budget.charge(output.len());
+        client.enter(State::Stalled);
+        let mut moved_at = Instant::now();
+        loop {
+            // One client's requests leave half of the budget to the replies of all.
+            let wants_more = is_reading && backlog.len() < budget.limit() / 2;
+            let (is_exhausted, unsent) = (budget.is_exhausted(), output.len());
+            let progress = poll_fn(|cx| {
+                if let Poll::Ready(sent) = output.poll_send(stream, cx) {
+                    return Poll::Ready(sent.map(|()| Progress::Sent));
+                }
+                let read = if wants_more && !is_exhausted {
+                    backlog.poll_fill(stream, budget, cx)
+                } else {
+                    Poll::Pending
+                };
+                match read {
+                    // The client may have closed only its own direction.
+                    Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Ok(Progress::InputEnded)),
+                    Poll::Pending if output.len() == unsent => Poll::Pending,
+                    Poll::Ready(Ok(_)) | Poll::Pending => Poll::Ready(Ok(Progress::Moved)),
+                }
+            });
+            let evicted = async {
+                sleep_until(moved_at + STALL_MAX).await;
+                budget.exhausted().await;
+            };
+            let progress = tokio::select! {
+                biased;
+                progress = progress => progress?,
+                () = budget.available(), if wants_more && is_exhausted => continue,
+                () = evicted => {
+                    keys.door.config.metrics.evicted();
+                    tracing::warn!(
+                        client = %client.address,
+                        "a Redis client does not read its replies, so its connection is closed: others need the memory"
+                    );
+                    return Err(std::io::ErrorKind::TimedOut.into());
+                }
+            };
+            match progress {
+                Progress::Sent => break,
+                Progress::Moved => {
+                    moved_at = Instant::now();
+                    client.enter(State::Stalled);
+                }
+                Progress::InputEnded => is_reading = false,
+            }
+        }
+        client.enter(State::Busy);
+        Ok(())
     }
 
     /// Waits for the oldest command, and appends its reply.
@@ -247,7 +324,7 @@ impl Connection {
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.len().max(self.value_len - self.value_len / 8);
         if let Some(version) = version {
-            reply.encode(version, &mut self.output);
+            self.output.push(&reply, version);
         }
         Ok(())
     }
@@ -376,7 +453,7 @@ impl Connection {
         }
         self.settle().await?;
         if self.wants_reply() {
-            Reply::begin_array(queue.commands.len(), &mut self.output);
+            self.output.begin_array(queue.commands.len());
         }
         self.session.keys.is_batch = true;
         for (spec, arguments) in queue.commands {
@@ -390,7 +467,10 @@ impl Connection {
     async fn answer(&mut self, answer: Answer) -> Result<(), End> {
         self.settle().await?;
         if self.wants_reply() {
-            answer.unwrap_or_else(Reply::from).encode(self.session.version, &mut self.output);
+            self.output.push(&answer.unwrap_or_else(Reply::from), self.session.version);
+        }
+        if self.output.len() >= WRITE_LEN {
+            self.write().await?;
         }
         Ok(())
     }

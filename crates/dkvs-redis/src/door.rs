@@ -9,6 +9,7 @@ use dkvs_tls::Tls;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::budget::Budget;
 use crate::clients::Clients;
 use crate::gathered::{Reads, Writes};
 use crate::metrics::Metrics;
@@ -23,6 +24,8 @@ pub struct Config {
     pub idle_max: Option<Duration>,
     /// Memory for long requests, in bytes.
     pub request_bytes_max: usize,
+    /// Memory for replies that wait for their clients, and for the requests behind them, in bytes.
+    pub reply_bytes_max: usize,
     /// The credentials that clients may have. They need none if these keys are [open](Keys::open).
     pub credentials: Keys,
     /// The certificate. Without one, connections are not encrypted.
@@ -39,6 +42,7 @@ impl Default for Config {
             connections_max: 10_000,
             idle_max: Some(Duration::from_secs(60 * 60)),
             request_bytes_max: 512 * 1024 * 1024,
+            reply_bytes_max: 512 * 1024 * 1024,
             credentials: Keys::open(),
             tls: None,
             flush: false,
@@ -54,6 +58,7 @@ pub(crate) struct Door {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) config: Config,
     pub(crate) clients: Clients,
     pub(crate) started: Instant,
@@ -66,12 +71,13 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    pub(crate) fn new(store: Arc<dyn Store>, config: Config) -> Self {
-        let reads = Reads::new(store.clone());
+    pub(crate) fn new(store: Arc<dyn Store>, budget: Arc<Budget>, config: Config) -> Self {
+        let reads = Reads::new(store.clone(), budget.clone());
         Self {
             writes: Writes::new(store.clone(), reads.clone()),
             reads,
             store,
+            budget,
             room: Arc::new(Semaphore::new(config.request_bytes_max / ROOM_UNIT)),
             config,
             clients: Clients::default(),

@@ -15,6 +15,8 @@
 //! as `INCR`, are refused: a key with siblings cannot count.
 
 mod backpressure;
+mod budget;
+mod buffers;
 mod clients;
 mod commands;
 mod connection;
@@ -46,6 +48,7 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::budget::Budget;
 use crate::door::Door;
 use crate::session::Session;
 use crate::store::Cluster;
@@ -72,7 +75,8 @@ pub async fn serve<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
-    let door = Arc::new(Door::new(Arc::new(Cluster::new(client)), config));
+    let budget = Budget::new(config.reply_bytes_max, config.metrics.clone());
+    let door = Arc::new(Door::new(Arc::new(Cluster::new(client, budget.clone())), budget, config));
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
     let mut key_changes = door.config.credentials.changes();

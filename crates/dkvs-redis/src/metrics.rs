@@ -1,5 +1,6 @@
 //! The numbers of this door for monitoring.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs::Operation;
@@ -15,13 +16,20 @@ const DOOR: &str = "redis";
 pub struct Metrics {
     requests: Requests,
     connections: Gauge,
+    reply_bytes: Gauge,
+    evicted: AtomicU64,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
         let operations = &[Operation::Get, Operation::Put, Operation::Delete, Operation::List];
-        // The door itself limits its connections.
-        Self { requests: Requests::new(DOOR, operations), connections: Gauge::new(usize::MAX) }
+        // The door itself limits its connections and its memory.
+        Self {
+            requests: Requests::new(DOOR, operations),
+            connections: Gauge::new(usize::MAX),
+            reply_bytes: Gauge::new(usize::MAX),
+            evicted: AtomicU64::new(0),
+        }
     }
 }
 
@@ -29,6 +37,15 @@ impl Metrics {
     /// Counts a connection until the result is dropped.
     pub(crate) fn connected(&self) -> Held<&Gauge> {
         Gauge::hold(&self.connections, 1)
+    }
+
+    pub(crate) fn set_reply_bytes(&self, len: usize) {
+        self.reply_bytes.set(len);
+    }
+
+    /// Counts a connection that was closed to free the memory of its replies.
+    pub(crate) fn evicted(&self) {
+        self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a command that was answered after this time.
@@ -43,6 +60,14 @@ impl Source for Metrics {
         let connections = Metric::new("connections", "Open connections of clients.", connections);
         let mut metrics = self.requests.metrics();
         metrics.push(connections.label("door", DOOR));
+        let reply_bytes = Value::Gauge(to_f64(self.reply_bytes.level("replies").now));
+        metrics.push(Metric::new(
+            "redis_reply_bytes",
+            "Memory that waits for Redis clients to read.",
+            reply_bytes,
+        ));
+        let help = "Redis clients that were disconnected, because they did not read their replies.";
+        metrics.push(Metric::new("redis_evicted_clients", help, Value::count(&self.evicted)));
         metrics
     }
 }

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, Either};
 use crate::clients::Client;
 use crate::door::Door;
 use crate::failure::Failure;
-use crate::gathered::{Edit, Updated};
+use crate::gathered::{Edit, Fetched, Updated};
 use crate::protocol::Version;
 use crate::store::{Change, Numbers};
 
@@ -76,7 +76,7 @@ impl Session {
 
 impl Keys {
     /// Reads a key. The read is under way when this returns.
-    pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Got>, Failure>> + use<> {
+    pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         self.door.reads.get(key, self.numbers)
     }
 

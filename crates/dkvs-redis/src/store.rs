@@ -12,6 +12,8 @@ use dkvs::{
 use futures::future::{BoxFuture, join_all};
 
 use crate::backpressure::Backpressure;
+use crate::budget::Budget;
+use crate::failure::Failure;
 
 /// The numbers of copies that a connection has chosen. The cluster decides about the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -67,7 +69,7 @@ pub(crate) trait Store: Send + Sync + 'static {
     /// Checks numbers, and fills in the cluster's own.
     fn quorum(&self, numbers: Numbers) -> Result<Quorum, Error>;
 
-    fn get(&self, key: Bytes, numbers: Numbers) -> BoxFuture<'static, Result<Got, Error>>;
+    fn get(&self, key: Bytes, numbers: Numbers) -> BoxFuture<'static, Result<Got, Failure>>;
 
     /// Reads the keys that are easy to read together. The others have to be read alone.
     fn get_many(&self, keys: Vec<Bytes>, numbers: Numbers) -> BoxFuture<'_, Vec<Option<Got>>>;
@@ -100,8 +102,8 @@ pub(crate) struct Cluster<S: Socket> {
 }
 
 impl<S: Socket> Cluster<S> {
-    pub(crate) fn new(client: Client<S>) -> Self {
-        Self { backpressure: Backpressure::new(client.timeout()), client }
+    pub(crate) fn new(client: Client<S>, budget: Arc<Budget>) -> Self {
+        Self { backpressure: Backpressure::new(client.timeout(), budget), client }
     }
 }
 
@@ -110,7 +112,7 @@ impl<S: Socket> Store for Cluster<S> {
         self.client.quorum(n, r, w)
     }
 
-    fn get(&self, key: Bytes, Numbers { n, r, .. }: Numbers) -> BoxFuture<'static, Result<Got, Error>> {
+    fn get(&self, key: Bytes, Numbers { n, r, .. }: Numbers) -> BoxFuture<'static, Result<Got, Failure>> {
         let mut get = self.client.get(key);
         if let Some(n) = n {
             get = get.n(n);

@@ -19,6 +19,7 @@ use futures::StreamExt;
 use futures::stream;
 
 use crate::failure::Failure;
+use crate::protocol::Reply;
 use crate::spec::{Answer, Running};
 
 /// Keys of one command that are read or written at the same time.
@@ -26,8 +27,18 @@ const BESIDE_MAX: usize = 64;
 
 /// Starts a command that takes several steps. It goes on while the connection waits for other commands.
 fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
+    start_holding(async { command.await.map(|reply| (reply, ())) })
+}
+
+/// The same for a command that holds something until the connection takes its reply.
+fn start_holding<H: Send + 'static>(
+    command: impl Future<Output = Result<(Reply, H), Failure>> + Send + 'static,
+) -> Result<Running, Failure> {
     let task = tokio::spawn(command);
-    Ok(Box::pin(async { task.await.unwrap_or_else(|_| Err(Failure::fixed("ERR the server is stopping"))) }))
+    Ok(Box::pin(async {
+        let (reply, _held) = task.await.map_err(|_| Failure::fixed("ERR the server is stopping"))??;
+        Ok(reply)
+    }))
 }
 
 /// Does the same with several keys side by side. The results are in the order of the keys.

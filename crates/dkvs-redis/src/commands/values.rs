@@ -7,7 +7,8 @@ use dkvs::check_key;
 use futures::{StreamExt, stream};
 
 use super::options::{End, Options, Unit, end, is};
-use super::{all_written, each, start};
+use super::{all_written, each, start, start_holding};
+use crate::buffers::COPY_LEN_MAX;
 use crate::failure::Failure;
 use crate::gathered::Edit;
 use crate::protocol::{BULK_LEN_MAX, Reply, integer};
@@ -17,6 +18,12 @@ use crate::store::Change;
 
 /// The most bytes of values in the reply to `MGET`. All of them are in memory at the same time.
 const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;
+
+/// `MGET` charges its values to the budget in steps of this many bytes.
+const CHARGE_LEN: usize = 64 * 1024;
+
+/// Short values are read without waiting for the budget. An `MGET` waits for it when it has this many bytes of them.
+const SHORT_VALUES_LEN: usize = 1024 * 1024;
 
 /// `GET key`
 pub(super) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
@@ -117,13 +124,16 @@ fn read(
 /// `MGET key [key …]`
 pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let (keys, names) = (keys.clone(), arguments[1..].to_vec());
-    start(async move {
+    start_holding(async move {
+        let (mut charges, mut charged, mut short_len) = (Vec::new(), 0, 0);
         let Distinct { names, counts, places } = Distinct::of(names);
         let (mut values, mut len) = (Vec::with_capacity(names.len()), 0);
         let mut reads = stream::iter(names).map(|name| keys.get(&name)).buffered(super::BESIDE_MAX);
         while let Some(got) = reads.next().await {
             let value = shown(&*got?).map(|(value, _)| value.clone());
-            len += value.as_ref().map_or(0, Bytes::len) * counts[values.len()];
+            let (value_len, count) = (value.as_ref().map_or(0, Bytes::len), counts[values.len()]);
+            len += value_len * count;
+            short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };
             values.push(value.map_or(Reply::Null, Reply::Bulk));
             if len > VALUES_LEN_MAX {
                 let max = VALUES_LEN_MAX;
@@ -131,8 +141,15 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
                     "the values have more than {max} bytes: ask for fewer keys"
                 )));
             }
+            if len - charged >= CHARGE_LEN {
+                if short_len >= SHORT_VALUES_LEN {
+                    keys.door.budget.admit().await?;
+                }
+                charges.push(keys.door.budget.charge(len - charged));
+                charged = len;
+            }
         }
-        Ok(Reply::Array(places.into_iter().map(|place| values[place].clone()).collect()))
+        Ok((Reply::Array(places.into_iter().map(|place| values[place].clone()).collect()), charges))
     })
 }
 

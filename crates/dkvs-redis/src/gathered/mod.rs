@@ -15,6 +15,6 @@ mod updates;
 
 mod waiting;
 
-pub(crate) use self::reads::Reads;
+pub(crate) use self::reads::{Fetched, Reads};
 pub(crate) use self::updates::{Edit, Updated};
 pub(crate) use self::writes::Writes;

@@ -3,6 +3,7 @@
 //! A group takes no more reads once it has left. So each read sees every write that was acknowledged before it.
 
 use std::collections::HashMap;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,15 +12,26 @@ use dkvs::Got;
 use tokio::sync::oneshot;
 
 use super::waiting::{Waiting, answered, tell};
+use crate::budget::{Budget, Charge};
 use crate::failure::Failure;
 use crate::store::{Numbers, Store};
 
 /// Keys in a group. The door answers the first groups while servers work on the later ones.
 const KEYS_MAX: usize = 112;
 
+/// Shorter results are not charged to the budget. A connection has only a few hundred of them.
+const FREE_LEN_MAX: usize = 2 * 1024;
+
+/// The result of a read. It counts against the budget until all its commands have taken it.
+pub(crate) struct Fetched {
+    got: Got,
+    _charge: Option<Charge>,
+}
+
 /// Sends reads to the cluster.
 pub(crate) struct Reads {
     store: Arc<dyn Store>,
+    budget: Arc<Budget>,
     /// The groups that have not left yet.
     open: Mutex<Vec<Group>>,
     generation: AtomicU64,
@@ -27,12 +39,21 @@ pub(crate) struct Reads {
 
 struct Group {
     numbers: Numbers,
-    readers: HashMap<Bytes, Waiting<Got>>,
+    /// The commands of each key, and the number of keys that came before it.
+    readers: HashMap<Bytes, (usize, Waiting<Fetched>)>,
+}
+
+impl Deref for Fetched {
+    type Target = Got;
+
+    fn deref(&self) -> &Got {
+        &self.got
+    }
 }
 
 impl Reads {
-    pub(crate) fn new(store: Arc<dyn Store>) -> Arc<Self> {
-        Arc::new(Self { store, open: Mutex::default(), generation: AtomicU64::new(0) })
+    pub(crate) fn new(store: Arc<dyn Store>, budget: Arc<Budget>) -> Arc<Self> {
+        Arc::new(Self { store, budget, open: Mutex::default(), generation: AtomicU64::new(0) })
     }
 
     /// Changes when a group is full or leaves. Reads of a key that begin in one generation get the same result.
@@ -45,7 +66,7 @@ impl Reads {
         self: &Arc<Self>,
         key: &Bytes,
         numbers: Numbers,
-    ) -> impl Future<Output = Result<Arc<Got>, Failure>> + use<> {
+    ) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         let mut open = self.open();
         if open.is_empty() {
             // The task runs after those of all connections whose requests have arrived.
@@ -57,7 +78,8 @@ impl Reads {
             open.len() - 1
         });
         let (reader, got) = oneshot::channel();
-        open[group].readers.entry(key.clone()).or_default().push(reader);
+        let place = open[group].readers.len();
+        open[group].readers.entry(key.clone()).or_insert_with(|| (place, Waiting::new())).1.push(reader);
         if open[group].readers.len() == KEYS_MAX {
             self.generation.fetch_add(1, Ordering::Relaxed);
         }
@@ -79,14 +101,24 @@ impl Reads {
         let readers = Vec::from_iter(readers);
         let keys = readers.iter().map(|(key, _)| key.clone()).collect();
         let found = self.store.get_many(keys, numbers).await;
-        for ((key, readers), got) in readers.into_iter().zip(found) {
-            if let Some(got) = got {
-                tell(readers, Ok::<_, Failure>(got));
-            } else {
-                // The key needs a get of its own. The other keys do not wait for it.
-                let getting = self.store.get(key, numbers);
-                tokio::spawn(async move { tell(readers, getting.await) });
+        let mut left = Vec::new();
+        for ((key, (place, readers)), got) in readers.into_iter().zip(found) {
+            match got {
+                Some(got) => tell(readers, Ok::<_, Failure>(self.fetched(got))),
+                None => left.push((place, key, readers)),
             }
         }
+        // Replies leave in order, so later values must not take the budget that earlier ones wait for.
+        left.sort_unstable_by_key(|(place, ..)| *place);
+        for (_, key, readers) in left {
+            // The key needs a get of its own. The other keys do not wait for it.
+            let (reads, getting) = (self.clone(), self.store.get(key, numbers));
+            tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
+        }
+    }
+
+    fn fetched(&self, got: Got) -> Fetched {
+        let len = got.siblings().iter().flatten().map(Bytes::len).sum();
+        Fetched { got, _charge: (len > FREE_LEN_MAX).then(|| self.budget.charge(len)) }
     }
 }

@@ -11,8 +11,8 @@ use dkvs::Got;
 use dkvs_net::metrics;
 use tokio::sync::oneshot;
 
-use super::Reads;
 use super::waiting::{Outcome, tell};
+use super::{Fetched, Reads};
 use crate::failure::Failure;
 use crate::session::{expires, shown};
 use crate::store::{Change, Expiry, Numbers, Store};
@@ -32,7 +32,7 @@ pub(crate) enum Edit {
 /// The result of an update.
 pub(crate) struct Updated {
     /// The read, if the key had a value when it was this command's turn.
-    pub(crate) found: Option<Arc<Got>>,
+    pub(crate) found: Option<Arc<Fetched>>,
     /// The number of owners that hold the edit. `None` if there was none.
     pub(crate) acked: Option<usize>,
 }

@@ -97,6 +97,11 @@ impl Reply {
         }
     }
 
+    /// Appends the head of a value. Its bytes and the end of a line follow.
+    pub(crate) fn begin_bulk(len: usize, out: &mut BytesMut) {
+        length(out, b'$', len);
+    }
+
     /// Appends the head of a list. The elements follow.
     pub(crate) fn begin_array(len: usize, out: &mut BytesMut) {
         length(out, b'*', len);
