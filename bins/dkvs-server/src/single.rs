@@ -252,14 +252,6 @@ fn check_ring(data_dir: &Path, name: &ServerName, ring: &ServerList, source: &So
         bail!("{reason}");
     }
     let before = remembered::recall(data_dir)?;
-    if let (None, Source::File(path, _), Some(clash)) = (&before, source, ring.zone_clashes().first()) {
-        bail!(
-            "{path}: {clash}. For a new cluster, spell them alike. If other servers already run with this list, \
-             keep it, and confirm it: cp {path} {copy}",
-            path = path.display(),
-            copy = data_dir.join(remembered::FILE).display(),
-        );
-    }
     // If the old ring lacks this server, the directory belongs to another one. Opening it will report that.
     let before = before.filter(|before| before.position(name).is_some());
     let Some(difference) = before.and_then(|before| remembered::difference(&before, ring)) else {

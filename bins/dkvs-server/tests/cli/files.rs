@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::support::{refused, start, up_on_free_port};
+use super::support::{refused, up_on_free_port};
 
 #[test]
 fn other_encodings_and_a_tilde_are_named() {
@@ -21,21 +21,14 @@ fn other_encodings_and_a_tilde_are_named() {
 }
 
 #[test]
-fn zones_that_differ_by_case_stop_a_new_cluster_and_not_a_running_one() {
+fn zones_that_differ_only_by_case_get_a_warning() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let (_other, other_port) = super::support::occupied_port();
     let (server, _) = up_on_free_port(path, |port| {
         let list = format!("127.0.0.1:{port} 8 Rack-1\n127.0.0.1:{other_port} 8 rack-1\n");
         fs::write(path.join("servers.txt"), list).unwrap();
-        let arguments = ["127.0.0.1".to_owned(), port.to_string()];
-        let error = start(path, &[&arguments[0], &arguments[1]]).map(drop).unwrap_err().stderr;
-        if !error.contains("is in use") {
-            // With the copy, the directory is that of a server that has run with this list.
-            let (_, copy) = error.split_once("confirm it: cp servers.txt ").expect(&error);
-            fs::copy(path.join("servers.txt"), path.join(copy.trim_end())).unwrap();
-        }
-        arguments.into()
+        vec!["127.0.0.1".to_owned(), port.to_string()]
     });
     server.wait_for_log("the zones Rack-1 and rack-1 differ only by case");
 }
