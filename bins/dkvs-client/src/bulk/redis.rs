@@ -383,7 +383,7 @@ impl<'a> Redis<'a> {
                 Reply::Text(kind) if kind == "none" => {}
                 Reply::Text(kind) if kind == "string" => leave_out(left_out, CHANGED, key),
                 Reply::Text(kind) => {
-                    leave_out(left_out, &format!("which have the type {}", one_line(&kind)), key)
+                    leave_out(left_out, &format!("which have the type {}", one_line(&kind)), key);
                 }
                 Reply::Error(reason) => return Err(failed(self.url, &reason)),
                 Reply::Value(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),

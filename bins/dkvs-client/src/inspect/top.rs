@@ -244,7 +244,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
     for word in crate::printable::one_line(text).split(' ') {
         match lines.last_mut() {
             Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
-                line.extend([" ", word])
+                line.extend([" ", word]);
             }
             Some(_) | None => lines.push(word.to_owned()),
         }
