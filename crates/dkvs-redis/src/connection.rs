@@ -132,7 +132,8 @@ impl Connection {
     /// that have arrived.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let end = loop {
-            if let Err(end) = self.run_arrived().await {
+            // Boxed, so that idle connections need no memory for it.
+            if let Err(end) = Box::pin(self.run_arrived()).await {
                 break end;
             }
             if let Err(end) = self.read(&stop).await {
@@ -141,8 +142,8 @@ impl Connection {
         };
         let is_written = match end {
             End::Closed => return,
-            End::Protocol(error) => self.refuse(&error).await,
-            End::Asked => self.finish().await.is_ok(),
+            End::Protocol(error) => Box::pin(self.refuse(&error)).await,
+            End::Asked => Box::pin(self.finish()).await.is_ok(),
         };
         if is_written {
             let _ = self.stream.shutdown().await;
