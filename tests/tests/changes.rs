@@ -289,14 +289,20 @@ async fn the_configured_w_holds_while_the_servers_change() {
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, settings);
     fleet.start(&[0, 1, 2]);
     let client = Client::connect_with(&fleet.address(0).to_string(), config()).await.unwrap();
-    let names = [0, 1, 2].map(|server| name(&fleet, server));
-    change_to(&client, &names, &[]).await;
+    let first = name(&fleet, 0);
+    let weigh = async |nodes| {
+        let view = client.cluster().await.unwrap().view;
+        let goal = dkvs::cluster::weight(view.goal(), &first, nodes).unwrap();
+        client.change(view.epoch, Some(goal), &BTreeSet::new()).await.unwrap();
+    };
+    // The first change needs all servers.
+    weigh(17).await;
+    let has_ended = || async { client.cluster().await.ok()?.view.new.is_none().then_some(()) };
+    eventually_within(CHANGE_MAX, "the change to end", has_ended).await;
 
     // This change cannot end, for it waits for the server that is down.
     fleet.kill(&[2]);
-    let view = client.cluster().await.unwrap().view;
-    let goal = dkvs::cluster::weight(view.goal(), &names[0], 17).unwrap();
-    client.change(view.epoch, Some(goal), &BTreeSet::new()).await.unwrap();
+    weigh(18).await;
     client.put("k", "chosen").w(2).await.unwrap();
     assert!(client.ring().is_changing());
     let put = client.put("k", "default").timeout(Duration::from_secs(2)).await;

@@ -114,11 +114,14 @@ async fn of_a_value_overwritten_on_two_of_three_owners_by_one_that_expires_the_t
     // The old value also stays hidden after the bytes of the new one are gone, whatever the clocks say.
     cluster.advance_clocks(SKEW_MS + 1);
     client.put("k", "beside").context(client.get("other").await.unwrap().context()).w(3).await.unwrap();
+    for server in [first, second, third] {
+        let is_dropped =
+            async || (cluster.stored(server, "k").await.value_len() == "beside".len()).then_some(());
+        eventually("the bytes to be dropped", is_dropped).await;
+    }
     cluster.advance_clocks(-SKEW_MS - 2);
     for server in [first, second, third] {
-        let record = cluster.stored(server, "k").await;
-        assert_eq!(record.siblings().len(), 2);
-        assert_eq!(record.value_len(), "beside".len(), "{record:?}");
+        assert_eq!(cluster.stored(server, "k").await.siblings().len(), 2);
         assert_eq!(shown_by(&cluster, server, "k").await, [PutBody::Value("beside".into())]);
     }
 }

@@ -76,7 +76,8 @@ async fn explain_tells_deletions_from_values_that_expired_and_from_those_that_lo
     assert_eq!(states().await, [deletion, (SiblingState::Value, Some(true), 5)]);
     cluster.advance_clocks(60_001);
     client.delete("k").context(nothing.context()).w(3).await.unwrap();
-    assert_eq!(states().await, [deletion, deletion, (SiblingState::Dropped, Some(true), 0)]);
+    let dropped = [deletion, deletion, (SiblingState::Dropped, Some(true), 0)];
+    eventually("the bytes to be dropped", async || (states().await == dropped).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

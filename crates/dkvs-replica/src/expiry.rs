@@ -1,7 +1,7 @@
 //! Drops the bytes of expired values, so that their space comes back and tombstone GC can take their keys.
 //!
 //! Readers hide a value from its time on. Its bytes stay until it has expired on every server whose clock is within the
-//! allowed skew. Then this task finds it in the [expiry index](crate::disk::expiry). Dropping cannot be undone, and
+//! allowed skew. Then this task finds it in the expiry index (`disk::expiry`). Dropping cannot be undone, and
 //! spreads to the other copies, so another server's clock must agree first.
 //!
 //! It does not pause for clients: each value that they write with an expiry comes here once, so it has to keep up
