@@ -38,6 +38,8 @@ mod gate;
 
 mod present;
 
+mod exclusion;
+
 pub mod server;
 
 mod hosted;

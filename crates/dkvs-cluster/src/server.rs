@@ -30,6 +30,7 @@ use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
 use crate::config::ServerConfig;
+use crate::exclusion::Exclusion;
 use crate::gate::Gate;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
@@ -169,7 +170,7 @@ impl<T: Store> Parts<T> {
             return;
         }
         drop(upkeep.take());
-        gate.owners.peers.close(restored::refusal());
+        gate.owners.peers.exclusion.set(Some(Exclusion::OlderCopy));
         present.open();
         let name = self.views.name.ring_text();
         tracing::error!(
@@ -177,6 +178,16 @@ impl<T: Store> Parts<T> {
              server serves nobody. Start it with an empty data directory, and then: \
              dkvs-client cluster replace --lost {name} {name}"
         );
+    }
+
+    /// Why a server that is no member serves nobody.
+    fn exclusion(&self, place: Place) -> Exclusion {
+        let totals = self.replica.totals();
+        match place {
+            Place::OtherDisk if totals.keys + totals.tombstones == 0 => Exclusion::EmptyDisk,
+            Place::OtherDisk => Exclusion::OtherDisk,
+            Place::Member(_) | Place::Outside => Exclusion::Left,
+        }
     }
 
     /// Enters each newer view, until dropped.
@@ -204,6 +215,7 @@ impl<T: Store> Parts<T> {
                 place @ (Place::OtherDisk | Place::Outside) => {
                     drop(upkeep.take());
                     before.end(ring.id());
+                    before.exclusion.set(Some(self.exclusion(place)));
                     leave(place, epoch, &self.views.name);
                 }
             }
@@ -324,6 +336,7 @@ impl<S: Socket, T: Store> Server<S, T> {
             let peers = Peers::new(ring, me, endpoint, addresses, ping_interval);
             if !is_member {
                 peers.end(next);
+                peers.exclusion.set(Some(parts.exclusion(place)));
                 leave(place, parts.views.view().epoch, &name);
             }
             Rc::new(Present::new(parts.gate(peers, None)))

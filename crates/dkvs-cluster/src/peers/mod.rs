@@ -31,6 +31,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::exclusion::Exclusion;
+
 /// Wakes the background tasks that work for another server.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
@@ -55,8 +57,8 @@ pub(crate) struct Peers<S: Socket> {
     pub(crate) elsewhere_news: Notify,
     /// The ring that this server is on now, if it has left this one.
     next_ring: Cell<Option<RingId>>,
-    /// Why this server refuses everything, although it is on the ring.
-    closed: RefCell<Option<Refusal>>,
+    /// Why this server serves nobody.
+    pub(crate) exclusion: Cell<Option<Exclusion>>,
     /// Cancelled when this server leaves the ring.
     pub(crate) over: CancellationToken,
     ping_interval: Duration,
@@ -82,7 +84,7 @@ impl<S: Socket> Peers<S> {
             elsewhere: RefCell::default(),
             elsewhere_news: Notify::new(),
             next_ring: Cell::new(None),
-            closed: RefCell::new(None),
+            exclusion: Cell::new(None),
             over: CancellationToken::new(),
             ping_interval,
             start: Instant::now(),
@@ -95,7 +97,12 @@ impl<S: Socket> Peers<S> {
         let places = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(places, self.now()));
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval);
-        Self { detector, closed: self.closed.clone(), start: self.start, ..next }
+        Self {
+            detector,
+            exclusion: Cell::new(self.exclusion.get().filter(|why| *why == Exclusion::OlderCopy)),
+            start: self.start,
+            ..next
+        }
     }
 
     /// This server has left the ring, and is on another one.
@@ -110,12 +117,7 @@ impl<S: Socket> Peers<S> {
         if let Some(ring) = self.next_ring.get() {
             return Err(Refusal::WrongRing { ring });
         }
-        self.closed.borrow().clone().map_or(Ok(()), Err)
-    }
-
-    /// Refuses everything from now on, for this reason.
-    pub(crate) fn close(&self, reason: Refusal) {
-        self.closed.replace(Some(reason));
+        self.exclusion.get().map_or(Ok(()), |why| Err(why.refusal()))
     }
 
     /// The other servers, without those that have lost their disks.

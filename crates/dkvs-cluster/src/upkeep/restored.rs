@@ -117,8 +117,3 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
     is_alone();
     answered.await
 }
-
-/// The refusal of a server that runs on an older copy.
-pub(crate) fn refusal() -> Refusal {
-    Refusal::Storage("its data is an older copy, and deleted values could return".into())
-}
