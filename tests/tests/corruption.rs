@@ -121,7 +121,8 @@ async fn a_server_with_any_file_gone_or_short_has_all_its_data_or_does_not_start
     let mut random = StdRng::seed_from_u64(0);
     let mut fleet = Fleet::new(&server_binary(), directory.path(), SERVERS, SHORT_LOGS);
     let mut world = World::prepare(&mut fleet, directory.path(), RECENT_PER_CASE * 2 * 3 * KINDS.len()).await;
-    let all = files(&world.stopped);
+    // The kill before may have left a file that was about to replace another. Nothing reads it.
+    let all: Vec<_> = files(&world.stopped).into_iter().filter(|file| !file.ends_with(".tmp")).collect();
     let unknown: Vec<_> = all.iter().filter(|file| !KINDS.iter().any(|&kind| is_of(file, kind))).collect();
     assert!(unknown.is_empty(), "these kinds of files are not tested: {unknown:?}");
 
@@ -220,6 +221,10 @@ impl World {
         let mut changed: Content = keys("key", KEYS).skip(1).step_by(2).map(new).collect();
         changed.extend(keys("key", KEYS).step_by(5).map(|key| (key, None)));
         write(&client, &changed, 3).await;
+        // The first WAL goes when its records are in tables and blob files.
+        let first_wal = fleet.data(DAMAGED).join("store/log/1.log");
+        eventually_within(4 * PATIENCE, "the first flush", async || (!first_wal.exists()).then_some(()))
+            .await;
         everywhere.extend(changed.into_iter().chain(keys("long", LONG).map(long)));
 
         write(&client, &keys("recent", recent_count).map(old).collect(), 3).await;

@@ -128,3 +128,19 @@ async fn a_damaged_value_that_a_collection_has_moved_is_still_damaged() {
     assert!(matches!(get(0), Err(StoreError::Corrupt { .. })));
     assert_eq!(get(1).unwrap().as_ref(), model.values().last());
 }
+
+#[tokio::test]
+async fn temporary_files_of_a_crash_are_removed() {
+    let (dir, mut model) = (temporary(), Content::new());
+    let store = open(dir.path());
+    write(&store, &mut model, 0..100, Some(10)).await;
+    write(&store, &mut model, 100..400, Some(10_000)).await;
+    let current = || files(dir.path()).into_iter().find(|file| file.ends_with("current"));
+    eventually("a flush", || current().is_some());
+    store.close().await.unwrap();
+    drop(store);
+    let left = dir.path().join(current().unwrap()).with_file_name(".tmpAbC123");
+    fs::write(&left, b"half").unwrap();
+    assert_eq!(content(&open(dir.path())), model);
+    assert!(!left.exists());
+}
