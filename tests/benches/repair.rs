@@ -145,7 +145,7 @@ async fn run(keys: usize) -> Vec<Exceeded> {
     let began = Instant::now();
     cluster.restart_wiped(c).await;
     let held = keys..keys + HELD;
-    put_all(&client, held.clone(), 3).await;
+    put_all(&client, held.clone(), 2).await;
     let (mut of_held, mut of_any) = (Vec::new(), Vec::new());
     let filling = AtomicBool::new(true);
     let end = async {

@@ -17,6 +17,7 @@ use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
 use dkvs_cluster::{HostError, Hosted, ServerConfig};
 use dkvs_core::record::Record;
 use dkvs_core::servers::ServerEntry;
+use dkvs_core::view::View;
 use dkvs_net::faults::{Faults, FaultySocket};
 use dkvs_net::{Addresses, Bound, Endpoint, EndpointConfig, Patience, Port};
 use dkvs_proto::PROTOCOL;
@@ -150,6 +151,9 @@ struct Member {
 /// Servers in this process.
 pub struct Cluster {
     plan: Plan,
+    /// The ring of `servers.txt`.
+    first: Arc<Ring>,
+    /// The ring of the newest view that the test has waited for.
     ring: Arc<Ring>,
     addresses: Vec<SocketAddr>,
     names: Names,
@@ -179,11 +183,30 @@ impl Cluster {
             protocol: PROTOCOL,
         };
         let members = (0..ports.len()).map(member).collect();
-        let mut cluster = Self { plan, ring, addresses, names, members };
+        let mut cluster = Self { plan, first: ring.clone(), ring, addresses, names, members };
         for (server, port) in cluster.servers().into_iter().zip(ports) {
             cluster.run(server, port, Start::New).await;
         }
+        cluster.settle().await;
         cluster
+    }
+
+    /// Waits until all servers serve in one view that names their disks, with no change under way.
+    pub async fn settle(&mut self) {
+        let view = eventually("all servers to serve in one view", || async {
+            let standings = join_all(self.servers().into_iter().map(|server| self.standing(server))).await;
+            let (view, _) = standings[0].clone();
+            let is_settled = !view.lacks_disks() && view.new.is_none();
+            (is_settled && standings.iter().all(|(theirs, serves)| *serves && *theirs == view))
+                .then_some(view)
+        });
+        self.ring = Arc::new(Ring::of(&view.await).expect("a ring"));
+    }
+
+    /// The view of a running server, and whether it serves in it.
+    pub async fn standing(&self, server: ServerIndex) -> (View, bool) {
+        let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
+        running.with(|server| async move { server.standing() }).await.expect("the server runs")
     }
 
     /// The ring.
@@ -236,7 +259,7 @@ impl Cluster {
         let skew_ms = member.skew_ms.clone();
         let wall_clock = Arc::new(move || (WALL_MS + skew_ms.load(Ordering::Relaxed)).unsigned_abs());
         let unique = seed << 32 | u64::from(server.number()) << 16 | member.starts;
-        let config = ServerConfig::new(self.ring.clone(), server, addresses, wall_clock, unique);
+        let config = ServerConfig::new(self.first.clone(), server, addresses, wall_clock, unique);
         let mut config = config.expect("a ring");
         match self.plan.scrub_pause {
             Some(pause) => config.scrub_pause = pause,
@@ -339,7 +362,8 @@ impl Cluster {
         self.start_again(server, Start::Unclean).await;
     }
 
-    /// Starts a killed server with an empty store, as at its first start.
+    /// Starts a killed server with an empty store, as at its first start. The others give it its place again; see
+    /// [`Cluster::settle`].
     pub async fn restart_wiped(&mut self, server: ServerIndex) {
         self.members[server.as_usize()].store = Arc::default();
         self.start_again(server, Start::New).await;

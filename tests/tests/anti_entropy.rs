@@ -53,6 +53,7 @@ async fn a_server_that_lost_all_it_had_is_filled_again() {
     for lost in cluster.servers() {
         cluster.kill(lost);
         cluster.restart_wiped(lost).await;
+        cluster.settle().await;
         converged(&cluster, 1_001).await;
     }
 }

@@ -295,13 +295,13 @@ async fn the_configured_w_holds_while_the_servers_change() {
         let goal = dkvs::cluster::weight(view.goal(), &first, nodes).unwrap();
         client.change(view.epoch, Some(goal), &BTreeSet::new()).await.unwrap();
     };
-    // The first change needs all servers.
-    weigh(17).await;
-    let has_ended = || async { client.cluster().await.ok()?.view.new.is_none().then_some(()) };
-    eventually_within(CHANGE_MAX, "the change to end", has_ended).await;
+    let have_met = || async { (client.cluster().await.ok()?.view.epoch > 0).then_some(()) };
+    eventually_within(CHANGE_MAX, "the servers to meet", have_met).await;
 
-    // This change cannot end, for it waits for the server that is down.
     fleet.kill(&[2]);
+    let from_file = fleet.client(config()).await.put("k", "default").timeout(Duration::from_secs(2)).await;
+    assert!(from_file.is_err(), "a client with a ring file needs W = 3 too: {from_file:?}");
+    // This change cannot end, for it waits for the server that is down.
     weigh(18).await;
     client.put("k", "chosen").w(2).await.unwrap();
     assert!(client.ring().is_changing());

@@ -183,7 +183,7 @@ async fn an_acknowledged_put_survives_the_restart_of_every_server() {
 }
 
 /// A restarted server refuses a repeated put. Its process before the restart may have executed the put. So
-/// the outcome is unknown, and no other server may begin the put meanwhile.
+/// the outcome is unknown. Another server is asked only if this one is unable, and then the put counts as repeated.
 #[tokio::test]
 async fn a_put_that_a_restarted_server_refuses_may_have_been_executed_before() {
     for refusal in [Refusal::Storage("a bad sector".into()), Refusal::Invalid("so it seems".into())] {
@@ -224,8 +224,8 @@ async fn a_put_that_a_restarted_server_refuses_may_have_been_executed_before() {
             break put.await.unwrap().unwrap_err();
         };
         assert!(matches!(error, Error::Unknown(_)), "{error}");
-        let asked = other.try_recv(&mut [0; 2_048]).unwrap_err();
-        assert_eq!(asked.kind(), std::io::ErrorKind::WouldBlock, "nobody else is asked");
+        let is_asked = other.try_recv(&mut [0; 2_048]).is_ok();
+        assert_eq!(is_asked, matches!(refusal, Refusal::Storage(_)), "after {refusal:?}");
     }
 }
 

@@ -11,6 +11,7 @@ mod anti_entropy;
 mod basics;
 mod causality;
 mod changes;
+mod empty_disks;
 mod expiry;
 mod explain;
 mod failures;

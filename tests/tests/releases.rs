@@ -181,7 +181,7 @@ async fn a_cluster_speaks_a_newer_protocol_once_all_its_servers_do() {
         (view.protocol == 2).then_some(view)
     })
     .await;
-    assert_eq!((view.epoch, view.new), (1, None));
+    assert_eq!((view.epoch, view.new), (2, None));
     client.put("k", "w").w(3).await.unwrap();
 
     let refused = cluster.upgrade(cluster.servers()[0], 1).await.unwrap_err().to_string();

@@ -173,6 +173,12 @@ impl Running {
         self.server.local_addr()
     }
 
+    /// Tells a joining server the view of its cluster.
+    pub(crate) async fn join(&self, view: View) -> anyhow::Result<()> {
+        let joined = self.server.with(move |server| async move { server.join(&view).await }).await;
+        Ok(joined.context("the server's thread has ended")??)
+    }
+
     /// The server's numbers for monitoring.
     pub(crate) fn metrics(&self) -> Arc<dyn Source> {
         self.server.metrics().clone()

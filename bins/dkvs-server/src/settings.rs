@@ -135,8 +135,8 @@ impl Settings {
     /// The default quorum of a server that goes on in this view.
     pub(crate) fn quorum_in(&self, view: &View) -> anyhow::Result<Quorum> {
         let (copies, Config { r, w, .. }) = (view.goal().copies, &self.config);
-        let configured = Quorum::with_defaults(copies, None, *r, *w);
-        Ok(configured.or_else(|_| Quorum::with_defaults(copies, None, None, None))?)
+        let configured = Quorum::with_defaults(copies, Some(copies), *r, *w);
+        Ok(configured.or_else(|_| Quorum::with_defaults(copies, Some(copies), None, None))?)
     }
 
     /// Returns the configuration of the server `me` of `ring`. `addresses` are those of the ring's servers.

@@ -93,23 +93,37 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         (Some(path), Some(store)) => Data::open(path, name.ring_text(), store.clone()).await?,
         _ => Data::Memory,
     };
-    match (data.view().await?, data.path()) {
+    let view = data.view().await?;
+    // Until a command changes the servers, another list is a mistake.
+    if let Some(path) = data.path()
+        && view.as_ref().is_none_or(|view| view.is_first_layout() && plan.join.is_none())
+        && let Err(reason) = check_ring(path, &name, ring.servers(), &source)
+    {
+        data.close().await?;
+        return Err(reason);
+    }
+    let mut is_in_a_cluster = false;
+    match (view, data.path()) {
         (Some(view), _) => {
+            if config.n.is_some_and(|n| n != view.goal().copies) {
+                let copies = view.goal().copies;
+                tracing::warn!(
+                    copies,
+                    "the setting n counts only in a new cluster: see `dkvs-client cluster copies`"
+                );
+            }
             quorum = settings.quorum_in(&view)?;
             server_config.quorum = quorum;
-            source = Source::Data(view);
-        }
-        (None, Some(path)) => {
-            if let Err(reason) = check_ring(path, &name, ring.servers(), &source) {
-                data.close().await?;
-                return Err(reason);
+            is_in_a_cluster = true;
+            if !(view.is_first_layout() && matches!(source, Source::File(..))) {
+                source = Source::Data(view);
             }
-            remembered::remember(path, ring.servers())?;
         }
+        (None, Some(path)) => remembered::remember(path, ring.servers())?,
         (None, None) => {}
     }
 
-    let is_in_a_cluster = matches!(source, Source::Data(_));
+    server_config.is_joining = plan.join.is_some() && ring.servers().len() == 1;
     let mut banner = Banner {
         what: format!("server {name}, {source}"),
         servers: vec![Row {
@@ -129,6 +143,10 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         let names = banner.servers.iter().map(|row| &row.name);
         let (_, view) = join::join(cluster, names, None, settings).await?;
         banner.quorum = settings.quorum_in(&view)?;
+        // A member has told it already, if it has records by now.
+        if let Err(error) = server.join(view).await {
+            tracing::debug!(%error, "the server hears of its cluster from a member");
+        }
         banner.what = format!("server {name}, which has joined the cluster of {cluster}");
         banner.note = Some("it gets its keys now: see `dkvs-client cluster status`".into());
     }

@@ -23,6 +23,8 @@ pub struct ServerConfig {
     pub me: ServerIndex,
     /// The addresses of the ring's servers, in the ring's order.
     pub addresses: Addresses,
+    /// Whether this server belongs to a cluster that it does not know yet. It serves nobody until it has a view.
+    pub is_joining: bool,
     /// The quorums for clients that do not choose their own. R and W apply while the cluster keeps N copies.
     pub quorum: Quorum,
     /// Whether other servers may stand in for owners, for clients that do not choose.
@@ -91,6 +93,7 @@ impl ServerConfig {
             ring,
             me,
             addresses: addresses.into(),
+            is_joining: false,
             quorum,
             sloppy: false,
             durability: Durability::Fsync,

@@ -1,5 +1,6 @@
 //! Why a running server serves nobody. Clients and other servers treat it as one that is down.
 
+use dkvs_core::servers::ServerName;
 use dkvs_proto::message::Refusal;
 
 /// The reason why a server has no place in its cluster.
@@ -23,6 +24,22 @@ impl Exclusion {
             Self::OtherDisk => "the cluster knows it with another disk",
             Self::OlderCopy => "its data is an older copy, and deleted values could return",
             Self::Left => "it has left the cluster",
+        }
+    }
+
+    /// Tells the operator, with the cure.
+    pub(crate) fn log(self, name: &ServerName) {
+        let (reason, name) = (self.reason(), name.ring_text());
+        match self {
+            Self::EmptyDisk => tracing::warn!(
+                "this server serves nobody: {reason}. It does so by itself while all other servers are up and no other \
+                 disk is being replaced. Otherwise: dkvs-client cluster replace --lost {name} {name}"
+            ),
+            Self::OtherDisk | Self::OlderCopy => tracing::error!(
+                "this server serves nobody: {reason}. Is the data directory the right one? If not, and the right one \
+                 is lost, start it with an empty one. If it then waits: dkvs-client cluster replace --lost {name} {name}"
+            ),
+            Self::Left => tracing::warn!("this server has left the cluster, and can be stopped"),
         }
     }
 

@@ -24,7 +24,9 @@ use dkvs_core::servers::ServerIndex;
 use dkvs_net::{Arrived, Reply, Role, Socket, Validity};
 use dkvs_proto::limits::COPIES_LEN_MAX;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, List, OwnCopy, Read, ReadMany};
+use dkvs_proto::message::client::{
+    ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
+};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
@@ -108,9 +110,7 @@ impl<S: Socket, T: Store> Gate<S, T> {
 
     /// Checks that a request was made for the ring that this server is on.
     fn check_ring(&self, ring: RingId) -> Result<(), Refusal> {
-        self.owners.peers.check()?;
-        let ours = self.owners.peers.ring.id();
-        if ring == ours { Ok(()) } else { Err(Refusal::WrongRing { ring: ours }) }
+        self.owners.peers.check_ring(ring)
     }
 
     fn check(&self, ring: RingId, key: &[u8]) -> Result<(), Refusal> {
@@ -120,7 +120,14 @@ impl<S: Socket, T: Store> Gate<S, T> {
 
     // ---------------------------------------------------------------------------------------------- clients
 
-    fn client(self: &Rc<Self>, request: ClientRequest, validity: Validity, reply: Reply) {
+    fn client(self: &Rc<Self>, mut request: ClientRequest, validity: Validity, reply: Reply) {
+        // A client that knows only `servers.txt` may have this server coordinate, as all votes are on this ring then.
+        if let ClientRequest::Put(Put { ring, forwarded: false, .. }) | ClientRequest::Get(Get { ring, .. }) =
+            &mut request
+            && Some(*ring) == self.owners.peers.first_id
+        {
+            *ring = self.owners.peers.ring.id();
+        }
         self.owners.replica.pieces.client_asked();
         let reply = ClientReply::new(reply, &request, &self.metrics);
         let refuse = |reply: ClientReply, refusal| {
@@ -219,9 +226,9 @@ impl<S: Socket, T: Store> Gate<S, T> {
         reply: Reply,
     ) {
         let ReplicaRequest { ring, from, to, ask } = request;
-        // Servers on different rings ask for their views to find out which of them is behind.
-        let is_for_any_ring = matches!(ask, Ask::View { .. } | Ask::Join(_) | Ask::CountOf(_));
-        if !is_for_any_ring && let Err(refusal) = self.check_servers(ring, from, to) {
+        if !ask.is_for_any_ring()
+            && let Err(refusal) = self.check_servers(ring, from, to)
+        {
             return answer(reply, Err(refusal));
         }
         let replica = &self.owners.replica;

@@ -1,7 +1,7 @@
 //! The gate through which requests enter at the moment.
 //!
 //! There is one [`Gate`] for each ring. Another one takes its place when servers come or go. After a start, requests
-//! wait before the gate until the server knows that its disk is no older copy ([`crate::upkeep::restored`]).
+//! wait before the gate until the server knows that its disk is the right one ([`crate::upkeep::restored`]).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -64,7 +64,7 @@ fn is_for_closed(request: &Request) -> bool {
         Request::Client(_) => false,
         Request::Admin(_) => true,
         Request::Replica(ReplicaRequest { ask, .. }) => {
-            matches!(ask, Ask::Ping | Ask::View { .. } | Ask::Vote { .. } | Ask::CountOf(_))
+            matches!(ask, Ask::Ping | Ask::Vote { .. }) || ask.is_for_any_ring()
         }
     }
 }

@@ -4,6 +4,7 @@
 //! thread of its own, and can be used from everywhere.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use bytes::Bytes;
 use dkvs_core::forgetting::message_life;
 use dkvs_core::record::Record;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::ServerName;
 use dkvs_core::view::{Layout, View};
 use dkvs_net::{Level, Socket, Validity};
 use dkvs_proto::message::Refusal;
@@ -25,7 +25,7 @@ use dkvs_replica::{
 use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
@@ -61,6 +61,8 @@ struct Parts<T: Store> {
     views: Rc<Views<T>>,
     metrics: OnceCell<Arc<Metrics>>,
     scrubs: Rc<Cell<u64>>,
+    /// The keys that the server was given at its start.
+    given: u64,
     random: RefCell<StdRng>,
     start: Instant,
 }
@@ -87,7 +89,9 @@ impl<T: Store> Parts<T> {
             views: views.clone(),
             metrics: metrics.clone(),
             protocol: config.protocol,
+            given: self.given,
             has_handed_over: Cell::new(false),
+            greeted: Notify::new(),
         });
         let status = Status {
             owners: owners.clone(),
@@ -123,8 +127,11 @@ impl<T: Store> Parts<T> {
         upkeep.spawn_local(read_tree::run(replica.clone()));
         let peers = owners.peers.clone();
         upkeep.spawn_local(expiry::run(replica.clone(), clock.clone(), move || witness::time(peers.clone())));
-        let interval = config.reap_interval;
-        upkeep.spawn_local(forget::run(owners.clone(), views.clone(), interval, message_life, number));
+        // Until the view names the disks, an empty one could vouch for a server whose real disk has old values.
+        if !views.view().lacks_disks() {
+            let interval = config.reap_interval;
+            upkeep.spawn_local(forget::run(owners.clone(), views.clone(), interval, message_life, number));
+        }
         upkeep.spawn_local(scrub::run(
             replica.clone(),
             clock.clone(),
@@ -133,7 +140,7 @@ impl<T: Store> Parts<T> {
             scrubs.clone(),
         ));
         upkeep.spawn_local(gate.changes.clone().run(config.timeout_max));
-        if ring.epoch() > 0 {
+        if !ring.is_first_layout() {
             if !ring.is_changing() {
                 upkeep.spawn_local(tidy::run(replica.clone(), ring.clone(), me));
             }
@@ -156,85 +163,71 @@ impl<T: Store> Parts<T> {
         upkeep
     }
 
-    /// Lets requests enter, and begins the background work, once this disk is known to be no older copy.
-    async fn prove_disk<S: Socket>(self: Rc<Self>, present: Rc<Present<S, T>>, upkeep: Rc<Upkeep>) {
-        let first = present.gate();
-        let is_latest = restored::is_latest(&first.owners, &self.views, || present.open()).await;
-        let gate = present.gate();
-        if is_latest {
-            present.open();
-            // If the servers have changed meanwhile, the work on the new ring has begun already.
-            if Rc::ptr_eq(&first, &gate) {
-                upkeep.replace(self.upkeep(&gate));
+    /// Lets requests enter once this disk is known to be the right one, and then enters each newer view, until dropped.
+    async fn follow_views<S: Socket>(
+        self: Rc<Self>,
+        present: Rc<Present<S, T>>,
+        upkeep: Rc<Upkeep>,
+        start: Start,
+    ) {
+        // A new disk has nothing that could do harm, so its background work need not wait.
+        if start == Start::New {
+            upkeep.replace(self.upkeep(&present.gate()));
+        }
+        loop {
+            let gate = present.gate();
+            if gate.owners.peers.check().is_err() {
+                break;
             }
-            return;
+            tokio::select! {
+                biased;
+                () = self.views.news.notified() => self.enter(&present, &upkeep, start == Start::New),
+                is_latest = restored::is_latest(&gate.changes, || present.open()) => {
+                    // The answers may have brought a newer view.
+                    self.enter(&present, &upkeep, start == Start::New);
+                    let gate = present.gate();
+                    if !is_latest {
+                        drop(upkeep.take());
+                        gate.changes.exclude(Exclusion::OlderCopy);
+                    } else if start != Start::New {
+                        upkeep.replace(self.upkeep(&gate));
+                    }
+                    break;
+                }
+            }
         }
-        drop(upkeep.take());
-        gate.owners.peers.exclusion.set(Some(Exclusion::OlderCopy));
         present.open();
-        let name = self.views.name.ring_text();
-        tracing::error!(
-            "the data directory is an older copy of this server's disk. Deleted values could return from it, so this \
-             server serves nobody. Start it with an empty data directory, and then: \
-             dkvs-client cluster replace --lost {name} {name}"
-        );
-    }
-
-    /// Why a server that is no member serves nobody.
-    fn exclusion(&self, place: Place) -> Exclusion {
-        let totals = self.replica.totals();
-        match place {
-            Place::OtherDisk if totals.keys + totals.tombstones == 0 => Exclusion::EmptyDisk,
-            Place::OtherDisk => Exclusion::OtherDisk,
-            Place::Member(_) | Place::Outside => Exclusion::Left,
-        }
-    }
-
-    /// Enters each newer view, until dropped.
-    async fn follow_views<S: Socket>(self: Rc<Self>, present: Rc<Present<S, T>>, upkeep: Rc<Upkeep>) {
         loop {
             self.views.news.notified().await;
-            let (view, gate) = (self.views.view(), present.gate());
-            let before = &gate.owners.peers;
-            let Ok(ring) = Ring::of(&view) else { continue };
-            let (epoch, servers) = (view.epoch, ring.servers().len());
-            match self.views.place(&view, &ring) {
-                Place::Member(me) => {
-                    let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
-                    let next = self.gate(before.follow(Arc::new(ring), me, addresses), Some(&gate.requests));
-                    drop(upkeep.take());
-                    present.replace(next.clone());
-                    upkeep.replace(self.upkeep(&next));
-                    tracing::info!(
-                        epoch,
-                        servers,
-                        is_changing = view.new.is_some(),
-                        "the servers have changed"
-                    );
-                }
-                place @ (Place::OtherDisk | Place::Outside) => {
-                    drop(upkeep.take());
-                    before.end(ring.id());
-                    before.exclusion.set(Some(self.exclusion(place)));
-                    leave(place, epoch, &self.views.name);
-                }
-            }
+            self.enter(&present, &upkeep, true);
         }
     }
-}
 
-/// Tells the operator why this server serves nobody.
-fn leave(place: Place, epoch: u64, name: &ServerName) {
-    if place == Place::OtherDisk {
-        tracing::error!(
-            epoch,
-            "the cluster knows {name} with another disk, so this server serves nobody. Is the data directory the \
-             right one? If the old disk is lost: dkvs-client cluster replace --lost {} {}",
-            name.ring_text(),
-            name.ring_text(),
-        );
-    } else {
-        tracing::warn!(epoch, "this server has left the cluster, and can be stopped");
+    /// Enters the newest view, if the server is not in it yet. `is_proven` says whether background work may begin.
+    fn enter<S: Socket>(&self, present: &Present<S, T>, upkeep: &Upkeep, is_proven: bool) {
+        let (view, gate) = (self.views.view(), present.gate());
+        let before = &gate.owners.peers;
+        if view.epoch == before.ring.epoch() {
+            return;
+        }
+        let Ok(ring) = Ring::of(&view) else { return };
+        drop(upkeep.take());
+        let me = match self.views.place(&view, &ring) {
+            Place::Member(me) => me,
+            place @ (Place::OtherDisk | Place::Outside) => return gate.changes.leave(place, ring.id()),
+        };
+        let (epoch, servers) = (view.epoch, ring.servers().len());
+        let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
+        let next = self.gate(before.follow(Arc::new(ring), me, addresses), Some(&gate.requests));
+        present.replace(next.clone());
+        if is_proven {
+            upkeep.replace(self.upkeep(&next));
+        }
+        if view.is_first_layout() {
+            tracing::info!(epoch, servers, "all servers have met, and know each other's disks");
+        } else {
+            tracing::info!(epoch, servers, is_changing = view.new.is_some(), "the servers have changed");
+        }
     }
 }
 
@@ -243,7 +236,7 @@ impl<S: Socket, T: Store> Server<S, T> {
     /// last run ended. The `initial` pairs are stored before the first request is served. Each is older than
     /// any put.
     ///
-    /// The configured ring counts until the servers change for the first time. Then the store has it.
+    /// The configured ring counts until all its servers have met. Then the store has it.
     ///
     /// # Errors
     /// When the store cannot be read or written.
@@ -282,6 +275,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
         let mut engine = vec![spawn_local(replica.clone().commit_changes()).abort_handle()];
+        let given = initial.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64;
         for (key, value) in initial {
             replica.load(&key).await?;
             let record = Record::initial(&key, value);
@@ -317,6 +311,7 @@ impl<S: Socket, T: Store> Server<S, T> {
             views,
             metrics: OnceCell::new(),
             scrubs: Rc::new(Cell::new(0)),
+            given,
             random: RefCell::new(random),
             start: Instant::now(),
             config: Rc::new(config),
@@ -334,28 +329,19 @@ impl<S: Socket, T: Store> Server<S, T> {
                 Place::OtherDisk | Place::Outside => (parts.config.ring.clone(), parts.config.me),
             };
             let peers = Peers::new(ring, me, endpoint, addresses, ping_interval);
+            let gate = parts.gate(peers, None);
             if !is_member {
-                peers.end(next);
-                peers.exclusion.set(Some(parts.exclusion(place)));
-                leave(place, parts.views.view().epoch, &name);
+                gate.changes.leave(place, next);
+            } else if is_first && parts.config.is_joining {
+                gate.owners.peers.exclusion.set(Some(Exclusion::EmptyDisk));
             }
-            Rc::new(Present::new(parts.gate(peers, None)))
+            Rc::new(Present::new(gate))
         });
         let turns = net.clone();
         engine.push(spawn_local(async move { turns.run().await }).abort_handle());
 
-        let gate = net.service().gate();
         let upkeep = Rc::new(Upkeep::default());
-        if is_member && start != Start::New {
-            let proving = parts.clone().prove_disk(net.service().clone(), upkeep.clone());
-            engine.push(spawn_local(proving).abort_handle());
-        } else {
-            net.service().open();
-            if is_member {
-                upkeep.replace(parts.upkeep(&gate));
-            }
-        }
-        let following = parts.clone().follow_views(net.service().clone(), upkeep.clone());
+        let following = parts.clone().follow_views(net.service().clone(), upkeep.clone(), start);
         engine.push(spawn_local(following).abort_handle());
         Ok(Self { net, parts, engine, upkeep })
     }
@@ -370,6 +356,22 @@ impl<S: Socket, T: Store> Server<S, T> {
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {
         self.net.service().gate().metrics.clone()
+    }
+
+    /// The newest view that this server knows, and whether it serves in it.
+    #[must_use]
+    pub fn standing(&self) -> (View, bool) {
+        let (view, gate) = (self.parts.views.view(), self.net.service().gate());
+        let peers = &gate.owners.peers;
+        ((*view).clone(), peers.check().is_ok() && peers.ring.epoch() == view.epoch)
+    }
+
+    /// Tells a joining server the view of its cluster, as a member would.
+    ///
+    /// # Errors
+    /// When the view has no place for this server, or the store failed.
+    pub async fn join(&self, view: &View) -> Result<(), ReplicaError> {
+        self.net.service().gate().changes.join(&view.into()).await.map(drop)
     }
 
     /// The committed record of a key, as this server has it.

@@ -22,6 +22,7 @@ use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use crate::config::ServerConfig;
+use crate::exclusion::Exclusion;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::upkeep::change::Changes;
@@ -41,7 +42,13 @@ pub(crate) struct Status<S: Socket, T> {
 impl<S: Socket, T: Store> Status<S, T> {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
         match request {
-            AdminRequest::Ring => AdminAnswer::Ring(self.ring()),
+            AdminRequest::Ring => match self.owners.peers.exclusion.get() {
+                // Its own first ring must not be taken for the cluster's.
+                Some(why) if why != Exclusion::OlderCopy && self.changes.views.view().epoch == 0 => {
+                    AdminAnswer::Refused(why.refusal())
+                }
+                Some(_) | None => AdminAnswer::Ring(self.ring()),
+            },
             AdminRequest::Status => AdminAnswer::Status(Box::new(self.status())),
             AdminRequest::Scan { after, len_max } => match self.owners.replica.scan(after, len_max).await {
                 Ok(page) => AdminAnswer::Page(page),

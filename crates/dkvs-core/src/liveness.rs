@@ -9,6 +9,8 @@
 //!      ^                          │                          │
 //!      └──────── any answer ──────┴──────────────────────────┘
 //! ```
+//! A server that runs but serves nobody, for instance on the wrong disk, is down until it serves again.
+//!
 //! Many calls may wait for one server at the same time, and then all end in vain. They count once: a call
 //! counts only if it began after the last thing that was learned about the server.
 //!
@@ -61,6 +63,8 @@ pub enum Reason {
     TimedOut(u32),
     /// No connection to this TCP port can be opened.
     NoStream(u16),
+    /// It runs, and serves nobody.
+    Excluded,
 }
 
 impl fmt::Display for Reason {
@@ -70,6 +74,7 @@ impl fmt::Display for Reason {
             Self::Answered => f.write_str("answers"),
             Self::TimedOut(1) => f.write_str("did not answer in time"),
             Self::TimedOut(times) => write!(f, "did not answer {times} times in a row"),
+            Self::Excluded => f.write_str("runs, but serves nobody: see its log"),
             Self::NoStream(port) => {
                 write!(f, "answers by UDP but not by TCP port {port}: is a firewall in between?")
             }
@@ -87,6 +92,10 @@ pub enum CallEnd {
         /// Where the server should listen.
         port: u16,
     },
+    /// The server answered a question that it also answers if it serves nobody.
+    Runs,
+    /// The server serves nobody.
+    Excluded,
     /// The server did not answer.
     Unanswered,
     /// The call ended for reasons of this server's own.
@@ -158,6 +167,7 @@ impl View {
     fn timed_out(&mut self, now: Duration) {
         let times = match self.reason {
             Reason::TimedOut(times) => times.saturating_add(1),
+            Reason::Excluded => DOWN_CALLS,
             Reason::NotAsked | Reason::Answered | Reason::NoStream(_) => 1,
         };
         // A server that has ended had no TCP port a moment before. That was no firewall.
@@ -232,7 +242,9 @@ impl FailureDetector {
         let view = &mut self.views[server.as_usize()];
         let before = view.liveness;
         match end {
-            CallEnd::Answered => view.answered(now),
+            CallEnd::Runs if view.reason == Reason::Excluded => {}
+            CallEnd::Answered | CallEnd::Runs => view.answered(now),
+            CallEnd::Excluded => view.turn(Liveness::Down, Reason::Excluded, now),
             CallEnd::NoStream { port } => {
                 view.no_stream = Some((now, port));
                 view.answered(now);

@@ -112,10 +112,11 @@ pub fn other_holders(ring: &Ring, me: ServerIndex, partition: Partition) -> Vec<
     holders
 }
 
-/// The servers that must have a hint before it is deleted. `server` is its target, if that is on the ring.
+/// The servers that must have a hint before it is deleted. `server` is its target, if that is on the ring. A target
+/// that is no owner comes last.
 #[must_use]
 pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> Vec<ServerIndex> {
-    if let Some(server) = server.filter(|_| ring.epoch() == 0) {
+    if let Some(server) = server.filter(|_| ring.is_first_layout()) {
         return vec![server];
     }
     let at = Partition::of_key(key);

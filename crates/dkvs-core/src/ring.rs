@@ -74,8 +74,7 @@ use self::table::Table;
 pub use crate::position::{PARTITIONS, Partition, Position};
 pub use crate::servers::ServerIndex;
 use crate::servers::{SERVERS_MAX, ServerEntry, ServerList, ServersError};
-use crate::view::{Layout, View};
-use crate::vote;
+use crate::view::{Layout, View, is_enough};
 
 /// The name and version of the placement rule, part of every [`RingId`]: two builds that would place keys
 /// differently must not take their rings for equal.
@@ -206,7 +205,7 @@ impl Placed {
     /// Whether so many of its servers decide on the next view.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize) -> bool {
-        vote::is_enough(votes, self.servers(), self.lost.len())
+        is_enough(votes, self.servers(), self.lost.len())
     }
 
     /// Whether the layout has this server.
@@ -334,6 +333,18 @@ impl Ring {
     #[must_use]
     pub fn is_changing(&self) -> bool {
         self.layouts.len() > 1
+    }
+
+    /// As [`View::is_first_layout`]: no key has had other owners yet.
+    #[must_use]
+    pub fn is_first_layout(&self) -> bool {
+        self.epoch <= 1 && !self.is_changing()
+    }
+
+    /// The id that this ring had in epoch 0, if it still has the first layout.
+    #[must_use]
+    pub fn first_id(&self) -> Option<RingId> {
+        self.is_first_layout().then(|| RingId::of(&self.servers, &[]))
     }
 
     /// Whether a server is in all layouts, with the same disk.

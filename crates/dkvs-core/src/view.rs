@@ -16,8 +16,8 @@
 //!
 //! # Disks
 //! A server is known by its name and by its *disk*, a number that is drawn with the data directory. A server with
-//! another disk has lost all that it had acknowledged. So it does not count where the lost disk did. An operator
-//! says that a disk is *lost*. If its server is in the new layout too, it has a new disk there.
+//! another disk has lost all that it had acknowledged. So it does not count where the lost disk did. A change gives
+//! the old disk up as *lost*. If its server is in the new layout too, it has a new disk there.
 //!
 //! # Protocols
 //! Servers of two releases may run side by side while a cluster is upgraded. A server that does not know a new kind of
@@ -25,7 +25,7 @@
 //! view.
 //!
 //! # Invariants
-//! - Epoch 0 is `servers.txt`. It names no disks.
+//! - Epoch 0 is `servers.txt`. It names no disks. Epoch 1 adds them, once all servers have answered.
 //! - Two views of one epoch are the same.
 //! - A lost disk counts in no quorum. Nobody waits for it.
 
@@ -76,6 +76,12 @@ impl Layout {
     #[must_use]
     pub fn new(servers: ServerList) -> Self {
         Self { copies: N_DEFAULT.min(servers.len()), servers }
+    }
+
+    /// Whether it has a server with this name.
+    #[must_use]
+    pub fn has(&self, name: &ServerName) -> bool {
+        self.servers.position(name).is_some()
     }
 }
 
@@ -174,7 +180,36 @@ impl View {
     /// Whether a server with this name is in one of the layouts.
     #[must_use]
     pub fn lists(&self, name: &ServerName) -> bool {
-        [&self.old, self.goal()].iter().any(|layout| layout.servers.position(name).is_some())
+        self.old.has(name) || self.goal().has(name)
+    }
+
+    /// Whether the servers are still those of the first `servers.txt`, with their first disks.
+    #[must_use]
+    pub fn is_first_layout(&self) -> bool {
+        self.epoch <= 1 && self.new.is_none()
+    }
+
+    /// Whether the next view has to name the servers' disks. A single server needs no proof of its disk, and stays
+    /// free to join a cluster.
+    #[must_use]
+    pub fn lacks_disks(&self) -> bool {
+        self.epoch == 0 && self.old.servers.len() > 1
+    }
+
+    /// Whether so many old servers can decide on the next view, if `proposed` is the proposer's own.
+    ///
+    /// That takes a majority, with two exceptions:
+    /// - In epoch 0 a voter may have lost its disk, and its votes, unnoticed. So all have to agree that are not given up.
+    /// - If each vote is needed, the others decide that one voter has a new disk. Each majority has them in it.
+    #[must_use]
+    pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {
+        let (servers, lost) = (self.old.servers.len(), self.lost.len());
+        let others = servers.saturating_sub(lost + 1);
+        let has_new_disk = |name: &ServerName| proposed.goal().has(name) && !self.lost.contains(name);
+        if !is_enough(others, servers, lost) && proposed.lost.iter().any(has_new_disk) {
+            return votes >= others.max(1);
+        }
+        is_enough(votes, servers, lost) && (self.epoch > 0 || votes + proposed.lost.len() >= servers)
     }
 
     /// The next view after a command: the servers change to `goal`. `lost` names old servers whose disks are
@@ -195,11 +230,14 @@ impl View {
         if servers < copies {
             return Err(ChangeError::TooFew { servers, copies });
         }
-        if let Some(unknown) = lost.iter().find(|name| self.old.servers.position(name).is_none()) {
+        if let Some(unknown) = lost.iter().find(|name| !self.lists(name)) {
             return Err(ChangeError::Unknown(unknown.clone()));
         }
-        let lost: BTreeSet<ServerName> = self.lost.union(lost).cloned().collect();
-        if goal == *self.goal() && lost == self.lost {
+        // A new disk can be lost too. Only the old layout holds writes that no other has, so only its losses count.
+        let has_new_disk = lost.iter().any(|name| goal.has(name));
+        let lost: BTreeSet<ServerName> =
+            self.lost.union(lost).filter(|name| self.old.has(name)).cloned().collect();
+        if goal == *self.goal() && lost == self.lost && !has_new_disk {
             return Err(ChangeError::Same);
         }
         if lost.len() == self.old.servers.len() {
@@ -237,7 +275,7 @@ impl View {
         }
         let lost: BTreeSet<ServerName> =
             lost.iter().filter(|name| self.old.servers.position(name).is_some()).cloned().collect();
-        if crate::vote::is_enough(left.len(), servers, self.lost.len()) {
+        if is_enough(left.len(), servers, self.lost.len()) {
             return Err(ChangeError::Enough { left: left.len(), servers });
         }
         let goal = Some(without(self.goal())).filter(|goal| !goal.is_empty()).unwrap_or(left);
@@ -265,21 +303,27 @@ impl View {
         }
     }
 
-    /// The next view when all servers speak a newer protocol. `None` while the servers change, or if it is not newer.
+    /// The next view when all servers speak this protocol. `None` while the servers change, and if the view has that
+    /// protocol and the disks already.
     #[must_use]
     pub fn upgraded(&self, protocol: u16) -> Option<Self> {
-        (self.new.is_none() && protocol > self.protocol).then(|| Self {
-            epoch: self.epoch + 1,
-            protocol,
-            ..self.clone()
-        })
+        let is_due = protocol > self.protocol || protocol == self.protocol && self.lacks_disks();
+        (self.new.is_none() && is_due).then(|| Self { epoch: self.epoch + 1, protocol, ..self.clone() })
     }
 
     fn alone(&self, layout: Layout) -> Self {
-        let stays = |name: &ServerName| layout.servers.position(name).is_some();
-        let disks = self.disks.iter().filter(|(name, _)| stays(name));
+        let disks = self.disks.iter().filter(|(name, _)| layout.has(name));
         let disks = disks.map(|(name, disk)| (name.clone(), *disk)).collect();
         let (epoch, lost, protocol) = (self.epoch + 1, BTreeSet::new(), self.protocol);
         Self { epoch, old: layout, new: None, disks, lost, protocol }
     }
+}
+
+/// Whether so many votes decide: more than half of the old servers, lost ones included. If too many are lost for that,
+/// more than half of the others decide. Only a recovery leads there ([`View::recovered`]).
+#[must_use]
+pub fn is_enough(votes: usize, servers: usize, lost: usize) -> bool {
+    let left = servers - lost;
+    let voters = if 2 * left > servers { servers } else { left };
+    2 * votes > voters
 }

@@ -17,6 +17,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
+pub use crate::view::is_enough;
 
 /// The name of one attempt. Later attempts have greater ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,15 +71,6 @@ impl Votes {
         self.accepted = Some((ballot, view));
         Ok(())
     }
-}
-
-/// Whether so many votes decide: more than half of the old servers, lost ones included. If too many are lost for that,
-/// more than half of the others decide. Only a recovery leads there ([`View::recovered`]).
-#[must_use]
-pub fn is_enough(votes: usize, servers: usize, lost: usize) -> bool {
-    let left = servers - lost;
-    let voters = if 2 * left > servers { servers } else { left };
-    2 * votes > voters
 }
 
 /// The view to propose, after a majority has promised: the one accepted last, or else the proposer's `own`.

@@ -249,6 +249,9 @@ impl<S: Socket> Client<S> {
         read: impl Fn(ClientAnswer) -> Option<A>,
     ) -> Result<Done<A>, Error> {
         let mut attempts = Attempts { start: Instant::now(), maybe_done: false, in_vain: Vec::new() };
+        if task.kind == QuorumKind::Write && task.chosen.w.is_none() && self.snapshot().lacks_defaults() {
+            Box::pin(self.learn_defaults(task.deadline)).await;
+        }
         loop {
             let snapshot = self.snapshot();
             let attempted = self.attempt(&snapshot, task, &mut attempts, &request, &read).await;
@@ -316,13 +319,17 @@ impl<S: Socket> Client<S> {
                 Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
                     let (reply, error) = snapshot.failed(server, kind, failure);
                     let is_in_other_view = matches!(error, Error::WrongRing { .. });
-                    // An earlier process of the server may still be at work on a write.
-                    if is_in_other_view && !(is_write && maybe_done_before) {
+                    // An earlier process of the server may have done a write. It has passed none on, or the call would
+                    // have failed. So it is like a silent server, and others may be asked.
+                    if maybe_done_before {
+                        route.heard(Reply::Unanswered { maybe_done: true, may_begin: false }, false);
+                    }
+                    if is_in_other_view {
                         attempts.in_vain(snapshot.name(server), OwnerReport::Failed(error.to_string()));
                         attempts.maybe_done = route.maybe_done();
                         return Err(error);
                     }
-                    if route.heard(reply, maybe_done_before) {
+                    if route.heard(reply, false) {
                         return Err(error);
                     }
                     OwnerReport::Failed(error.reason())

@@ -47,6 +47,8 @@ const COMMAND_TIME_MIN: Duration = Duration::from_secs(30);
 /// The same for the state of the cluster. A server waits a second for those that are down.
 const STATUS_TIME_MIN: Duration = Duration::from_secs(5);
 
+const FOREIGN: &str = "it is on another ring";
+
 /// The servers of a cluster, and how far a change of them is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStatus {
@@ -115,6 +117,12 @@ impl ClusterStatus {
     }
 }
 
+/// Whether a view has the client's epoch, and other servers.
+fn is_foreign(snapshot: &Snapshot, view: &View) -> bool {
+    let has_others = || view.servers().is_ok_and(|servers| servers != *snapshot.ring.servers());
+    view.epoch == snapshot.epoch && has_others()
+}
+
 fn names(layout: &Layout) -> impl Iterator<Item = &ServerName> {
     layout.servers.iter().map(|entry| &entry.name)
 }
@@ -138,6 +146,9 @@ impl<S: Socket> Client<S> {
                             let reason = "it has not heard of the latest change, or has left";
                             return Err(OwnerReport::Failed(reason.into()));
                         }
+                        if is_foreign(&snapshot, &status.view) {
+                            return Err(OwnerReport::Failed(FOREIGN.into()));
+                        }
                         Ok(status)
                     }
                     Answer::Admin(AdminAnswer::Refused(refusal)) => {
@@ -159,7 +170,8 @@ impl<S: Socket> Client<S> {
     /// the command was made for. If the servers have changed since, they refuse. `lost` names servers whose disks
     /// are lost. Writes that only these had are lost too.
     ///
-    /// Returns the new epoch. The change has begun then, and [`Client::cluster`] tells how far it is.
+    /// Returns the new epoch. The change has begun then, and [`Client::cluster`] tells how far it is. If the servers
+    /// have replaced the lost disks by themselves, and nothing else is asked for, the epoch stays.
     ///
     /// # Errors
     /// [`Error::Refused`] and [`Error::Unavailable`] if nothing has changed. After [`Error::Unknown`] the change may
@@ -194,13 +206,17 @@ impl<S: Socket> Client<S> {
         epoch: u64,
         is_done: impl Fn(&View) -> bool,
     ) -> Result<u64, Error> {
-        let error = match self.give(command).await {
+        let error = match self.give(command.clone()).await {
             Err(error @ (Error::Refused { .. } | Error::Unknown(_))) => error,
             ended => return ended,
         };
         // A server may have done it, and its answer was lost. Then a repetition was refused, as it was for an older
         // epoch.
         match self.cluster().await {
+            // The view that names the first disks came first. Servers take the command in that view too.
+            Ok(ClusterStatus { view, .. }) if view.epoch > epoch && view.is_first_layout() => {
+                self.give(command).await
+            }
             Ok(ClusterStatus { view, .. }) if view.epoch > epoch && is_done(&view) => Ok(view.epoch),
             Ok(_) | Err(_) => Err(error),
         }
@@ -265,6 +281,12 @@ impl<S: Socket> Client<S> {
             // Nobody knows whether a server that falls silent has begun a command. So it must show first that it is
             // there.
             match ask(AdminRequest::Ring, silence_max).await {
+                // A member that has lost its disk may take itself for a cluster of its own.
+                Ok(Answer::Admin(AdminAnswer::Ring(report)))
+                    if View::try_from(&report.view).is_ok_and(|view| is_foreign(snapshot, &view)) =>
+                {
+                    Ok(Answer::Admin(AdminAnswer::Refused(Refusal::AnotherServer)))
+                }
                 Ok(_) => ask(request, silence_max.max(COMMAND_TIME_MIN / 2)).await,
                 Err(_) => Err(CallError::Absent(silence_max)),
             }

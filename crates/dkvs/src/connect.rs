@@ -4,6 +4,7 @@
 //! asks the next one too, and takes the first answer.
 
 use std::net::{Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use dkvs_core::ring::Ring;
 use dkvs_core::servers::{ServerList, ServerName};
@@ -75,10 +76,20 @@ async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<R
     let shares = u32::try_from(servers.len()).unwrap_or(u32::MAX).max(SILENCE_SHARE);
     let silence = config.silence_max.min(config.timeout / shares);
     let ask = |server| ask(server, config, deadline);
-    first_answer(servers.iter().collect(), silence, deadline, ask).await.map_err(|in_vain| {
+    let report = first_answer(servers.iter().collect(), silence, deadline, ask).await.map_err(|in_vain| {
         let in_vain = in_vain.into_iter().map(|(server, report)| (server.clone(), report));
         Error::Unavailable(no_server(in_vain.collect(), start))
-    })
+    })?;
+    if servers.len() == 1 || report.view.epoch > 0 || report.view.old.servers.len() > 1 {
+        return Ok(report);
+    }
+    // A member that has lost its disk may not have heard of its cluster yet. Then the others know more.
+    let ask_member = |server| async move {
+        let report = ask(server).await?;
+        if report.view.epoch > 0 { Ok(report) } else { Err(OwnerReport::Failed("it knows no view".into())) }
+    };
+    let deadline = deadline.min(Instant::now() + silence);
+    Ok(first_answer(servers.iter().collect(), Duration::ZERO, deadline, ask_member).await.unwrap_or(report))
 }
 
 async fn ask(

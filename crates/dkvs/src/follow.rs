@@ -8,7 +8,7 @@
 //!   the client's view is newer   the server hears of it soon: the client waits a moment, and repeats
 //!   both have one epoch          these are two clusters: the operation fails
 //! ```
-//! It also asks when a request wants more copies than it knows servers.
+//! It also asks when a request wants more copies than it knows servers, and for the W of a first put.
 //!
 //! Many operations fail at the same moment when the servers change. One of them asks, and all use the answer.
 
@@ -28,7 +28,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::client::{Client, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::snapshot::{Asked, Outcome, Snapshot};
 
@@ -76,6 +76,22 @@ impl<S: Socket> Client<S> {
         }
     }
 
+    /// Asks for the cluster's quorum if the client does not know it. Without an answer, majorities count.
+    pub(crate) async fn learn_defaults(&self, deadline: Instant) {
+        let now = Instant::now();
+        let patience = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
+        let _ = timeout(patience, async {
+            let _asked = self.asked().lock().await;
+            let snapshot = self.snapshot();
+            if snapshot.lacks_defaults()
+                && let Ok(report) = self.ask_for_ring(&snapshot, None, deadline).await
+            {
+                self.take(&snapshot, &report);
+            }
+        })
+        .await;
+    }
+
     /// To be called when an attempt has failed because of the client's view: a server has refused it as made for another
     /// ring, or its numbers are impossible on this ring. Returns when the operation should be repeated.
     ///
@@ -98,8 +114,8 @@ impl<S: Socket> Client<S> {
         match timeout_at(deadline, self.outcome(snapshot, index, deadline)).await {
             Ok(Outcome::Newer) => return Ok(()),
             Ok(Outcome::Foreign) | Err(_) => return Err(refused),
-            Ok(Outcome::Behind) => snapshot.is_behind(index),
-            Ok(Outcome::Same) => {}
+            // A server that knows the view and still refuses has no place in it, or is about to enter it.
+            Ok(Outcome::Behind | Outcome::Same) => snapshot.is_behind(index),
         }
         if Instant::now() + PAUSE >= deadline {
             return Err(refused);
@@ -194,8 +210,17 @@ impl<S: Socket> Client<S> {
         };
         match report.view.epoch.cmp(&known.epoch) {
             Ordering::Less => Outcome::Behind,
-            Ordering::Equal if ring.id() == known.ring.id() => Outcome::Same,
+            Ordering::Equal if ring.id() == known.ring.id() => {
+                if known.lacks_defaults() {
+                    self.replace_snapshot(known.next(ring, report));
+                }
+                Outcome::Same
+            }
             Ordering::Equal => Outcome::Foreign,
+            // No command has changed these servers, so the client's list is not an older one of theirs.
+            Ordering::Greater if ring.is_first_layout() && ring.servers() != known.ring.servers() => {
+                Outcome::Foreign
+            }
             Ordering::Greater => {
                 tracing::debug!(epoch = report.view.epoch, ring = %ring.id(), "the servers have changed");
                 self.replace_snapshot(known.next(ring, report));

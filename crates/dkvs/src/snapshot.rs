@@ -143,6 +143,11 @@ impl Snapshot {
         Quorum::with_defaults(servers, Some(n), r, w)
     }
 
+    /// Whether the client has its ring from a file, and no server has told it the cluster's quorum yet.
+    pub(crate) fn lacks_defaults(&self) -> bool {
+        self.defaults.is_none() && self.epoch == 0 && self.ring.servers().len() > 1
+    }
+
     /// The cluster's quorum fits only the cluster's number of copies.
     fn defaults_for(&self, n: usize) -> Option<Quorum> {
         self.defaults.filter(|defaults| defaults.n() == n)

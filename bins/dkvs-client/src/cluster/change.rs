@@ -77,7 +77,13 @@ pub(super) async fn run(
             changed => Some(changed?),
         }
     };
+    // The servers have replaced the lost disk by themselves.
+    let is_done = epoch == Some(view.epoch);
     match out.format() {
+        Format::Text | Format::Raw if is_done => {
+            out.text(format_args!("OK epoch {}: the server has its new disk already\n", view.epoch))?;
+            out.finish()
+        }
         Format::Text | Format::Raw => {
             let begin = epoch.map_or_else(|| "dry run".into(), |epoch| format!("epoch {epoch}"));
             let sizes = sizes(&next.old, next.new.as_ref());
@@ -106,8 +112,8 @@ pub(super) async fn run(
             servers_becoming: next.goal().servers.len(),
             copies: next.old.copies,
             copies_becoming: next.goal().copies,
-            keys_moving: moving.keys,
-            bytes_moving: bytes,
+            keys_moving: if is_done { 0.0 } else { moving.keys },
+            bytes_moving: bytes.filter(|_| !is_done),
         }),
     }
 }

@@ -167,23 +167,52 @@ fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<S
             let without = command_without(status, server);
             Some(format!("the change waits for {name}: start it, or go on without it: dkvs-client {without}"))
         }
-        MemberState::OtherDisk => Some(format!(
-            "the cluster knows {name} with another disk. Is its --data-dir right? If that disk is lost: dkvs-client \
-             cluster replace --lost {name} {name}"
-        )),
-        MemberState::Silent { .. } | MemberState::Follows { .. } | MemberState::Behind { .. } => None,
+        MemberState::Silent { .. } => {
+            let without = command_without(status, server);
+            Some(format!("{name} is down: start it. If it is gone for good: dkvs-client {without}"))
+        }
+        MemberState::OtherDisk => {
+            let command = match recovery(status).filter(|_| !can_replace(status, server)) {
+                Some(recover) => recover,
+                None if view.goal().has(server) => format!("cluster replace --lost {name} {name}"),
+                None => format!("cluster remove --lost {name}"),
+            };
+            Some(format!(
+                "the cluster knows {name} with another disk. Is its --data-dir right? If that disk is lost, start it \
+                 with an empty directory, and: dkvs-client {command}"
+            ))
+        }
+        MemberState::Follows { .. } | MemberState::Behind { .. } => None,
     }
 }
 
-/// The command that lets the change go on without a silent server.
-fn command_without(ClusterStatus { view, members }: &ClusterStatus, server: &ServerName) -> String {
-    let is_silent = |member: &&Member| {
-        matches!(member.state, MemberState::Silent { .. }) && !is_given_up(view, &member.server)
+/// Whether the servers that are up can decide that this one has a new disk.
+fn can_replace(ClusterStatus { view, members }: &ClusterStatus, server: &ServerName) -> bool {
+    let votes = |Member { server, state }: &&Member| {
+        let is_up = matches!(state, MemberState::Follows { .. } | MemberState::Behind { .. });
+        is_up && view.old.has(server) && !view.lost.contains(server)
     };
-    let silent: BTreeSet<_> = members.iter().filter(is_silent).map(|member| member.server.clone()).collect();
-    if view.recovered(&silent, view.disks.clone()).is_ok() {
-        let lost: Vec<_> = silent.iter().map(|server| format!("--lost {}", server.ring_text())).collect();
-        return format!("cluster recover {}", lost.join(" "));
+    let next = view.changed(view.goal().clone(), &BTreeSet::from([server.clone()]), view.disks.clone());
+    next.is_ok_and(|next| view.is_decided_by(members.iter().filter(votes).count(), &next))
+}
+
+/// The command for the case that too few servers are left for a vote.
+fn recovery(ClusterStatus { view, members }: &ClusterStatus) -> Option<String> {
+    let is_away = |member: &&Member| {
+        matches!(member.state, MemberState::Silent { .. } | MemberState::OtherDisk)
+            && !is_given_up(view, &member.server)
+    };
+    let away: BTreeSet<_> = members.iter().filter(is_away).map(|member| member.server.clone()).collect();
+    view.recovered(&away, view.disks.clone()).ok()?;
+    let lost: Vec<_> = away.iter().map(|server| format!("--lost {}", server.ring_text())).collect();
+    Some(format!("cluster recover {}", lost.join(" ")))
+}
+
+/// The command that lets the cluster go on without a silent server.
+fn command_without(status: &ClusterStatus, server: &ServerName) -> String {
+    let view = &status.view;
+    if let Some(recover) = recovery(status) {
+        return recover;
     }
     let is_old = view.old.servers.position(server).is_some();
     if !is_old && view.aborted().is_ok() {
@@ -305,6 +334,34 @@ mod tests {
             let members = vec![Member { server: name(silent), state: MemberState::Silent { since_ms: 1 } }];
             let status = ClusterStatus { view: view.unwrap(), members };
             assert_eq!(command_without(&status, &name(silent)), format!("cluster {expected}"));
+        }
+    }
+
+    #[test]
+    fn the_advice_for_a_server_on_another_disk_is_a_command_that_has_enough_votes() {
+        let name = |letter: char| format!("{letter}:1").parse::<ServerName>().unwrap();
+        for (letters, lost, emptied, expected) in [
+            ("abc", "", "c", "replace --lost c 1 c 1"),
+            ("bc", "", "c", "replace --lost c 1 c 1"),
+            ("abc", "a", "c", "replace --lost c 1 c 1"),
+            ("abcde", "", "bc", "replace --lost c 1 c 1"),
+            ("abc", "", "bc", "recover --lost b 1 --lost c 1"),
+        ] {
+            let lines: Vec<_> = letters.chars().map(|letter| format!("{letter} 1 8\n")).collect();
+            let layout = Layout::new(parse(&lines.concat(), "test").unwrap());
+            let view = View::first(layout.clone()).upgraded(1).unwrap();
+            let view =
+                view.changed(layout, &lost.chars().map(name).collect(), view.disks.clone()).unwrap_or(view);
+            let member = |letter| {
+                let up = MemberState::Follows { is_done: true, left: 0 };
+                Member {
+                    server: name(letter),
+                    state: if emptied.contains(letter) { MemberState::OtherDisk } else { up },
+                }
+            };
+            let status = ClusterStatus { view, members: letters.chars().map(member).collect() };
+            let advice = advice(&status, &member('c')).unwrap();
+            assert!(advice.ends_with(&format!("dkvs-client cluster {expected}")), "{letters}: {advice}");
         }
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct Work {
 /// The ring, as one of its servers sees it.
 pub(crate) struct Peers<S: Socket> {
     pub(crate) ring: Arc<Ring>,
+    /// See [`Ring::first_id`].
+    pub(crate) first_id: Option<RingId>,
     pub(crate) me: ServerIndex,
     pub(crate) endpoint: Endpoint<S>,
     pub(crate) addresses: Addresses,
@@ -75,6 +77,7 @@ impl<S: Socket> Peers<S> {
     ) -> Self {
         let servers = ring.servers().len();
         Self {
+            first_id: ring.first_id(),
             ring,
             me,
             endpoint,
@@ -118,6 +121,17 @@ impl<S: Socket> Peers<S> {
             return Err(Refusal::WrongRing { ring });
         }
         self.exclusion.get().map_or(Ok(()), |why| Err(why.refusal()))
+    }
+
+    /// The same for a request that names its ring. A server that serves nobody first points to the newest ring that
+    /// it knows. To a caller on that ring it is like a server that is down.
+    pub(crate) fn check_ring(&self, ring: RingId) -> Result<(), Refusal> {
+        let newest = self.next_ring.get().unwrap_or(self.ring.id());
+        match self.exclusion.get() {
+            Some(why) if ring == newest || self.next_ring.get().is_none() => Err(why.refusal()),
+            Some(_) | None if ring != newest => Err(Refusal::WrongRing { ring: newest }),
+            Some(_) | None => self.check(),
+        }
     }
 
     /// The other servers, without those that have lost their disks.
@@ -181,6 +195,7 @@ impl<S: Socket> Peers<S> {
         deadline: Instant,
     ) -> Result<ReplicaAnswer, OwnerAnswer> {
         let began = self.now();
+        let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let answer = match self.addresses.current(to) {
             Ok(address) => self.endpoint.call(address, &request, Patience::until(deadline)).await,
@@ -196,10 +211,18 @@ impl<S: Socket> Peers<S> {
             self.addresses.look_again(to);
             return Err(OwnerAnswer::Refused(Refusal::AnotherServer));
         }
-        self.learn(to, began, answer.as_ref().err());
-        if let Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { .. }))) = answer {
-            self.is_elsewhere(to);
-        }
+        let end = match &answer {
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { .. }))) => {
+                self.is_elsewhere(to);
+                CallEnd::Runs
+            }
+            // A server whose store has failed still answers pings.
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::Storage(_)))) if is_ping => CallEnd::Excluded,
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::Storage(_)))) => CallEnd::SaysNothing,
+            Ok(_) if is_for_any_ring => CallEnd::Runs,
+            answer => outcome(answer.as_ref().err()),
+        };
+        self.note(to, began, end);
         match answer {
             Ok(Answer::Replica(ReplicaAnswer::Refused(refusal))) => Err(OwnerAnswer::Refused(refusal)),
             Ok(Answer::Replica(answer)) => Ok(answer),
@@ -216,7 +239,21 @@ impl<S: Socket> Peers<S> {
 
     /// Learns from the end of a call that began at this time.
     pub(crate) fn learn(&self, server: ServerIndex, began: Duration, failure: Option<&CallError>) {
-        let news = self.detector.borrow_mut().learn(server, began, outcome(failure), self.now());
+        self.note(server, began, outcome(failure));
+    }
+
+    /// A server has answered with another disk than the view names.
+    pub(crate) fn has_other_disk(&self, server: ServerIndex) {
+        self.note(server, self.now(), CallEnd::Excluded);
+    }
+
+    /// Whether a server runs, but serves nobody.
+    pub(crate) fn is_excluded(&self, server: ServerIndex) -> bool {
+        self.detector.borrow().view(server).reason == Reason::Excluded
+    }
+
+    fn note(&self, server: ServerIndex, began: Duration, end: CallEnd) {
+        let news = self.detector.borrow_mut().learn(server, began, end, self.now());
         match news {
             Some(News::Up { away }) => {
                 self.work(server).hand_off.notify_one();

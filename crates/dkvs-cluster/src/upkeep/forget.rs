@@ -294,12 +294,17 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         let Owners { peers, replica, .. } = &**self.owners;
         for (server, passed) in answers {
             let refused = keys.iter().enumerate().filter(|(place, _)| !passed.contains(place));
-            for (_, ReapKey { key, .. }) in refused.filter(|(_, asked)| !peers.ring.owns(server, &asked.key))
+            for (_, ReapKey { key, hash }) in
+                refused.filter(|(_, asked)| !peers.ring.owns(server, &asked.key))
             {
                 let Ok(stored) = replica.fetch(key).await else { continue };
+                if stored.fingerprint() != *hash {
+                    continue;
+                }
+                // Without a number, the server would take the copy for one that a request has asked for, and keep it.
+                let terms = Terms { copies: 1, ..Terms::UPKEEP };
                 let deadline = Instant::now() + self.message_life / 8;
-                let merging =
-                    self.owners.merge(server, key.clone(), stored.record_bytes(), Terms::UPKEEP, deadline);
+                let merging = self.owners.merge(server, key.clone(), stored.record_bytes(), terms, deadline);
                 if let Err(reason) = merging.await {
                     tracing::debug!(?server, ?reason, "an extra copy stays old for now");
                 }

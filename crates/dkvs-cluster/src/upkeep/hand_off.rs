@@ -171,8 +171,16 @@ async fn one<S: Socket, T: Store>(
     let fingerprint = EntryHash::of(&key, &record);
     let terms = Terms { durability, ..Terms::UPKEEP };
     let bytes = Bytes::from(record::to_vec(&record));
+    let mut receivers = hint_receivers(&peers.ring, server, &key);
+    if !peers.ring.is_first_layout() && receivers.last().is_some_and(|&last| !peers.ring.owns(last, &key)) {
+        // The target may have lost the key in a change. It gets an extra copy only if a put has asked for one.
+        let copies = replica.fetch(&key).await?.entry().copies;
+        receivers.retain(|&to| {
+            peers.ring.owns(to, &key) || peers.ring.owners_of_key(&key, copies.into()).contains(&to)
+        });
+    }
     // One after the other: with little room, copies of one hint would take it from each other in every attempt.
-    for to in hint_receivers(&peers.ring, server, &key) {
+    for to in receivers {
         let merged = owners.merge(to, key.clone(), bytes.clone(), terms, Instant::now() + ANSWER_MAX);
         let Err(reason) = merged.await else { continue };
         tracing::debug!(?server, ?reason, "a hint was not acknowledged");

@@ -1,6 +1,7 @@
-//! Notices that a server runs on an older copy of its disk, such as a backup that was put back.
+//! Notices that a server starts on the wrong disk: an empty one, one that was replaced, or an older copy.
 //!
-//! Such a copy may have values whose deletions were [forgotten](super::forget) since. They would return. So servers
+//! The view names each server's disk, so the first two show in the views of the other servers. An older copy, such as a
+//! backup that was put back, has the right number. It may have values whose deletions were [forgotten](super::forget) since. They would return. So servers
 //! count how often each disk has taken part in forgetting:
 //!
 //! ```text
@@ -8,7 +9,7 @@
 //!   after a start:                     "how often has my disk taken part?" ──> more often than it knows itself:
 //!                                                                              it is an older copy
 //! ```
-//! Until another server has answered this question, a started server lets requests wait, and does no background work.
+//! Until another server has answered both questions, a started server lets requests wait, and does no background work.
 //! If no other server answers for a while, it takes requests alone, and goes on asking. So the last server of a cluster
 //! can still be used.
 
@@ -30,6 +31,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::owners::{Owners, told};
 use crate::peers::another_question;
+use crate::upkeep::change::Changes;
 
 /// How long a server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -79,28 +81,28 @@ pub(super) async fn ask<S: Socket, T: Store>(
     }
 }
 
-/// Waits until another server says whether this disk is the latest copy. Returns false if it is older. Calls `is_alone`
-/// if nobody answers for a while.
-pub(crate) async fn is_latest<S: Socket, T: Store>(
-    owners: &Owners<S, T>,
-    views: &Views<T>,
-    is_alone: impl Fn(),
-) -> bool {
-    let peers = &owners.peers;
+/// Waits until another server has told its view, and whether this disk is the latest copy. Takes a newer view, and
+/// returns false if the disk is older. Calls `is_alone` if nobody answers for a while.
+pub(crate) async fn is_latest<S: Socket, T: Store>(changes: &Changes<S, T>, is_alone: impl Fn()) -> bool {
+    let (peers, views) = (&changes.owners.peers, &changes.views);
     // A full disk may have no number yet. Then it has never taken part.
     let Ok((disk, own)) = views.own_count().await else { return true };
     let answered = async {
         while peers.others().next().is_some() {
             let next = Instant::now() + ANSWER_MAX;
-            let questions = peers.others().map(|server| peers.ask(server, Ask::CountOf(disk), next));
-            let mut asked: FuturesUnordered<_> = questions.collect();
+            // One question after the other, for a server that has room for one only.
+            let ask = async |server| {
+                changes.meet(server).await?;
+                peers.ask(server, Ask::CountOf(disk), Instant::now() + ANSWER_MAX).await.ok()
+            };
+            let mut asked: FuturesUnordered<_> = peers.others().map(ask).collect();
             let mut is_answered = false;
             while let Some(answer) = asked.next().await {
                 match answer {
                     // A server with a new disk knows no counts, so the others have their say too.
-                    Ok(ReplicaAnswer::Count { count: 0, .. }) => is_answered = true,
-                    Ok(ReplicaAnswer::Count { count, .. }) => return count <= own,
-                    Ok(_) | Err(_) => {}
+                    Some(ReplicaAnswer::Count { count: 0, .. }) => is_answered = true,
+                    Some(ReplicaAnswer::Count { count, .. }) => return count <= own,
+                    Some(_) | None => {}
                 }
             }
             if is_answered {

@@ -323,10 +323,6 @@ fn an_old_copy_of_a_disk_is_noticed_though_a_new_disk_answers_first() {
         stage.start('C', Some(copy)).await;
         sleep(LONG).await;
         assert_eq!(stage.holders("AB", &key).await, "");
-
-        stage.start('C', None).await;
-        assert!(stage.command('A', Some(layout(3, "ABC")), "C").await && stage.change_ends().await);
-        stage.put('C', &key, 3, 3).await.expect("the server is a member again");
     });
 }
 

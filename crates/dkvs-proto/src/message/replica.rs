@@ -109,7 +109,7 @@ pub enum Ask {
         #[serde(with = "wire::text")]
         name: String,
     },
-    /// You are in this view now, if your disk is empty and the view names it.
+    /// This is the view now. You are in it, if your disk is empty and the view names it.
     Join(Box<ViewReport>),
     /// Vote on the next view.
     Vote {
@@ -136,6 +136,14 @@ pub enum Ask {
         /// The number of copies. Keep it with each record.
         copies: u16,
     },
+}
+
+impl Ask {
+    /// Whether a server on another ring answers it too. So servers find out which of them is behind.
+    #[must_use]
+    pub fn is_for_any_ring(&self) -> bool {
+        matches!(self, Self::View { .. } | Self::Join(_) | Self::CountOf(_))
+    }
 }
 
 /// A key and its record.

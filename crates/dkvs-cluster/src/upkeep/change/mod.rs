@@ -8,23 +8,23 @@
 //! A change has no coordinator. The next step follows from the view and from the answers of the servers. The first
 //! old server that is up takes it. If that one stops, the next one goes on, and two at a time do no harm: the vote
 //! gives both the same view.
-//!
-//! # How a view spreads
-//! A server on another ring refuses requests. Then one of the two has not heard of a change, and they ask each other
-//! for their views. A server takes a newer view only from a server of its own ring that it has asked itself. A new
-//! server knows nobody: a member tells it the view that names its disk, and it obeys if its disk is empty.
 
 mod command;
+
+mod disks;
+
+mod gossip;
 
 mod hand_over;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dkvs_core::servers::{ServerIndex, ServerName};
+use dkvs_core::servers::ServerIndex;
 use dkvs_core::view::View;
 use dkvs_core::vote::{Ballot, chosen};
 use dkvs_net::Socket;
@@ -39,13 +39,20 @@ use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 
-/// Time between two looks at a change under way.
+/// Time between two looks for a change that is due.
 const LOOK: Duration = Duration::from_secs(1);
+
+/// Time between two looks at a change under way. Until it ends, a new disk counts in no quorum.
+const FINISH_LOOK: Duration = Duration::from_millis(250);
+
+/// The shortest time between two attempts at the first view.
+const GREETING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A vote without an outcome for so long is taken up by another server, after one to two times this.
 const TAKE_UP_MS: u64 = 5_000;
@@ -77,13 +84,18 @@ pub(crate) struct Changes<S: Socket, T> {
     pub(crate) metrics: Arc<Metrics>,
     /// The newest protocol that this server speaks.
     pub(crate) protocol: u16,
+    /// The keys that this server was given at its start. A disk with nothing else counts as empty.
+    pub(crate) given: u64,
+    /// Another server has asked for the view. It may be the last one that the first view waits for.
+    pub(crate) greeted: Notify,
     /// Whether the new servers have all that comparisons leave out; see [`hand_over`].
     pub(crate) has_handed_over: Cell<bool>,
 }
 
 impl<S: Socket, T: Store> Changes<S, T> {
-    /// Meets servers on other rings, and ends a change when all have confirmed it, until dropped. Without a change, it
-    /// has the cluster use a newer protocol once all servers speak it. No record may travel for longer than `message_max`.
+    /// Meets servers on other rings, and ends a change when all have confirmed it, until dropped. It also names
+    /// the first disks, replaces an empty one, and has the cluster use a newer protocol once all servers speak it. No
+    /// record may travel for longer than `message_max`.
     pub(crate) async fn run(self: Rc<Self>, message_max: Duration) {
         let peers = &self.owners.peers;
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
@@ -101,20 +113,22 @@ impl<S: Socket, T: Store> Changes<S, T> {
         let finish = async {
             while peers.ring.is_changing() {
                 self.metrics.to_compare.store(self.progress().1.into(), Ordering::Relaxed);
-                sleep(LOOK).await;
+                sleep(FINISH_LOOK).await;
                 self.try_finish().await;
             }
             self.metrics.to_compare.store(0, Ordering::Relaxed);
-            while self.protocol > self.views.view().protocol {
-                sleep(LOOK).await;
+            while self.views.view().upgraded(self.protocol).is_some() {
                 self.try_upgrade().await;
+                // Servers that both think they are first must not wake each other without end.
+                sleep(GREETING_PAUSE).await;
+                let _ = timeout(LOOK, self.greeted.notified()).await;
             }
         };
         let hand_over = async {
             hand_over::run(&self.owners, &self.views, message_max.min(VOTE_MAX)).await;
             self.has_handed_over.set(true);
         };
-        tokio::join!(meet, hand_over, finish, self.take_up_votes());
+        tokio::join!(meet, hand_over, finish, self.replace_empty_disks(), self.take_up_votes());
     }
 
     /// Ends votes that others have begun. The only server that knew the outcome may be lost.
@@ -129,100 +143,6 @@ impl<S: Socket, T: Store> Changes<S, T> {
                 tracing::debug!(?undecided, "cannot end the vote of another server now");
             }
         }
-    }
-
-    // --------------------------------------------------------------------------------------------- spreading
-
-    fn question(&self) -> Ask {
-        Ask::View { epoch: self.views.view().epoch, name: self.views.name.to_string() }
-    }
-
-    async fn standing_of(&self, server: ServerIndex) -> Option<Standing> {
-        match self.owners.peers.ask(server, self.question(), Instant::now() + ANSWER_MAX).await {
-            Ok(ReplicaAnswer::View(standing)) => Some(*standing),
-            Ok(_) | Err(_) => None,
-        }
-    }
-
-    /// The same, and this server soon enters the other's view if that is newer. The server that ended a change may
-    /// have left with it, and tell nobody.
-    async fn followed(&self, server: ServerIndex) -> Option<Standing> {
-        let standing = self.standing_of(server).await?;
-        if standing.view.epoch > self.views.view().epoch {
-            self.owners.peers.is_elsewhere(server);
-        }
-        Some(standing)
-    }
-
-    /// Exchanges views with another server.
-    async fn meet(&self, server: ServerIndex) {
-        let peers = &self.owners.peers;
-        let Some(standing) = self.standing_of(server).await else { return };
-        let Ok(theirs) = View::try_from(&standing.view) else { return };
-        let (ours, name) = (self.views.view(), peers.name(server));
-        let met = if theirs.epoch > ours.epoch {
-            // Another cluster may have taken over the address.
-            let is_known = ours.disks.get(name).is_none_or(|disk| *disk == standing.disk);
-            if !is_known {
-                return;
-            }
-            self.views.learn(theirs).await.map_err(|error| error.to_string())
-        } else if theirs.epoch < ours.epoch
-            && ours.disks.get(name) == Some(&standing.disk)
-            && standing.entries == 0
-        {
-            let join = Ask::Join(Box::new(ViewReport::from(&*ours)));
-            let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
-            joined.map(drop).map_err(|reason| format!("{reason:?}"))
-        } else {
-            Ok(())
-        };
-        if let Err(reason) = met {
-            tracing::debug!(%name, reason, "cannot exchange views now");
-        }
-    }
-
-    /// Answers a server that asks for the view. If its own is newer, this one asks back.
-    pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, ReplicaError> {
-        let peers = &self.owners.peers;
-        if epoch > self.views.view().epoch
-            && let Ok(name) = name.parse::<ServerName>()
-            && let Some(server) = peers.ring.servers().position(&name).filter(|server| *server != peers.me)
-        {
-            peers.is_elsewhere(server);
-        }
-        Ok(ReplicaAnswer::View(Box::new(self.standing().await?)))
-    }
-
-    async fn standing(&self) -> Result<Standing, ReplicaError> {
-        let disk = self.views.disk().await?;
-        let (is_done, left) = self.progress();
-        let (view, replica) = (ViewReport::from(&*self.views.view()), &self.owners.replica);
-        let (bytes, free) = (replica.totals().bytes, replica.room());
-        let (entries, protocol) = (self.entries(), self.protocol);
-        Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
-    }
-
-    /// Records and hints on this server's disk.
-    fn entries(&self) -> u64 {
-        let replica = &self.owners.replica;
-        let (totals, targets) = (replica.totals(), replica.hint_targets());
-        let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();
-        totals.keys + totals.tombstones + hints
-    }
-
-    /// Joins a cluster that has named this server's disk.
-    pub(crate) async fn join(&self, view: &ViewReport) -> Result<ReplicaAnswer, ReplicaError> {
-        let invalid = |reason: String| ReplicaError::Refused(Refusal::Invalid(reason));
-        let view = View::try_from(view).map_err(invalid)?;
-        if view.disks.get(&self.views.name) != Some(&self.views.disk().await?) {
-            return Err(invalid("the view names another disk".into()));
-        }
-        if self.entries() > 0 {
-            return Err(invalid("the disk is not empty".into()));
-        }
-        self.views.learn(view).await?;
-        Ok(ReplicaAnswer::Alive)
     }
 
     // --------------------------------------------------------------------------------------------- finishing
@@ -271,23 +191,30 @@ impl<S: Socket, T: Store> Changes<S, T> {
         olds.find(|&server| server == peers.me || peers.is_up(server)) == Some(peers.me)
     }
 
-    /// Has the cluster use a newer protocol if all servers speak it, and this one has to do it.
+    /// Names the disks, or has the cluster use a newer protocol, if all servers answer and this one has to do it.
     async fn try_upgrade(&self) {
         let view = self.views.view();
         if !self.is_first() {
             return;
         }
         let standings = join_all(self.owners.peers.others().map(|server| self.followed(server))).await;
-        let spoken =
-            standings.iter().map(|standing| standing.as_ref().map_or(0, |standing| standing.protocol));
-        let Some(next) = view.upgraded(spoken.fold(self.protocol, u16::min)) else { return };
-        // The first view names no disks.
-        let upgraded = match self.with_disks(&view, next).await {
+        let ours = ViewReport::from(&*view);
+        let is_on_ring = |standing: &Standing| {
+            standing.view.epoch == view.epoch && standing.view.old.servers == ours.old.servers
+        };
+        let standings = standings.into_iter().map(|standing| standing.filter(is_on_ring));
+        let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return };
+        let spoken = standings.iter().map(|standing| standing.protocol);
+        let Some(mut next) = view.upgraded(spoken.fold(self.protocol, u16::min)) else { return };
+        // In epoch 0 each server has the number of copies from its own settings.
+        let copies = standings.iter().map(|standing| standing.view.old.copies.into());
+        next.old.copies = copies.fold(next.old.copies, usize::max).min(next.old.servers.len());
+        let upgraded = match self.with_disks(&view, next, &BTreeSet::new()).await {
             Ok((next, _)) => self.decide(next).await.map(drop).map_err(|undecided| format!("{undecided:?}")),
             Err(reason) => Err(reason),
         };
         if let Err(reason) = upgraded {
-            tracing::debug!(reason, "cannot change to a newer protocol now");
+            tracing::debug!(reason, "cannot name the disks or change to a newer protocol now");
         }
     }
 
@@ -299,11 +226,14 @@ impl<S: Socket, T: Store> Changes<S, T> {
         let peers = &self.owners.peers;
         let old = &peers.ring.layouts()[0];
         let voters: Vec<_> = peers.ring.servers().indices().filter(|&server| old.has(server)).collect();
-        let (mut ballot, mut agreed) = (self.views.next_ballot(), 0);
+        let (mut ballot, mut agreed, present) = (self.views.next_ballot(), 0, self.views.view());
+        // A view that was accepted before needs only a majority. Its proposer may be lost.
+        let is_taken_up = self.views.accepted().as_ref() == Some(&own);
+        let is_enough = |votes| present.is_decided_by(votes, &own) || is_taken_up && old.is_decided_by(votes);
         let deadline = Instant::now() + DECIDE_MAX;
         while Instant::now() < deadline && self.views.view().epoch < own.epoch {
             let (mut promises, mut later) = (Vec::new(), Ballot::default());
-            for answer in self.ask_voters(&voters, ballot, None).await {
+            for answer in self.ask_voters(&voters, ballot, None, is_enough).await {
                 match answer {
                     VoteAnswer::Promised(accepted) => promises.push(accepted),
                     VoteAnswer::TooLate(promised) => later = later.max(promised),
@@ -311,15 +241,15 @@ impl<S: Socket, T: Store> Changes<S, T> {
                 }
             }
             agreed = promises.len();
-            if old.is_decided_by(agreed) {
+            if is_enough(agreed) {
                 let view_of =
                     |(ballot, view): (Ballot, ViewReport)| Some((ballot, View::try_from(&view).ok()?));
                 let accepted =
                     promises.into_iter().map(|accepted| accepted.and_then(|accepted| view_of(*accepted)));
                 let view = chosen(accepted, own.clone());
-                let answers = self.ask_voters(&voters, ballot, Some(&view)).await;
+                let answers = self.ask_voters(&voters, ballot, Some(&view), is_enough).await;
                 agreed = answers.iter().filter(|answer| **answer == VoteAnswer::Accepted).count();
-                if old.is_decided_by(agreed) {
+                if is_enough(agreed) {
                     if self.views.learn(view.clone()).await.is_err() {
                         break;
                     }
@@ -332,12 +262,13 @@ impl<S: Socket, T: Store> Changes<S, T> {
         Err(Undecided { agreed, voters: old.servers() })
     }
 
-    /// Asks all voters, and waits no longer than until more than half have agreed.
+    /// Asks all voters, and waits no longer than until enough have agreed.
     async fn ask_voters(
         &self,
         voters: &[ServerIndex],
         ballot: Ballot,
         view: Option<&View>,
+        is_enough: impl Fn(usize) -> bool,
     ) -> Vec<VoteAnswer> {
         let peers = &self.owners.peers;
         let ask = |&server: &ServerIndex| async move {
@@ -352,7 +283,7 @@ impl<S: Socket, T: Store> Changes<S, T> {
         };
         let mut asked: FuturesUnordered<_> = voters.iter().map(ask).collect();
         let (mut answers, mut agreed) = (Vec::new(), 0);
-        while !peers.ring.layouts()[0].is_decided_by(agreed)
+        while !is_enough(agreed)
             && let Some(answer) = asked.next().await
         {
             agreed += usize::from(matches!(answer, Some(VoteAnswer::Promised(_) | VoteAnswer::Accepted)));
@@ -392,7 +323,9 @@ impl<S: Socket, T: Store> Changes<S, T> {
             return MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) };
         };
         let epoch = standing.view.epoch;
-        if view.disks.get(peers.name(server)).is_some_and(|disk| *disk != standing.disk) {
+        // An older copy has the number of the right disk.
+        let is_older_copy = peers.is_excluded(server) && epoch == view.epoch && standing.entries > 0;
+        if is_older_copy || view.disks.get(peers.name(server)).is_some_and(|disk| *disk != standing.disk) {
             MemberState::OtherDisk
         } else if epoch < view.epoch {
             MemberState::Behind { epoch }

@@ -1,0 +1,179 @@
+//! A server on a disk that is not its own: an empty one takes its place again, and an old one brings nothing back.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dkvs::cluster::MemberState;
+use dkvs::{Client, ClientConfig, ServerIndex};
+use dkvs_storage::Keyspace;
+use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::many::{client, delete_all, key, put_all};
+use dkvs_tests::processes::{Process, binary};
+use dkvs_tests::redis::RawClient;
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, TestClient, eventually};
+
+const KEYS: usize = 30;
+
+/// Servers that have all keys.
+async fn filled(plan: Plan) -> (Cluster, TestClient) {
+    let cluster = Cluster::start(plan).await;
+    let client = cluster.client().await;
+    let copies = cluster.servers().len().min(3);
+    for number in 0..KEYS {
+        client.put(key(number), "old").w(copies).await.unwrap();
+    }
+    (cluster, client)
+}
+
+/// Starts a server again with an empty disk.
+async fn empty(cluster: &mut Cluster, server: ServerIndex) {
+    cluster.kill(server);
+    cluster.restart_wiped(server).await;
+}
+
+async fn serves_nobody(cluster: &Cluster, server: ServerIndex) {
+    eventually("the server to serve nobody", async || (!cluster.standing(server).await.1).then_some(()))
+        .await;
+}
+
+/// The command `cluster replace --lost X X`.
+async fn replace(cluster: &Cluster, client: &TestClient, server: ServerIndex) -> u64 {
+    let view = client.cluster().await.unwrap().view;
+    let lost = BTreeSet::from([cluster.ring().servers()[server].name.clone()]);
+    client.change(view.epoch, Some(view.goal().clone()), &lost).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_server_takes_its_place_again_and_the_command_for_it_stays_valid() {
+    for servers in [2, 3] {
+        let (mut cluster, client) = filled(Plan::of(servers)).await;
+        let emptied = cluster.servers()[0];
+        empty(&mut cluster, emptied).await;
+        if servers == 3 {
+            // The client still has a channel to the process before.
+            put_all(&client, 0..KEYS, "new").await;
+        }
+        cluster.settle().await;
+        eventually("all servers to have all keys", async || cluster.is_converged(KEYS).then_some(())).await;
+        assert_eq!(
+            replace(&cluster, &client, emptied).await,
+            cluster.ring().epoch(),
+            "nothing is left to do"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_was_replaced_brings_no_deleted_value_back() {
+    let often = Some(Duration::from_millis(50));
+    let plan = Plan {
+        repair_interval: often,
+        reap_interval: often,
+        timeout_max: Duration::from_secs(5),
+        ..Plan::of(3)
+    };
+    let (mut cluster, _) = filled(plan).await;
+    let (client, unmounted) = (client(&cluster).await, cluster.servers()[2]);
+    cluster.kill(unmounted);
+    let real_disk = cluster.backup(unmounted);
+    cluster.restart_wiped(unmounted).await;
+    cluster.settle().await;
+    delete_all(&client, 0..KEYS).await;
+    eventually("tombstones to be forgotten", async || cluster.is_converged(0).then_some(())).await;
+
+    cluster.kill(unmounted);
+    cluster.restart_with(unmounted, real_disk).await;
+    serves_nobody(&cluster, unmounted).await;
+    for number in 0..KEYS {
+        assert_eq!(client.get(key(number)).r(1).await.unwrap().value().unwrap(), None);
+    }
+    assert_eq!(cluster.entries(unmounted, Keyspace::Records).len(), KEYS, "no server deletes its own data");
+    assert_eq!(client.cluster().await.unwrap().members[2].state, MemberState::OtherDisk);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_server_waits_while_another_is_down_and_counts_as_down() {
+    let (mut cluster, client) = filled(Plan::of(5)).await;
+    let [emptied, down, ..] = cluster.servers()[..] else { panic!("five servers") };
+    cluster.kill(down);
+    empty(&mut cluster, emptied).await;
+    serves_nobody(&cluster, emptied).await;
+    for number in 0..KEYS {
+        assert_eq!(client.get(key(number)).r(1).await.unwrap().value().unwrap().unwrap(), "old");
+        client.put(key(number), "old").w(1).await.unwrap();
+    }
+    let status = client.cluster().await.unwrap();
+    assert_eq!((status.view.epoch, &status.members[0].state), (1, &MemberState::OtherDisk));
+
+    assert_eq!(replace(&cluster, &client, emptied).await, 2);
+    cluster.restart(down).await;
+    cluster.settle().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_empty_servers_are_replaced_by_a_command_each() {
+    let (mut cluster, client) = filled(Plan::of(5)).await;
+    let emptied = [cluster.servers()[0], cluster.servers()[1]];
+    emptied.iter().for_each(|&server| cluster.kill(server));
+    for server in emptied {
+        cluster.restart_wiped(server).await;
+        serves_nobody(&cluster, server).await;
+    }
+    for server in emptied {
+        replace(&cluster, &client, server).await;
+    }
+    cluster.settle().await;
+    for number in 0..KEYS {
+        assert_eq!(client.get(key(number)).r(3).await.unwrap().value().unwrap().unwrap(), "old");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hints_from_a_change_that_was_aborted_make_no_extra_copies() {
+    let mut cluster = Cluster::start(Plan::of(5)).await;
+    let (client, down) = (client(&cluster).await, cluster.servers()[4]);
+    cluster.kill(down);
+    let view = client.cluster().await.unwrap().view;
+    let heavier = dkvs::cluster::weight(view.goal(), &cluster.ring().servers()[down].name, 256).unwrap();
+    let epoch = client.change(view.epoch, Some(heavier), &BTreeSet::new()).await.unwrap();
+    put_all(&client, 0..100, "v").await;
+    let count = |cluster: &Cluster, keyspace| -> usize {
+        cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).sum()
+    };
+    eventually("hints for most keys", async || (count(&cluster, Keyspace::Hints) > 90).then_some(())).await;
+    client.change(epoch, None, &BTreeSet::new()).await.unwrap();
+
+    cluster.restart(down).await;
+    cluster.settle().await;
+    eventually("three copies of each key", async || {
+        (count(&cluster, Keyspace::Hints) == 0 && count(&cluster, Keyspace::Records) == 300).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_had_joined_serves_the_keys_of_its_cluster_after_it_lost_its_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
+    first.start(&first.all());
+    let ports = free_ports(2);
+    let redis = SocketAddr::from(([127, 0, 0, 1], ports[1]));
+    let arguments = format!("--join {} --redis {redis} 127.0.0.1 {}", first.address(0), ports[0]);
+    let start =
+        |machine: &tempfile::TempDir| Process::server(machine.path(), &Vec::from_iter(arguments.split(' ')));
+    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let client = Client::connect_with(&first.address(0).to_string(), config).await.unwrap();
+    let [before, after] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let joined = start(&before);
+    eventually("the join to end", || async { client.cluster().await.ok()?.view.new.is_none().then_some(()) })
+        .await;
+    client.put("old", "v").await.unwrap();
+    drop(joined);
+
+    let _emptied = start(&after);
+    let mut redis = RawClient::connect(redis).await;
+    assert_eq!(redis.ask("GET old").await, "v");
+    assert_eq!(redis.ask("SET new v").await, "OK");
+    assert_eq!(client.get("new").await.unwrap().value().unwrap().unwrap(), "v");
+}
