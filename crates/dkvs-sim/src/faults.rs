@@ -64,8 +64,6 @@ pub enum ProcessFault {
 /// Faults of disks.
 #[derive(Clone, Debug)]
 pub enum DiskFault {
-    /// The server is killed and its disk emptied.
-    Wipe(Host),
     /// All disks are copied, for a later `Restore`.
     Copy,
     /// The server is killed and its disk replaced by the last copy.

@@ -35,6 +35,8 @@ mod mad;
 
 mod operator;
 
+mod swaps;
+
 pub mod faults;
 
 pub mod nemesis;

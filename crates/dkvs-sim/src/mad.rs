@@ -24,14 +24,15 @@ use dkvs_core::hash_tree::EntryHash;
 use dkvs_core::hlc::Hlc;
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 use dkvs_core::record::{Body, OpId, Record, Sibling, Write};
-use dkvs_core::ring::RingId;
+use dkvs_core::ring::{Ring, RingId};
 use dkvs_core::servers::ServerIndex;
 use dkvs_core::version::{Actor, Dot, VersionVector};
+use dkvs_core::view::View;
 use dkvs_net::scripted::Scripted;
 use dkvs_net::{Endpoint, EndpointConfig, Keys, Patience, Socket};
 use dkvs_proto::context::ContextKeys;
 use dkvs_proto::frame::{Frame, Kind};
-use dkvs_proto::message::admin::AdminRequest;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, Put, PutBody, Token};
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
@@ -71,6 +72,8 @@ struct Mad {
     /// Its processes for these messages, as the servers see them: one for each server and session.
     processes: BTreeMap<(SocketAddr, u64), Scripted>,
     next_id: u64,
+    /// The ring that the servers are on, as far as they have told it.
+    ring: RingId,
     /// Actors seen in servers' records.
     known: Vec<Actor>,
     random: StdRng,
@@ -89,6 +92,7 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> io::Result<()> {
         raw: socket().await?,
         processes: BTreeMap::new(),
         next_id: 1,
+        ring: shared.ring.id(),
         known: Vec::new(),
         random: seed::random(shared.plan.seed, "mad", 0),
         shared,
@@ -103,6 +107,14 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> io::Result<()> {
 impl Mad {
     async fn act(&mut self) {
         let to = *pick(&self.shared.addresses, &mut self.random);
+        // The first ring ends when all servers have met.
+        if self.ring == self.shared.ring.id()
+            && let Some(Answer::Admin(AdminAnswer::Ring(report))) =
+                self.ask(to, Request::Admin(AdminRequest::Ring)).await
+        {
+            let view = View::try_from(&report.view).expect("servers tell a view");
+            self.ring = Ring::of(&view).expect("a view has a ring").id();
+        }
         match self.random.random_range(0..11) {
             0..=3 => {
                 let merge = self.mad_merge(to);
@@ -126,10 +138,6 @@ impl Mad {
             answer.as_ref().map_or_else(ToString::to_string, |answer| format!("{:?}", answer.encode().0));
         self.shared.trace.note(now(), format_args!("mad {kind:?} of {} bytes to {to}: {heard}", body.len()));
         answer.ok()
-    }
-
-    fn ring(&self) -> RingId {
-        self.shared.ring.id()
     }
 
     /// Returns a key that no client uses.
@@ -197,7 +205,7 @@ impl Mad {
     }
 
     fn mad_merge(&mut self, to: SocketAddr) -> Request {
-        let (ring, key, record) = (self.ring(), self.key(), record::to_vec(&self.record()).into());
+        let (ring, key, record) = (self.ring, self.key(), record::to_vec(&self.record()).into());
         let (durability, cause) = (DURABILITY, CAUSE);
         // The number may or may not be that of a server.
         let owner = ServerIndex::new(u16::try_from(self.next_id % 9).unwrap_or_default());
@@ -212,7 +220,7 @@ impl Mad {
     /// Draws a client's request for a mad key. It makes the servers read the records that this host has
     /// merged.
     fn mad_request(&mut self) -> Request {
-        let (ring, key) = (self.ring(), self.key());
+        let (ring, key) = (self.ring, self.key());
         let n = *pick(&[1, 3, 3, 3, 0, u16::MAX], &mut self.random);
         let quorum = *pick(&[1, 2, 2, 3, 0, u16::MAX], &mut self.random);
         let timeout_ms = *pick(&[0, 300, 300, u32::MAX], &mut self.random);
@@ -232,7 +240,7 @@ impl Mad {
     }
 
     fn mad_put(&mut self, n: u16, w: u16, timeout_ms: u32) -> Request {
-        let (ring, key) = (self.ring(), self.key());
+        let (ring, key) = (self.ring, self.key());
         let context =
             self.random.random_bool(0.5).then(|| Token(ContextKeys::open().encode(&key, &self.vector())));
         Request::Client(ClientRequest::Put(Put {
@@ -259,7 +267,7 @@ impl Mad {
     /// Learns the actors of servers from a record. Any peer may fetch one.
     async fn learn(&mut self, to: SocketAddr) {
         let (key, known) = (self.clients_key(), EntryHash::ZERO);
-        let request = self.to_server(to, self.ring(), Ask::Fetch { key, known });
+        let request = self.to_server(to, self.ring, Ask::Fetch { key, known });
         if let Some(Answer::Replica(ReplicaAnswer::Record(bytes))) = self.ask(to, request).await
             && let Ok(record) = record::decode(&bytes)
         {
@@ -277,7 +285,7 @@ impl Mad {
         };
         let dots = self.known.iter().flat_map(to_come).map(|actor| Dot { actor, counter: u64::MAX });
         let record = Record::from_parts(dots.collect(), Vec::new()).unwrap_or_default();
-        let (ring, key) = (self.ring(), Bytes::from_static(b"mad-0"));
+        let (ring, key) = (self.ring, Bytes::from_static(b"mad-0"));
         let (record, durability, cause) = (record::to_vec(&record).into(), DURABILITY, CAUSE);
         let merge = Ask::Merge { key: key.clone(), record, durability, cause };
         self.ask(to, self.to_server(to, ring, merge)).await;
@@ -329,8 +337,11 @@ impl Mad {
             written: None,
         };
         if let Some(answer) = self.ask(to, Request::Client(ClientRequest::Put(put))).await {
-            let failure = Failure::Refused(Refusal::WrongRing { ring: self.ring() });
-            assert_eq!(answer, Answer::Client(ClientAnswer::Failed(failure)), "to a put for another ring");
+            let is_refused = matches!(
+                answer,
+                Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::WrongRing { .. })))
+            );
+            assert!(is_refused, "a put for another ring was answered {answer:?}");
         }
     }
 

@@ -9,9 +9,9 @@
 //! The next one may be damaged after that server is back and the auditor has read every key with R = N. So at
 //! most W - 1 of the servers that acknowledged a record ever lose it.
 //!
-//! These faults count as damage: an emptied disk, an older copy put back, a flipped bit in a record, and a
-//! power cut that takes acknowledged writes. A killed process is no damage, and neither is a power cut with
-//! `fsync`. They may hit all servers at once.
+//! These faults count as damage: an older copy put back, a flipped bit in a record, and a power cut that takes
+//! acknowledged writes. A killed process is no damage, and neither is a power cut with `fsync`. They may hit all
+//! servers at once. The loss of a whole disk is a membership change, so it belongs to the runs with changes.
 
 mod clock;
 

@@ -7,6 +7,8 @@
 //! the others replace it, as with `dkvs-client cluster replace --lost X X`. The next disk is lost only after that, since
 //! some writes are on two disks only.
 //!
+//! In most of those runs [`crate::swaps`] loses the disks instead, and the operator only follows what the status shows.
+//!
 //! In some runs, half of the members or more lose their disks at once. The operator has the others go on alone, as with
 //! `dkvs-client cluster recover`, and then adds servers again.
 
@@ -40,6 +42,9 @@ const ABORTS: f64 = 0.15;
 /// Part of the replacements that keep all other members as they are.
 const ONLY_REPLACED: f64 = 0.7;
 
+/// Part of the looks at a swapped disk after which the operator gives the command to replace it.
+const REPLACED_BY_HAND: f64 = 0.4;
+
 /// The most members when most of them are lost: half of them are left then, or fewer.
 const DISASTER_MEMBERS_MAX: usize = 2 * (COPIES as usize - 1);
 
@@ -62,8 +67,8 @@ struct News {
 }
 
 impl News {
-    /// Has members lose their disks, unless others have to be replaced first. The servers know their disks from their first
-    /// change on. Returns whether some are lost.
+    /// Has members lose their disks, unless others have to be replaced first. The servers know their disks from epoch 1
+    /// on. Returns whether some are lost.
     fn lose_disks(&mut self, shared: &Shared, view: &View, random: &mut StdRng) -> bool {
         let disk = |server| Some((server, *view.disks.get(name_of(shared, server))?));
         let mut members: Vec<_> = (0..shared.servers.len()).filter_map(disk).collect();
@@ -150,7 +155,24 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
                     is_member
                 });
             }
-            news.note_replaced(&shared, &view);
+            if !shared.plan.swaps_disks {
+                news.note_replaced(&shared, &view);
+            }
+        }
+        let is_chaos = shared.is_chaos(Duration::from_micros(now()));
+        let mut on_other_disks =
+            status.members.iter().filter(|member| member.state == MemberState::OtherDisk);
+        // The servers replace a single empty disk by themselves.
+        let is_needed = on_other_disks.clone().count() + view.lost.len() > 1;
+        if shared.plan.swaps_disks
+            && (is_needed || is_chaos && loss_random.random_bool(REPLACED_BY_HAND))
+            && let Some(member) = on_other_disks.nth(loss_random.random_range(0..2))
+        {
+            let lost = BTreeSet::from([member.server.clone()]);
+            let changed = client.change(view.epoch, Some(view.goal().clone()), &lost).await;
+            shared.trace.note(now(), format_args!("the operator replaces {lost:?}, and hears {changed:?}"));
+            news.heard(view.epoch, &changed);
+            continue;
         }
         if shared.is_stopping() && is_known {
             if view.new.is_none() {
@@ -162,12 +184,14 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
             shared.trace.note(now(), format_args!("epoch {epoch} goes on: {:?}", status.members));
             continue;
         }
-        let is_chaos = shared.is_chaos(Duration::from_micros(now()));
+        if !shared.plan.has_commands && is_known {
+            continue;
+        }
         // If all that know of the last change were lost, an operator would go on with the view before it.
         let have_all_heard =
             status.members.iter().all(|member| matches!(member.state, MemberState::Follows { .. }));
         let may_strike = shared.plan.has_disaster && have_all_heard;
-        let may_lose = (shared.plan.loses_disks || may_strike) && is_chaos;
+        let may_lose = (shared.plan.loses_disks && !shared.plan.swaps_disks || may_strike) && is_chaos;
         if may_lose && is_known && view.new.is_none() && news.lose_disks(&shared, &view, &mut loss_random) {
             continue;
         }
@@ -230,7 +254,7 @@ fn goal(shared: &Shared, view: &View, random: &mut StdRng) -> Result<Layout, Ser
     Ok(Layout { copies: usize::from(COPIES), servers: ServerList::new(entries.collect())? })
 }
 
-fn name_of(shared: &Shared, server: Host) -> &ServerName {
+pub(crate) fn name_of(shared: &Shared, server: Host) -> &ServerName {
     let index = shared.ring.servers().indices().nth(server).expect("each server has a number");
     &shared.ring.servers()[index].name
 }

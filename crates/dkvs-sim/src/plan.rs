@@ -48,6 +48,10 @@ const DISASTERS: f64 = 0.3;
 /// The least time of the faults in these runs.
 const DISASTER_CHAOS_MIN: Duration = Duration::from_secs(30);
 
+/// Part of the runs with lost disks in which they are swapped.
+const SWAPS: f64 = 0.7;
+const SWAPS_CHAOS_MIN: Duration = Duration::from_secs(15);
+
 /// Servers want this much free space on their disks.
 pub(crate) const DISK_FREE_BYTES_MIN: u64 = 1 << 20;
 
@@ -211,6 +215,11 @@ pub struct Plan {
     /// Whether members lose their disks for good, one at a time. Then every write needs at least two
     /// acknowledgements.
     pub loses_disks: bool,
+    /// Whether these disks are emptied, swapped and put back at any moment, and nobody tells the cluster. Then every read
+    /// needs two answers too.
+    pub swaps_disks: bool,
+    /// Whether the operator adds and removes servers. Otherwise only disks change.
+    pub has_commands: bool,
     /// Whether half of the members or more lose their disks at once, and the others have to go on alone. Then every write
     /// and read needs all copies.
     pub has_disaster: bool,
@@ -302,6 +311,8 @@ impl Plan {
             is_flushed_late: false,
             members: None,
             loses_disks: false,
+            swaps_disks: false,
+            has_commands: true,
             has_disaster: false,
             strikes: Vec::new(),
         };
@@ -352,13 +363,22 @@ impl Plan {
         // A request that meets a change learns the new servers first, and then asks the owners of two layouts.
         self.timeout = self.timeout.max(self.latency.1 * 30);
         self.loses_disks = seed::random(self.seed, "lost disks", 0).random_bool(0.5);
+        let swaps = &mut seed::random(self.seed, "swapped disks", 0);
+        self.swaps_disks = self.loses_disks && swaps.random_bool(SWAPS);
+        self.has_commands = !self.swaps_disks || swaps.random_bool(0.7);
+        if self.swaps_disks && self.reap_interval.is_none() && swaps.random_bool(0.5) {
+            // A disk that returns can only do harm if tombstones were forgotten meanwhile.
+            self.reap_interval = Some(Duration::from_millis(200));
+            self.mix.deletes = self.mix.deletes.max(0.3);
+            keys::rest(&mut self.keys, self.timeout, swaps);
+        }
         let servers_min = usize::from(self.servers) - 1;
         let w_min = if self.loses_disks { 2 } else { 1 };
         for quorum in self.keys.iter_mut().flat_map(|key| &mut key.quorums) {
             quorum.n = quorum.n.clamp(w_min, servers_min);
             // Only gets restore the extra copies of a lost disk. So each quorum then needs one of the first owners.
             let extra = if self.loses_disks { quorum.n.saturating_sub(usize::from(COPIES)) } else { 0 };
-            let least = extra + 1;
+            let least = (extra + 1).max(if self.swaps_disks { 2 } else { 1 });
             (quorum.r, quorum.w) =
                 (quorum.r.clamp(least, quorum.n), quorum.w.clamp(least.max(w_min), quorum.n));
         }
@@ -372,6 +392,12 @@ impl Plan {
             }
             // The first change has to end before, and servers are added again after it.
             let longer = self.chaos.max(DISASTER_CHAOS_MIN);
+            self.think = self.think.mul_f64(longer.div_duration_f64(self.chaos));
+            self.chaos = longer;
+        }
+        if self.swaps_disks {
+            // A replacement takes seconds.
+            let longer = self.chaos.max(SWAPS_CHAOS_MIN);
             self.think = self.think.mul_f64(longer.div_duration_f64(self.chaos));
             self.chaos = longer;
         }

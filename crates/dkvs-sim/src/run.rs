@@ -31,10 +31,11 @@ use crate::history::{Action, History, Outcome, Violation};
 use crate::host::PORT;
 use crate::invariants;
 use crate::nemesis::{self, Nemesis};
-use crate::plan::{BACKGROUND_BYTES_PLENTY, HINT_BYTES_PLENTY, NODES, Plan, Scarcity, Wishes};
+use crate::plan::{BACKGROUND_BYTES_PLENTY, COPIES, HINT_BYTES_PLENTY, NODES, Plan, Scarcity, Wishes};
 use crate::recorder::Recorder;
 use crate::seed;
 use crate::shared::{ServerParts, Shared};
+use crate::swaps::Swaps;
 use crate::trace::{Trace, micros};
 use crate::weather::Weather;
 use crate::world::World;
@@ -107,6 +108,7 @@ pub fn run_plan(plan: Plan, shown: bool) -> Report {
 struct Run {
     world: World,
     nemesis: Nemesis,
+    swaps: Swaps,
     shared: Arc<Shared>,
     violations: Vec<Violation>,
 }
@@ -154,6 +156,7 @@ impl Run {
         Self {
             world: World::new(sim, shared.clone()),
             nemesis: Nemesis::default(),
+            swaps: Swaps::new(&shared.plan),
             shared,
             violations: Vec::new(),
         }
@@ -172,6 +175,7 @@ impl Run {
     fn step(&mut self) -> bool {
         self.nemesis.end_due(&mut self.world);
         self.world.tend();
+        self.swaps.tend(&mut self.world);
         match self.world.sim.step() {
             Ok(_) => true,
             Err(error) => {
@@ -232,6 +236,9 @@ impl Run {
         }
         let asked = self.shared.plan.patience(WIND_UP);
         if !self.until_none("progress", asked, undelivered) {
+            return false;
+        }
+        if self.shared.plan.members.is_some() && !self.until_none("only_owners_keep_copies", asked, surplus) {
             return false;
         }
         self.quiet_census();
@@ -388,6 +395,18 @@ fn unreadable(shared: &Shared) -> Option<String> {
     })
 }
 
+/// Names a value on a server that does not own its key, if no request has asked for extra copies.
+fn surplus(shared: &Shared) -> Option<String> {
+    let copies = usize::from(COPIES);
+    shared.members().find_map(|(server, parts)| {
+        let (records, _) = parts.disk.census();
+        let has_value = |name: &String| records.get(name).is_some_and(|record| !record.is_deleted(u64::MAX));
+        let mut keys = shared.plan.keys.iter().filter(|key| key.n_max() <= copies && has_value(&key.name));
+        let key = keys.find(|key| !shared.owners(&key.name, copies).contains(&server))?;
+        Some(format!("server {server} keeps {}, and is no owner", key.name))
+    })
+}
+
 /// Names a hint that was not delivered.
 fn undelivered(shared: &Shared) -> Option<String> {
     let hints =
@@ -447,6 +466,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         is_alone: AtomicBool::new(server >= members),
         must_empty: Default::default(),
         must_lose: Default::default(),
+        standing: Default::default(),
     };
     let shared = Shared {
         servers: (0..servers).map(part).collect(),

@@ -10,7 +10,7 @@ use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::ring::Ring;
 use dkvs_core::servers::{ServerIndex, ServerList, ServersError};
 use dkvs_core::version::{Actor, Dot};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::client::value;
 use crate::clock::wall_clock;
@@ -26,6 +26,9 @@ use crate::trace::now;
 
 /// Pause before a failed start is repeated, as a supervisor of a real server would.
 const RESTART_PAUSE: Duration = Duration::from_millis(200);
+
+/// Pause between two looks at the server's view.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time that a clean stop may take.
 const GRACE: Duration = Duration::from_secs(1);
@@ -121,7 +124,12 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             }
         };
         while !parts.stop.load(Ordering::Relaxed) {
-            parts.wake.notified().await;
+            if shared.plan.swaps_disks {
+                *parts.standing() = Some(server.server.standing());
+                let _ = timeout(LOOK_PAUSE, parts.wake.notified()).await;
+            } else {
+                parts.wake.notified().await;
+            }
         }
         let stopped = server.server.stop(GRACE).await;
         if stopped.is_ok() {

@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dkvs_core::ring::Ring;
 use dkvs_core::servers::{ServerEntry, ServerIndex};
+use dkvs_core::view::View;
 use tokio::sync::Notify;
 
 use crate::clock::SkewedClock;
@@ -36,6 +37,14 @@ pub struct ServerParts {
     pub must_empty: AtomicBool,
     /// Whether its disk must be lost now. The server then starts anew, with an empty one.
     pub must_lose: AtomicBool,
+    /// Its view, and whether it serves in it, as last seen in a run that swaps disks.
+    pub standing: Mutex<Option<(View, bool)>>,
+}
+
+impl ServerParts {
+    pub(crate) fn standing(&self) -> MutexGuard<'_, Option<(View, bool)>> {
+        self.standing.lock().expect("nobody panics with the lock")
+    }
 }
 
 /// The shared state of a run.

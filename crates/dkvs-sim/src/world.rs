@@ -449,16 +449,6 @@ impl World {
         self.copies = self.shared.servers.iter().map(|parts| parts.disk.copy(at)).collect();
     }
 
-    pub(crate) fn wipe(&mut self, server: Host) -> bool {
-        if !self.may_damage(server) {
-            return false;
-        }
-        self.kill(server);
-        self.shared.servers[server].disk.wipe();
-        self.damage(server, Damage::Wiped { server: index(server), at: self.now() });
-        true
-    }
-
     pub(crate) fn restore(&mut self, server: Host) -> bool {
         if !self.may_damage(server) || self.copies.is_empty() {
             return false;
@@ -491,6 +481,6 @@ pub(crate) fn owner(shared: &Shared, key: usize, place: usize) -> Host {
     owners[place].as_usize()
 }
 
-fn index(server: Host) -> ServerIndex {
+pub(crate) fn index(server: Host) -> ServerIndex {
     ServerIndex::new(u16::try_from(server).expect("a ring's servers are counted in 16 bits"))
 }

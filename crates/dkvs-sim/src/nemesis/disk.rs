@@ -16,9 +16,8 @@ use crate::world::World;
 pub(super) fn damage(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
     let server = server(plan, random);
     let fault = match random.random_range(0..5) {
-        0 => DiskFault::Wipe(server),
-        1 | 2 => DiskFault::Copy,
-        3 => DiskFault::Restore(server),
+        0 | 1 => DiskFault::Copy,
+        2 | 3 => DiskFault::Restore(server),
         _ => DiskFault::Flip(server),
     };
     plan.damage.then_some(Fault::Disk(fault))
@@ -46,7 +45,6 @@ pub(super) fn failing(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
 impl DiskFault {
     pub(super) fn start(&self, world: &mut World) -> bool {
         match *self {
-            Self::Wipe(server) => world.wipe(server),
             Self::Copy => {
                 world.copy_disks();
                 false
@@ -67,8 +65,7 @@ impl DiskFault {
         let healthy = DiskConditions::healthy();
         match *self {
             Self::Copy => {}
-            Self::Wipe(server) | Self::Restore(server) => world.start(server),
-            Self::Flip(server) => world.start(server),
+            Self::Restore(server) | Self::Flip(server) => world.start(server),
             Self::Slow(server, _) => {
                 world.set_disk(server, |disk| {
                     (disk.write_max, disk.flush_max) = (healthy.write_max, healthy.flush_max);
