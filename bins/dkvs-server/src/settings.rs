@@ -134,7 +134,13 @@ impl Settings {
 
     /// The default quorum of a server that goes on in this view.
     pub(crate) fn quorum_in(&self, view: &View) -> anyhow::Result<Quorum> {
-        let (copies, Config { r, w, .. }) = (view.goal().copies, &self.config);
+        let (copies, Config { n, r, w, .. }) = (view.goal().copies, &self.config);
+        if n.is_some_and(|n| n != copies) {
+            tracing::warn!(
+                copies,
+                "the setting n counts only in a new cluster: see `dkvs-client cluster copies`"
+            );
+        }
         let configured = Quorum::with_defaults(copies, Some(copies), *r, *w);
         Ok(configured.or_else(|_| Quorum::with_defaults(copies, Some(copies), None, None))?)
     }

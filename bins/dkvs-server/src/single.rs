@@ -105,13 +105,6 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     let mut is_in_a_cluster = false;
     match (view, data.path()) {
         (Some(view), _) => {
-            if config.n.is_some_and(|n| n != view.goal().copies) {
-                let copies = view.goal().copies;
-                tracing::warn!(
-                    copies,
-                    "the setting n counts only in a new cluster: see `dkvs-client cluster copies`"
-                );
-            }
             quorum = settings.quorum_in(&view)?;
             server_config.quorum = quorum;
             is_in_a_cluster = true;
