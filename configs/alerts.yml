@@ -37,7 +37,9 @@ groups:
             Check the network between the two, for UDP and for TCP.
 
       - alert: DkvsServerHangs
-        expr: dkvs_server_answers == 0 or dkvs_commit_age_seconds > 10
+        expr: >-
+          (dkvs_server_answers == 0 or dkvs_commit_age_seconds > 10)
+          unless on (instance, server) dkvs_health{state="left"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -46,14 +48,68 @@ groups:
             The process of {{ $labels.server }} runs, but the server does not answer, or its disk does not.
             Check the disk, then restart the server.
 
+      # The state store_failed. The other states without writes have alerts of their own.
       - alert: DkvsTakesNoWrites
-        expr: dkvs_takes_writes == 0
+        expr: >-
+          dkvs_takes_writes == 0 unless on (instance, server)
+          dkvs_health{state=~"disk_full|disk_hangs|empty_disk|left|older_copy|other_disk"} == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.server }} takes no writes"
           description: >-
             A write to the disk of {{ $labels.server }} has failed. Its log has the reason.
             Check the disk, then restart the server.
+
+      - alert: DkvsWrongDisk
+        expr: dkvs_health{state=~"older_copy|other_disk"} == 1
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} serves nobody: {{ $labels.state }}"
+          description: >-
+            The data of {{ $labels.server }} is not what the cluster knows, and deleted values could return from it.
+            Start the server on the right data directory, or on an empty one.
+
+      - alert: DkvsEmptyDiskWaits
+        expr: dkvs_health{state="empty_disk"} == 1
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} has an empty disk, and serves nobody"
+          description: >-
+            It takes its place when all other servers are up and no other disk is being replaced.
+            Start the others. If one will not return, use dkvs-client cluster replace --lost.
+
+      - alert: DkvsServerHasLeft
+        expr: dkvs_health{state="left"} == 1
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.server }} has left the cluster, and still runs"
+          description: It serves nobody. Stop it.
+
+      - alert: DkvsTcpBlocked
+        expr: dkvs_health{state="tcp_blocked"} == 1
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} cannot reach all servers by TCP"
+          description: >-
+            Long values do not reach the servers that dkvs-client status names.
+            Open the servers' ports for TCP as well as UDP.
+
+      - alert: DkvsCertificateExpired
+        expr: dkvs_health{state="cert_expired"} == 1
+        labels: { severity: page }
+        annotations:
+          summary: "The certificate of {{ $labels.server }} has expired"
+          description: Redis and HTTP clients reject it. Renew the certificate, and send the server SIGHUP.
+
+      - alert: DkvsCertificateExpiring
+        expr: dkvs_health{state="cert_expiring"} == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "The certificate of {{ $labels.server }} expires within 14 days"
+          description: Renew the certificate, and send the server SIGHUP.
 
       - alert: DkvsHintsGrow
         expr: min_over_time(dkvs_hint_bytes[1h]) > 0 and delta(dkvs_hint_bytes[1h]) > 0

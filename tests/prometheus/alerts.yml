@@ -11,6 +11,8 @@ tests:
       - { series: 'dkvs_peer_up{instance="b", server="b", peer="a"}', values: '1x120' }
       - { series: 'dkvs_server_answers{instance="a", server="a"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="a", server="a"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="a", server="a", state="ok"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="a", server="a", state="older_copy"}', values: '0x120' }
       - { series: 'dkvs_commit_age_seconds{instance="a", server="a"}', values: '0x120' }
       - { series: 'dkvs_hint_bytes{instance="a", server="a", peer="b"}', values: '0x60 100+100x10 0x50' }
       - { series: 'dkvs_agreed_age_seconds{instance="a", server="a", peer="b"}', values: '10x120' }
@@ -26,6 +28,7 @@ tests:
       - { eval_time: 100m, alertname: DkvsPeerUnreachable }
       - { eval_time: 100m, alertname: DkvsServerHangs }
       - { eval_time: 100m, alertname: DkvsTakesNoWrites }
+      - { eval_time: 100m, alertname: DkvsWrongDisk }
       - { eval_time: 100m, alertname: DkvsHintsGrow }
       - { eval_time: 100m, alertname: DkvsCopiesDiffer }
       - { eval_time: 100m, alertname: DkvsDiskFull }
@@ -63,3 +66,48 @@ tests:
           - { labels: '{alertname="DkvsDiskFull"}', value: 1 }
           - { labels: '{alertname="DkvsRequestsFail"}', value: 1 }
           - { labels: '{alertname="DkvsDamagedRecords"}', value: 1 }
+
+  - name: each health state fires one alert, and filling none
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_build_info{instance="a"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="a", server="a", state="filling"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="a", server="a"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="b", server="b", state="cert_expiring"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="b", server="b"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="c", server="c", state="tcp_blocked"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="c", server="c"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="d", server="d", state="cert_expired"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="d", server="d"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="e", server="e", state="older_copy"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="e", server="e"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="f", server="f", state="other_disk"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="f", server="f"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="g", server="g", state="empty_disk"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="g", server="g"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="h", server="h", state="store_failed"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="h", server="h"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="i", server="i", state="left"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="i", server="i"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="j", server="j", state="disk_hangs"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="j", server="j"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="k", server="k", state="disk_full"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="k", server="k"}', values: '0x120' }
+      - { series: 'dkvs_server_answers{instance="i", server="i"}', values: '0x120' }
+      - { series: 'dkvs_commit_age_seconds{instance="j", server="j"}', values: '11x120' }
+      - { series: 'dkvs_disk_free_bytes{instance="k", server="k"}', values: '50x120' }
+      - { series: 'dkvs_disk_free_bytes_min{instance="k", server="k"}', values: '100x120' }
+    promql_expr_test:
+      - expr: count by (alertname, server) (ALERTS{alertstate="firing"})
+        eval_time: 100m
+        exp_samples:
+          - { labels: '{alertname="DkvsCertificateExpiring", server="b"}', value: 1 }
+          - { labels: '{alertname="DkvsTcpBlocked", server="c"}', value: 1 }
+          - { labels: '{alertname="DkvsCertificateExpired", server="d"}', value: 1 }
+          - { labels: '{alertname="DkvsWrongDisk", server="e"}', value: 1 }
+          - { labels: '{alertname="DkvsWrongDisk", server="f"}', value: 1 }
+          - { labels: '{alertname="DkvsEmptyDiskWaits", server="g"}', value: 1 }
+          - { labels: '{alertname="DkvsTakesNoWrites", server="h"}', value: 1 }
+          - { labels: '{alertname="DkvsServerHasLeft", server="i"}', value: 1 }
+          - { labels: '{alertname="DkvsServerHangs", server="j"}', value: 1 }
+          - { labels: '{alertname="DkvsDiskFull", server="k"}', value: 1 }

@@ -119,6 +119,22 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
 }
 
 #[test]
+fn the_live_page_shows_a_health_state_with_its_cure() {
+    if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, doors) = fleet_with_doors(directory.path(), "");
+    assert!(fleet.terminate(2).success());
+    fleet.configure(2, "disk_free_bytes_min = 1000000000000000000");
+    fleet.start(&[2]);
+    let mut page = Page::open(&format!("http://{}/", doors[0]));
+    page.wait_for(&format!("document.querySelector('h1').textContent === '{}: disk full'", fleet.address(2)));
+    page.wait_for("document.getElementById('sub').textContent.endsWith('Make space on the disk.')");
+    assert_eq!(page.value("!errors"), serde_json::json!([]));
+}
+
+#[test]
 fn the_live_page_of_a_cluster_with_a_key_asks_for_a_credential() {
     if !has_tool("chromium", &["--version"]) || !has_tool("python3", &["--version"]) {
         return;

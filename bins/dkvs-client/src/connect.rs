@@ -105,6 +105,12 @@ fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
     Ok(config)
 }
 
+/// Fails unless the credential may ask servers about themselves. Each would refuse, and seem to be down.
+pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
+    let role = config_with_credential(common)?.endpoint.keys.own().role();
+    if role >= dkvs::Role::Admin { Ok(()) } else { Err(Failure::NeedsAdmin(role)) }
+}
+
 async fn connect(common: &Common) -> Result<Client, Failure> {
     let (source, config) = (Source::of(common)?, config_with_credential(common)?);
     let client = match &source.ring {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use dkvs::{Got, QuorumKind, QuorumReport};
+use dkvs::{Got, QuorumKind, QuorumReport, Role};
 
 use crate::output::counted;
 use crate::printable::escaped;
@@ -57,6 +57,12 @@ pub(crate) enum Failure {
     /// No server answered an inspection.
     #[error("no server answered")]
     NobodyAnswered,
+    /// The servers would refuse the credential for this command. Nothing was sent.
+    #[error(
+        "this needs a credential with the role admin, and DKVS_CREDENTIAL has the role {0}: make one with \
+         'dkvs-server keygen --client NAME --role admin'"
+    )]
+    NeedsAdmin(Role),
     /// Servers answered, and the cluster has a problem.
     #[error("unhealthy: {}", .0.join("; "))]
     Unhealthy(Vec<String>),
@@ -194,7 +200,7 @@ impl Failure {
             Self::TooLong { .. } => ("too_long", Exit::Other),
             Self::Interrupted { .. } => ("interrupted", Exit::Interrupted),
             Self::BadLine { .. } | Self::CutOff { .. } | Self::EmptyFile(_) => ("bad_file", Exit::Other),
-            Self::NotAllImported(_) | Self::NotChanged(_) => ("refused", Exit::Other),
+            Self::NotAllImported(_) | Self::NotChanged(_) | Self::NeedsAdmin(_) => ("refused", Exit::Other),
             Self::UnknownChange(_) => ("unknown", Exit::Unavailable),
             Self::Redis { .. } => ("redis", Exit::Other),
             Self::Terminal(_) | Self::File { .. } | Self::Spool(_) | Self::Stdout(_) | Self::Runtime(_) => {

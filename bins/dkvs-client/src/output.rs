@@ -175,6 +175,7 @@ impl<W: Write> Output<W> {
             | Failure::UnknownChange(_)
             | Failure::Spool(_)
             | Failure::Stdout(_)
+            | Failure::NeedsAdmin(_)
             | Failure::Runtime(_) => self.fail(failure, kind, None),
         }
         exit

@@ -4,6 +4,8 @@
 
 use std::path::PathBuf;
 
+use dkvs_core::utc;
+
 use crate::config::Config;
 use crate::settings::{Settings, accepted};
 
@@ -15,22 +17,27 @@ pub(crate) struct Reload {
 }
 
 impl Reload {
-    /// Reads them.
+    /// Reads them, and logs what is in force now. These lines are warnings, so that the default log has them.
     pub(crate) fn run(&self) {
         match self.replace_keys() {
-            Ok(()) => {
-                tracing::info!(keys = ?self.settings.keys(), "the keys were read again");
-                self.warn_if_open();
-            }
+            Ok(true) => self.warn_if_open(),
+            Ok(false) if self.settings.tls.is_some() => {}
+            Ok(false) => tracing::warn!(
+                "nothing was read again: there is no cluster_key and no tls_cert, and other settings need a restart"
+            ),
             Err(error) => tracing::error!(
                 error = format_args!("{error:#}"),
                 "the keys before stay in force: solve the problem, and send SIGHUP again"
             ),
         }
-        match self.settings.tls.as_ref().map(dkvs_tls::Tls::read_again) {
-            None => {}
-            Some(Ok(())) => tracing::info!("the certificate of the doors was read again"),
-            Some(Err(error)) => tracing::error!(
+        let (Some(tls), Some(path)) = (&self.settings.tls, &self.settings.config.tls_cert) else { return };
+        match tls.read_again() {
+            Ok(()) => tracing::warn!(
+                path = %path.display(),
+                expires = tls.expires().map(utc::format),
+                "the certificate of the doors was read again"
+            ),
+            Err(error) => tracing::error!(
                 %error,
                 "the certificate before stays in force: solve the problem, and send SIGHUP again"
             ),
@@ -48,14 +55,24 @@ impl Reload {
         }
     }
 
-    fn replace_keys(&self) -> anyhow::Result<()> {
+    /// Returns whether there are keys.
+    fn replace_keys(&self) -> anyhow::Result<bool> {
         let mut config = self.settings.config.clone();
         if let Some(path) = &self.config {
             config.revoked = Config::read(path)?.revoked;
         }
-        if let Some((secrets, revoked)) = accepted(&config)? {
-            self.settings.keys().replace(secrets, revoked);
-        }
-        Ok(())
+        let (Some((secrets, revoked)), Some(path)) = (accepted(&config)?, &config.cluster_key) else {
+            return Ok(false);
+        };
+        let (keys, numbers) = (self.settings.keys(), secrets.numbers().collect::<Vec<_>>());
+        keys.replace(secrets, revoked.clone());
+        tracing::warn!(
+            path = %path.display(),
+            secrets = ?numbers,
+            in_use = keys.own().secret(),
+            revoked = ?Vec::from_iter(revoked),
+            "the keys were read again"
+        );
+        Ok(true)
     }
 }

@@ -156,6 +156,7 @@ impl Settings {
         let Config { n, r, w, .. } = self.config;
         // Messages show an absolute path, because operators may not know the working directory.
         let data_dir = data_dir.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
+        let tls = self.tls.clone();
         Ok(ServerConfig {
             quorum: Quorum::with_defaults(ring.servers().len(), n, r, w)
                 .map_err(|error| anyhow!("the default quorum is impossible: {error}"))?,
@@ -180,6 +181,7 @@ impl Settings {
                 ..self.endpoint.clone()
             },
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
+            certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_core::hlc::WallMs;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};
@@ -70,6 +71,8 @@ pub struct ServerConfig {
     pub endpoint: EndpointConfig,
     /// The data directory, as shown to operators; empty if the data is in memory.
     pub data_dir: String,
+    /// When the present certificate of the process expires; `None` without one.
+    pub certificate_expires: Arc<dyn Fn() -> Option<WallMs> + Send + Sync>,
     /// The wall clock.
     pub wall_clock: WallClock,
     /// The seed of all random numbers. It must be unpredictable, and new at every start.
@@ -115,6 +118,7 @@ impl ServerConfig {
             protocol: PROTOCOL,
             endpoint: EndpointConfig::default(),
             data_dir: String::new(),
+            certificate_expires: Arc::new(|| None),
             wall_clock,
             seed,
         })

@@ -63,6 +63,7 @@ impl<S: Socket, T: Store> Gate<S, T> {
             Request::Replica(request) => self.replica(from, request, validity, reply),
             Request::Admin(request) => {
                 if let AdminRequest::Explain { ring, key } = &request
+                    && !key.is_empty()
                     && let Err(refusal) = self.check(*ring, key)
                 {
                     return reply.send(&Answer::Admin(AdminAnswer::Refused(refusal)));

@@ -8,6 +8,7 @@
 //! - [`server`] starts, runs and stops one server on one thread. `hosted` gives it a thread of its own.
 //! - `gate`: every request enters here, and is checked once. `present` has the gate of the moment. `status` answers
 //!   questions about the server itself.
+//! - `health`: computes the one state that `status`, probes, metrics and the log show.
 //! - `requests`: puts and gets, for which a client waits.
 //! - `upkeep`: background work. It keeps copies equal, repairs damage and removes old deletions.
 //! - `owners`: any server's copy of a key, this one's included.
@@ -31,6 +32,8 @@ mod owners;
 mod requests;
 
 mod upkeep;
+
+mod health;
 
 mod status;
 

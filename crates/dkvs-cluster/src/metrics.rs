@@ -10,9 +10,12 @@ use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Found, OwnCopy, Put, PutBody, Read, ReadMany,
 };
+use dkvs_proto::message::health::Health;
 use dkvs_replica::{CommitTimes, Replica};
 use dkvs_storage::{Store, Usage};
 use tokio::time::Instant;
+
+use crate::health::Published;
 
 /// The name of the servers' own protocol among the doors.
 const DOOR: &str = "dkvs";
@@ -21,6 +24,7 @@ const DOOR: &str = "dkvs";
 #[derive(Debug)]
 pub struct Metrics {
     pub(crate) requests: Requests,
+    pub(crate) health: Arc<Published>,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
@@ -37,6 +41,7 @@ impl Metrics {
     pub(crate) fn new<T: Store>(replica: &Replica<T>, network: Arc<Counters>) -> Self {
         Self {
             requests: Requests::new(DOOR, &Operation::ALL),
+            health: Arc::default(),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
             network,
@@ -100,7 +105,15 @@ impl Source for Metrics {
                 self.to_compare.load(Ordering::Relaxed),
             ),
         ]);
+        metrics.extend(self.health.lock().certificate_expires.map(|time| {
+            let help = "When the certificate of the process expires, in seconds since 1970.";
+            gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)
+        }));
         metrics
+    }
+
+    fn health(&self) -> Option<Health> {
+        Some(self.health.lock().health.clone())
     }
 }
 

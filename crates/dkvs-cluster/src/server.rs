@@ -343,6 +343,9 @@ impl<S: Socket, T: Store> Server<S, T> {
         let upkeep = Rc::new(Upkeep::default());
         let following = parts.clone().follow_views(net.service().clone(), upkeep.clone(), start);
         engine.push(spawn_local(following).abort_handle());
+        let present = net.service().clone();
+        engine
+            .push(spawn_local(crate::health::watch(move || present.gate().status.monitor())).abort_handle());
         Ok(Self { net, parts, engine, upkeep })
     }
 

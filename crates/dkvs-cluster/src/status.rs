@@ -1,4 +1,4 @@
-//! Answers to questions about the server itself: its ring, its status, its records.
+//! Answers to questions about the server itself: its ring, its status, its health, its records.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,6 +15,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, HintReport, KeyReport, PeerReport, RingReport, SiblingReport, StatusReport,
 };
+use dkvs_proto::message::health::HealthState;
 use dkvs_proto::message::view::ViewReport;
 use dkvs_replica::compared::Comparisons;
 use dkvs_replica::{Hint, ReplicaError, Stored, Totals, read_tree};
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::config::ServerConfig;
 use crate::exclusion::Exclusion;
+use crate::health::Monitor;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::upkeep::change::Changes;
@@ -63,11 +65,19 @@ impl<S: Socket, T: Store> Status<S, T> {
             AdminRequest::Cluster => AdminAnswer::Cluster(self.changes.report().await),
             AdminRequest::Change(change) => self.changes.command(change).await,
             AdminRequest::Recover { epoch, lost } => self.changes.recover(epoch, &lost).await,
+            AdminRequest::Explain { key, .. } if key.is_empty() => {
+                AdminAnswer::Health(self.monitor().check())
+            }
             AdminRequest::Explain { key, .. } => match self.explain(&key).await {
                 Ok(report) => AdminAnswer::Key(report),
                 Err(error) => AdminAnswer::Refused(error.refusal()),
             },
         }
+    }
+
+    pub(crate) fn monitor(&self) -> Monitor<S, T> {
+        let (owners, config) = (self.owners.clone(), self.config.clone());
+        Monitor { owners, config, published: self.metrics.health.clone() }
     }
 
     fn ring(&self) -> RingReport {
@@ -89,6 +99,8 @@ impl<S: Socket, T: Store> Status<S, T> {
         let Owners { peers, replica, clock } = &*self.owners;
         let (totals, [found, _, waiting]) = (replica.totals(), replica.damage());
         let counters = peers.endpoint.counters();
+        let (disk_free, health) = (replica.free_space(), self.monitor().check());
+        let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
         StatusReport {
             version: env!("CARGO_PKG_VERSION").into(),
             ring: peers.ring.id(),
@@ -99,8 +111,8 @@ impl<S: Socket, T: Store> Status<S, T> {
             data_dir: self.config.data_dir.clone(),
             clock_skew_ms: clock.skew_ms_seen(),
             junk_datagrams: counters.junk.load(Ordering::Relaxed),
-            poisoned: replica.poisoned().as_deref().unwrap_or_default().into(),
-            disk_free: replica.free_space(),
+            poisoned: if is_poisoned { health.reason } else { String::new() },
+            disk_free,
             disk_free_min: replica.free_space_needed(),
             damaged_found: found,
             damaged_waiting: waiting,

@@ -24,7 +24,7 @@
 //!
 //! Reading order: [`position`], [`servers`], [`ring`], [`placement`], [`view`], [`vote`]; [`version`], [`record`],
 //! [`hlc`]; [`quorum`], [`slots`], [`mod@write`], [`read`], [`route`]; [`liveness`], [`forgetting`]; [`hash_tree`];
-//! [`limits`], [`text`].
+//! [`limits`], [`text`], [`utc`].
 //!
 //! The layout of records and messages in bytes is in `dkvs-proto`.
 
@@ -32,6 +32,7 @@ pub mod limits;
 pub mod position;
 pub mod servers;
 pub mod text;
+pub mod utc;
 
 pub mod ring;
 

@@ -10,8 +10,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use dkvs::{Liveness, ServerName, Status};
-use dkvs_net::metrics::{Metric, Source, Value};
+use dkvs::{HealthState, Liveness, ServerName, Status};
+use dkvs_net::metrics::Source;
 use futures::future::join_all;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -19,57 +19,54 @@ use tokio::time::{Instant, sleep};
 use crate::Door;
 use crate::answer::failed;
 
-/// A healthy server receives, commits and answers within this time.
+/// A healthy server answers within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The pause before a server that gave no answer is asked again. Some failures take no time.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// 200 if all servers of this process work. A supervisor should restart the process otherwise.
+/// 200 unless a restart may help a server of this process. One that waits for its operator needs none.
 pub(crate) async fn health(State(door): State<Arc<Door>>) -> Response {
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
         let start = Instant::now();
-        let status = loop {
-            match door.client.status(name).await {
-                Ok(status) => break status,
-                // A server that has left the cluster needs no restart.
-                Err(_) if door.client.ring().servers().position(name).is_none() => return Ok(()),
-                Err(_) if start.elapsed() < PATIENCE => sleep(PAUSE).await,
-                Err(error) => return Err(format!("{error}; restart it")),
+        // An answer shows that the server's thread runs, and so that its state is current.
+        while let Err(error) = door.client.status(name).await {
+            // The door cannot ask a server that has left the cluster.
+            if door.client.ring().servers().position(name).is_none() || has_left(&**source) {
+                break;
             }
-        };
-        if let Some(reason) = status.poisoned {
-            return Err(format!("{name} takes no writes until a restart: {reason}"));
+            if start.elapsed() >= PATIENCE {
+                return Err(format!("{error}; restart it"));
+            }
+            sleep(PAUSE).await;
         }
-        let is_stuck = |metric: &Metric| {
-            metric.name == "commit_age_seconds"
-                && matches!(metric.value, Value::Gauge(age) if age > PATIENCE.as_secs_f64())
-        };
-        if source.metrics().iter().any(is_stuck) {
-            return Err(format!("the disk of {name} does not answer: check it, then restart the server"));
-        }
-        Ok(())
+        require(name, &**source, |state| !state.needs_restart())
     };
     answer(join_all(door.servers.iter().map(check)).await)
 }
 
-/// 200 if all servers of this process take writes, and with `?quorum` also if enough servers are up for every
+/// 200 if all servers of this process should get traffic, and with `?quorum` also if enough servers are up for every
 /// key.
 pub(crate) async fn ready(State(door): State<Arc<Door>>, uri: Uri) -> Response {
     let mut settings = uri.query().unwrap_or_default().split('&');
     let needs_quorum = settings.any(|setting| setting.split('=').next() == Some("quorum"));
-    let check = async |(name, _): &(ServerName, Arc<dyn Source>)| {
-        let status = door.client.status(name).await.map_err(|error| error.to_string())?;
-        if let Some(reason) = status.poisoned {
-            return Err(format!("{name} takes no writes until a restart: {reason}"));
-        }
-        if status.is_full() {
-            let (free, needed) = (status.disk_free.unwrap_or(0), status.disk_free_min);
-            return Err(format!("{name} refuses puts: its disk has {free} bytes free, but needs {needed}"));
-        }
+    let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
+        let status = door.client.status(name).await;
+        require(name, &**source, HealthState::is_ready)?;
+        let status = status.map_err(|error| error.to_string())?;
         if needs_quorum { has_quorum(&door, &status) } else { Ok(()) }
     };
     answer(join_all(door.servers.iter().map(check)).await)
+}
+
+fn has_left(server: &dyn Source) -> bool {
+    server.health().is_some_and(|health| health.state == HealthState::Left)
+}
+
+/// Describes the health of a server whose state does not pass.
+fn require(name: &ServerName, server: &dyn Source, passes: fn(HealthState) -> bool) -> Result<(), String> {
+    let health = server.health().filter(|health| !passes(health.state));
+    health.map_or(Ok(()), |health| Err(health.describe(name)))
 }
 
 /// Whether each key has enough owners that are up, whichever servers are down.

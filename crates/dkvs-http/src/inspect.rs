@@ -12,7 +12,7 @@ use axum::http::Uri;
 use axum::response::Response;
 use dkvs::{
     Client, Dot, HintReport, KeyReport, Liveness, Partition, Peer, Position, RequestsReport, Ring,
-    ServerIndex, SiblingReport, SiblingState, Status,
+    ServerHealth, ServerIndex, SiblingReport, SiblingState, Status,
 };
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -44,12 +44,12 @@ fn ms(time: Duration) -> u64 {
 
 /// Asks all servers at once, and waits a short time for those that are down.
 pub(crate) async fn status(State(door): State<Arc<Door>>) -> Json<Value> {
-    let (ring, statuses) = door.client.statuses(STATUS_TIME_MAX).await;
+    let (ring, reports) = door.client.health(STATUS_TIME_MAX).await;
     let change = if ring.is_changing() { change(&door.client).await } else { Value::Null };
-    let servers = ring.servers().indices().zip(&statuses);
-    let servers: Vec<Value> = servers.map(|(server, status)| server_json(&ring, server, status)).collect();
+    let servers = ring.servers().indices().zip(&reports);
+    let servers: Vec<Value> = servers.map(|(server, report)| server_json(&ring, server, report)).collect();
     Json(json!({
-        "ok": statuses.iter().any(Result::is_ok),
+        "ok": reports.iter().any(|report| report.status.is_ok()),
         "ring": ring.id().to_string(),
         "change": change,
         "servers": servers,
@@ -71,7 +71,21 @@ async fn change(client: &Client) -> Value {
     })
 }
 
-fn server_json(ring: &Ring, server: ServerIndex, status: &Result<Status, dkvs::Error>) -> Value {
+fn server_json(
+    ring: &Ring,
+    server: ServerIndex,
+    ServerHealth { health, status, .. }: &ServerHealth,
+) -> Value {
+    let mut json = status_json(ring, server, status);
+    let health = health.as_ref().ok();
+    json["health"] = health.map_or("down", |health| health.state.name()).into();
+    json["health_reason"] = health.map(|health| &*health.reason).filter(|reason| !reason.is_empty()).into();
+    json["health_advice"] = health.and_then(|health| health.state.advice()).into();
+    json["takes_writes"] = health.is_some_and(|health| health.state.takes_writes()).into();
+    json
+}
+
+fn status_json(ring: &Ring, server: ServerIndex, status: &Result<Status, dkvs::Error>) -> Value {
     let name = name(ring, server);
     let status = match status {
         Ok(status) => status,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use dkvs::{Liveness, Peer, Status};
+use dkvs::{HealthState, Liveness, Peer, Status};
 use dkvs_net::metrics::{Metric, Source, Value, to_f64};
 use futures::future::join_all;
 use prometheus_client::collector::Collector;
@@ -63,7 +63,11 @@ impl Families {
                 "Whether the server answers this door: 1 or 0.",
                 Value::Gauge(f64::from(u8::from(status.is_ok()))),
             );
-            let gauges = status.map(|status| gauges(door, &status)).unwrap_or_default();
+            // The state of a server that does not answer may be stale. One that has left is not asked.
+            let state = source.health().map(|health| health.state);
+            let state = state.filter(|state| status.is_ok() || state.is_excluded());
+            let mut gauges = status.map(|status| gauges(door, &status)).unwrap_or_default();
+            gauges.extend(state.into_iter().flat_map(health_gauges));
             for metric in source.metrics().into_iter().chain([answers]).chain(gauges) {
                 families.add(metric.label("server", &*name));
             }
@@ -118,17 +122,22 @@ impl Collector for Families {
     }
 }
 
+/// A sample for each state, so that all labels are there from the start.
+fn health_gauges(present: HealthState) -> impl Iterator<Item = Metric> {
+    let flag = |name, help, is_set: bool| Metric::new(name, help, Value::Gauge(f64::from(u8::from(is_set))));
+    let states = HealthState::REPORTED.iter().map(move |&state| {
+        let help = "1 for the server's health state, and 0 for the others.";
+        flag("health", help, state == present).label("state", state.name())
+    });
+    states.chain([flag("takes_writes", "Whether the server accepts puts: 1 or 0.", present.takes_writes())])
+}
+
 /// The numbers in a server's status.
 fn gauges(door: &Door, status: &Status) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(value));
     let counter = |name, help, value| Metric::new(name, help, Value::Counter(to_f64(value)));
     let mut metrics = vec![
         gauge("uptime_seconds", "Time since the start of the server.", status.uptime.as_secs_f64()),
-        gauge(
-            "takes_writes",
-            "1, or 0 after a failure of the disk.",
-            f64::from(u8::from(status.poisoned.is_none())),
-        ),
         gauge("keys", "Keys with a value.", to_f64(status.keys)),
         gauge("tombstones", "Deleted keys that the server still remembers.", to_f64(status.tombstones)),
         counter("reaped", "Deleted keys that the server has removed from its disk.", status.reaped),

@@ -125,6 +125,14 @@ impl<S: Socket> Endpoint<S> {
         lock(&self.shared.datagrams).peers.overdue(silence)
     }
 
+    /// Opens a TCP connection to `to`, and closes it. A kept connection would not show a new firewall.
+    ///
+    /// # Errors
+    /// As [`Socket::connect`].
+    pub async fn probe_tcp(&self, to: SocketAddr) -> std::io::Result<()> {
+        self.shared.socket.connect(to).await.map(drop)
+    }
+
     /// How full everything here is that has a limit, and was at most.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {

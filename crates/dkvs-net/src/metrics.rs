@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_proto::message::admin::{Operation, RequestsReport};
+use dkvs_proto::message::health::Health;
 
 /// The buckets of durations: 100 µs to 10 s.
 pub const DURATION_BOUNDS_US: [u64; 16] = [
@@ -128,6 +129,11 @@ impl Value {
 pub trait Source: Debug + Send + Sync {
     /// All numbers as they are now. The list has the same names and labels at any time.
     fn metrics(&self) -> Vec<Metric>;
+
+    /// The latest health of a server; `None` for other sources.
+    fn health(&self) -> Option<Health> {
+        None
+    }
 }
 
 /// The outcome of a request, as the client sees it.

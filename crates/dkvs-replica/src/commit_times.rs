@@ -1,8 +1,9 @@
 //! Measures commits. The thread that commits counts, and any other thread reads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use dkvs_net::metrics::{DURATION_BOUNDS_US, Histogram, Metric, US, Value, to_f64};
+use dkvs_net::metrics::{DURATION_BOUNDS_US, Histogram, Metric, US, Value};
 use tokio::time::Instant;
 
 /// The buckets for the number of changed records in a commit.
@@ -50,12 +51,17 @@ impl CommitTimes {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// How long the commit under way has lasted; zero if there is none.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        match self.began_ms.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            began_ms => Duration::from_millis(self.now_ms().saturating_sub(began_ms)),
+        }
+    }
+
     /// Adds the numbers for monitoring.
     pub fn list(&self, metrics: &mut Vec<Metric>) {
-        let age_ms = match self.began_ms.load(Ordering::Relaxed) {
-            0 => 0,
-            began_ms => self.now_ms().saturating_sub(began_ms),
-        };
         metrics.extend([
             Metric::new(
                 "commit_duration_seconds",
@@ -66,7 +72,7 @@ impl CommitTimes {
             Metric::new(
                 COMMIT_AGE,
                 "How long the present commit has lasted; 0 if there is none.",
-                Value::Gauge(to_f64(age_ms) / 1e3),
+                Value::Gauge(self.age().as_secs_f64()),
             ),
         ]);
     }

@@ -9,6 +9,7 @@
 //! The servers themselves do not use TLS among each other: they share a secret instead of certificates.
 //! It leaves out certificates of clients, who have credentials.
 
+mod expiry;
 mod files;
 
 use std::io;
@@ -17,6 +18,7 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::{Context, Poll};
 
+use dkvs_core::hlc::WallMs;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -123,6 +125,13 @@ impl Tls {
         let newer = self.files.read(self.acceptor.config().crypto_provider())?;
         *self.present.0.write().unwrap_or_else(PoisonError::into_inner) = newer;
         Ok(())
+    }
+
+    /// When the present certificate expires; `None` if its date is malformed. The rest of its chain does not count,
+    /// because a client may know a way around an expired link.
+    #[must_use]
+    pub fn expires(&self) -> Option<WallMs> {
+        expiry::not_after(self.present.0.read().unwrap_or_else(PoisonError::into_inner).cert.first()?)
     }
 }
 

@@ -66,7 +66,8 @@ pub struct Status {
     pub clock_skew: Duration,
     /// Datagrams that it dropped because they were foreign, damaged or malformed.
     pub junk_datagrams: u64,
-    /// The reason why it takes no more writes until a restart; `None` if it takes writes.
+    /// The reason why it takes no writes, unless its disk is merely [full](Status::is_full). [`Client::health`] tells
+    /// more.
     pub poisoned: Option<String>,
     /// Free bytes on its disk; `None` if the data is in memory, or the system does not know.
     pub disk_free: Option<u64>,
@@ -172,17 +173,25 @@ impl<S: Socket> Client<S> {
         let statuses = self.statuses_on(&snapshot, patience).await;
         let id = snapshot.ring.id().to_string();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
-        if statuses.iter().any(is_elsewhere) && self.refresh().await.is_ok() {
-            let newer = self.snapshot();
-            if newer.ring.id() != snapshot.ring.id() {
-                let statuses = self.statuses_on(&newer, patience).await;
-                return (newer.ring.clone(), statuses);
-            }
+        if statuses.iter().any(is_elsewhere)
+            && let Some(newer) = self.newer_than(&snapshot, patience).await
+        {
+            return (newer.ring.clone(), self.statuses_on(&newer, patience).await);
         }
         (snapshot.ring.clone(), statuses)
     }
 
-    async fn statuses_on(&self, snapshot: &Snapshot, patience: Duration) -> Vec<Result<Status, Error>> {
+    /// The latest ring, if the servers tell one in time that differs from this one.
+    pub(crate) async fn newer_than(&self, snapshot: &Snapshot, patience: Duration) -> Option<Arc<Snapshot>> {
+        timeout(patience, self.refresh()).await.ok()?.ok()?;
+        Some(self.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
+    }
+
+    pub(crate) async fn statuses_on(
+        &self,
+        snapshot: &Snapshot,
+        patience: Duration,
+    ) -> Vec<Result<Status, Error>> {
         let ask = |server| async move {
             timeout(patience, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
                 let reason = format!("it did not answer in {} ms", patience.as_millis());
@@ -201,6 +210,7 @@ impl<S: Socket> Client<S> {
             | AdminAnswer::Key(_)
             | AdminAnswer::Cluster(_)
             | AdminAnswer::Changed { .. }
+            | AdminAnswer::Health(_)
             | AdminAnswer::Undecided { .. } => Err(nonsense(snapshot, server)),
         }
     }
@@ -221,6 +231,7 @@ impl<S: Socket> Client<S> {
             | AdminAnswer::Key(_)
             | AdminAnswer::Cluster(_)
             | AdminAnswer::Changed { .. }
+            | AdminAnswer::Health(_)
             | AdminAnswer::Undecided { .. } => Err(nonsense(&snapshot, server)),
         }
     }
@@ -251,6 +262,7 @@ impl<S: Socket> Client<S> {
                     | AdminAnswer::Refused(_)
                     | AdminAnswer::Cluster(_)
                     | AdminAnswer::Changed { .. }
+                    | AdminAnswer::Health(_)
                     | AdminAnswer::Undecided { .. },
                 ) => return Err(nonsense(&snapshot, server)),
                 Err(error) => self.follow(&snapshot, error, deadline).await?,

@@ -67,6 +67,7 @@ mod connect;
 mod context;
 mod error;
 mod follow;
+mod health;
 mod inspect;
 mod keys;
 mod read;
@@ -80,6 +81,7 @@ pub use cluster::{ClusterStatus, Member};
 pub use config::ClientConfig;
 pub use context::{Context, ContextParseError};
 pub use error::{Error, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
+pub use health::{Health, HealthState, ServerHealth};
 pub use inspect::{
     Entry, HintReport, KeyReport, Liveness, Operation, Page, Peer, RequestsReport, ServerRef, SiblingReport,
     SiblingState, Status,

@@ -156,21 +156,7 @@ fn hint_hash(hint: &HintReport) -> String {
 /// Formats a time in UTC, to the second. Pairs given to a server at its start have time 0, which is shown as
 /// `-`.
 fn utc(ms: u64) -> String {
-    if ms == 0 {
-        return "-".into();
-    }
-    let s = ms / 1_000;
-    // Count days from 0000-03-01. Then a leap day is always the last day of its year.
-    let days = s / 86_400 + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year_of_era = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day + 2) / 153;
-    let day = day - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (h, m, s) = (s / 3_600 % 24, s / 60 % 60, s % 60);
-    format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}Z")
+    if ms == 0 { "-".into() } else { dkvs_core::utc::format(ms) }
 }
 
 // ----------------------------------------------------------------------------------------------------- JSON

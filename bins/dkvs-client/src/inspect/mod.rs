@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::args::{Common, InspectOp};
-use crate::connect::Cluster;
+use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -34,6 +34,9 @@ pub(crate) async fn run(
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
+    if let InspectOp::Status | InspectOp::Top | InspectOp::Explain { .. } = op {
+        require_admin(common)?;
+    }
     if let InspectOp::Top = op {
         let timeout = common.timeout.min(top::ANSWER_TIME);
         return top::run(&Cluster::open(&Common { timeout, ..common.clone() }).await?.client).await;

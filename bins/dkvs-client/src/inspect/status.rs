@@ -4,12 +4,13 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::{Client, Liveness, Peer, Ring, ServerName, Status};
+use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, ServerName, Status};
 use serde::Serialize;
 
 use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, Output, counted, note};
+use crate::printable::one_line;
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
@@ -29,8 +30,18 @@ struct StatusJson {
 }
 
 #[derive(Serialize)]
+struct ServerJson {
+    #[serde(flatten)]
+    answer: AnswerJson,
+    health: &'static str,
+    health_reason: Option<String>,
+    health_advice: Option<&'static str>,
+    takes_writes: bool,
+}
+
+#[derive(Serialize)]
 #[serde(untagged)]
-enum ServerJson {
+enum AnswerJson {
     Up(Box<UpJson>),
     Down(DownJson),
 }
@@ -93,28 +104,29 @@ impl DownJson {
 }
 
 pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let (ring, statuses) = ask_all(client).await;
+    let (ring, reports) = ask_all(client).await;
     let change = change(client, &ring).await;
-    let problems = problems(&ring, &statuses);
-    let failure = if statuses.iter().all(Result::is_err) {
+    let problems = problems(&ring, &reports);
+    let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
     } else {
         (!problems.is_empty()).then(|| Failure::Unhealthy(problems.clone()))
     };
-    let rows: Vec<_> = names(&ring).zip(statuses).collect();
+    let rows: Vec<_> = names(&ring).zip(reports).collect();
     match out.format() {
         Format::Text | Format::Raw => {
             let header = ["SERVER", "STATE", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET"]
                 .map(str::to_owned)
                 .to_vec();
             let mut table: Vec<_> = std::iter::once(header).chain(rows.iter().map(status_row)).collect();
-            let has_key = rows.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.secret.is_some()));
+            let has_key =
+                rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|it| it.secret.is_some()));
             if !has_key {
                 table.iter_mut().for_each(|row| row.truncate(7));
             }
             out.table(&table, &[5, 6])?;
             out.finish()?;
-            rows.iter().for_each(|(name, status)| remark_on(&ring, name, status));
+            rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
             if let Some(change) = change {
                 note(&format!("{change}; 'dkvs-client cluster status' shows more"));
             }
@@ -122,7 +134,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
         Format::Json => {
             let (error, kind) =
                 failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
-            let servers = rows.into_iter().map(|(name, status)| server_json(&ring, name, status)).collect();
+            let servers = rows.into_iter().map(|(name, report)| server_json(&ring, name, report)).collect();
             out.json(&StatusJson { ok: failure.is_none(), error, kind, problems, change, servers })?;
         }
     }
@@ -131,28 +143,23 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
 }
 
 /// Lists all reasons why the cluster is unhealthy, in a few words each. The remarks have the details.
-/// `statuses` are in the ring's order.
-pub(super) fn problems(ring: &Ring, statuses: &[Result<Status, dkvs::Error>]) -> Vec<String> {
+/// `reports` are in the ring's order.
+pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
     let mut problems = Vec::new();
-    for (name, status) in names(ring).zip(statuses) {
-        let Ok(status) = status else {
+    for (name, report) in names(ring).zip(reports) {
+        let Ok(Health { state, .. }) = &report.health else {
             problems.push(format!("{name} does not answer"));
             continue;
         };
-        if status.ring != ring.id().to_string() {
-            // On another ring the same index means another server.
-            problems.push(format!("{name} is on another ring"));
-            continue;
+        if state.is_fault() {
+            problems.push(format!("{name} {}", state.summary()));
+        } else if report.status.is_err() {
+            problems.push(format!("{name} sends no status"));
         }
-        if status.poisoned.is_some() {
-            problems.push(format!("{name} takes no writes"));
-        }
-        if status.is_full() {
-            problems.push(format!("{name} has a full disk"));
-        }
-        // A server that is down is already listed. Do not list it again for each server that misses it.
+        let Some(status) = member(report) else { continue };
+        // A server that is down or serves nobody is already listed. Do not list it again for each server that misses it.
         let unreached = status.peers.iter().filter(|peer| {
-            peer.liveness == Liveness::Down && statuses.get(peer.server.as_usize()).is_some_and(Result::is_ok)
+            peer.liveness == Liveness::Down && reports.get(peer.server.as_usize()).and_then(member).is_some()
         });
         problems.extend(unreached.map(|peer| {
             let other = &ring.servers()[peer.server].name;
@@ -162,9 +169,16 @@ pub(super) fn problems(ring: &Ring, statuses: &[Result<Status, dkvs::Error>]) ->
     problems
 }
 
+/// The status of a server that serves on the client's ring. Another one's view of its peers says nothing: it calls
+/// nobody, or the same index means another server.
+fn member(ServerHealth { health, status, .. }: &ServerHealth) -> Option<&Status> {
+    let state = health.as_ref().ok()?.state;
+    status.as_ref().ok().filter(|_| !state.is_excluded() && state != HealthState::OtherRing)
+}
+
 /// Asks all servers at once, so that many silent ones take no longer than one. The client's timeout ends the wait.
-pub(super) async fn ask_all(client: &Client) -> (Arc<Ring>, Vec<Result<Status, dkvs::Error>>) {
-    client.statuses(Duration::MAX).await
+pub(super) async fn ask_all(client: &Client) -> (Arc<Ring>, Vec<ServerHealth>) {
+    client.health(Duration::MAX).await
 }
 
 /// Says how far the change of the servers is; `None` if there is none, or no server tells.
@@ -173,19 +187,21 @@ pub(super) async fn change(client: &Client, ring: &Ring) -> Option<String> {
     status.view.new.is_some().then(|| under_way(&status))
 }
 
-fn status_row((name, status): &(&ServerName, Result<Status, dkvs::Error>)) -> Vec<String> {
-    let server = name.to_string();
-    match status {
-        Ok(status) => {
-            let (keys, bytes) = (status.keys.to_string(), status.bytes.to_string());
-            let (version, uptime) = (status.version.clone(), uptime(status.uptime));
-            vec![server, state(status).into(), version, uptime, agreed(status), keys, bytes, secret(status)]
-        }
-        Err(_) => {
-            let row = [&server, "down", "-", "-", "-", "-", "-", "-"];
-            row.map(str::to_owned).to_vec()
-        }
+fn status_row((name, report): &(&ServerName, ServerHealth)) -> Vec<String> {
+    let mut row = vec![name.to_string(), state(report.health.as_ref().ok())];
+    if let Ok(status) = &report.status {
+        let (keys, bytes) = (status.keys.to_string(), status.bytes.to_string());
+        row.extend([
+            status.version.clone(),
+            uptime(status.uptime),
+            agreed(status),
+            keys,
+            bytes,
+            secret(status),
+        ]);
     }
+    row.resize(8, "-".into());
+    row
 }
 
 /// The number of the secret that a server uses, and those of other secrets from which callers still have credentials.
@@ -196,14 +212,12 @@ fn secret(status: &Status) -> String {
     if others.is_empty() { used.to_string() } else { format!("{used} (also {})", others.join(", ")) }
 }
 
-/// The state of a server that answers.
-pub(super) fn state(status: &Status) -> &'static str {
-    if status.poisoned.is_some() {
-        "no writes"
-    } else if status.is_full() {
-        "disk full"
-    } else {
-        "up"
+/// The word in the column STATE.
+pub(super) fn state(health: Option<&Health>) -> String {
+    match health {
+        None => "down".into(),
+        Some(health) if health.state == HealthState::Ok => "up".into(),
+        Some(health) => health.state.name().replace('_', " "),
     }
 }
 
@@ -218,47 +232,49 @@ pub(super) fn agreed(status: &Status) -> String {
 }
 
 /// Prints the details that have no column in the table.
-fn remark_on(ring: &Ring, name: &ServerName, status: &Result<Status, dkvs::Error>) {
-    match status {
-        Ok(status) => {
-            let ours = ring.id().to_string();
-            if status.ring != ours {
-                note(&format!("{name} is on another ring ({}) than this client ({ours})", status.ring));
-            }
-            if let Some(reason) = &status.poisoned {
-                note(&format!("{name} takes no more writes until a restart: {reason}"));
-            }
-            if let Some(free) = status.disk_free.filter(|_| status.is_full()) {
-                let (path, needed) = (&status.data_dir, status.disk_free_min);
-                note(&format!(
-                    "{name} refuses puts: {path} has {free} bytes free, but needs {needed} (disk_free_bytes_min)"
-                ));
-            }
-            if status.damaged_waiting > 0 {
-                let count = status.damaged_waiting;
-                note(&format!(
-                    "{name} still has to repair {}; see its log",
-                    counted(count, "damaged record")
-                ));
-            }
-            if status.partitions_unread > 0 {
-                let count = status.partitions_unread;
-                note(&format!(
-                    "{name} has to read {} before it can compare them with other servers",
-                    counted(count, "partition")
-                ));
-            }
-            status.peers.iter().for_each(|peer| remark_on_peer(ring, name, status, peer));
+fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
+    match (&report.health, &report.status) {
+        (Ok(Health { state: HealthState::OtherRing, .. }), Ok(status)) => {
+            note(&format!("{name} is on another ring ({}) than this client ({})", status.ring, ring.id()));
         }
-        Err(error) => note(&error.to_string()),
+        (Ok(health), _) if health.state != HealthState::Ok => note(&one_line(&health.describe(name))),
+        (Ok(_) | Err(_), _) => {}
+    }
+    if let Some(error) = report.status.as_ref().err().or(report.health.as_ref().err()) {
+        note(&error.to_string());
+    }
+    let Some(status) = member(report) else { return };
+    if status.damaged_waiting > 0 {
+        let records = counted(status.damaged_waiting, "damaged record");
+        note(&format!("{name} still has to repair {records}; see its log"));
+    }
+    if status.partitions_unread > 0 {
+        let partitions = counted(status.partitions_unread, "partition");
+        note(&format!("{name} has to read {partitions} before it can compare them with other servers"));
+    }
+    status.peers.iter().for_each(|peer| remark_on_peer(ring, name, status, peer));
+}
+
+fn server_json(
+    ring: &Ring,
+    name: &ServerName,
+    ServerHealth { health, status, .. }: ServerHealth,
+) -> ServerJson {
+    let state = health.as_ref().ok().map(|health| health.state);
+    ServerJson {
+        answer: answer_json(ring, name, status),
+        health: state.map_or("down", HealthState::name),
+        health_reason: health.ok().map(|health| health.reason).filter(|reason| !reason.is_empty()),
+        health_advice: state.and_then(HealthState::advice),
+        takes_writes: state.is_some_and(HealthState::takes_writes),
     }
 }
 
-fn server_json(ring: &Ring, name: &ServerName, status: Result<Status, dkvs::Error>) -> ServerJson {
+fn answer_json(ring: &Ring, name: &ServerName, status: Result<Status, dkvs::Error>) -> AnswerJson {
     let server = name.to_string();
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     match status {
-        Ok(status) => ServerJson::Up(Box::new(UpJson {
+        Ok(status) => AnswerJson::Up(Box::new(UpJson {
             server,
             state: "up",
             version: status.version,
@@ -285,7 +301,7 @@ fn server_json(ring: &Ring, name: &ServerName, status: Result<Status, dkvs::Erro
             secrets_shown: status.secrets_shown,
             peers: status.peers.into_iter().filter_map(|peer| peer_json(ring, peer)).collect(),
         })),
-        Err(error) => ServerJson::Down(DownJson::new(name, error.to_string())),
+        Err(error) => AnswerJson::Down(DownJson::new(name, error.to_string())),
     }
 }
 

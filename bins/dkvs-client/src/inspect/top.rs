@@ -11,7 +11,7 @@ use crossterm::terminal::{
     Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
 };
 use crossterm::{cursor, queue, terminal};
-use dkvs::{Client, RequestsReport, Ring, ServerName, Status};
+use dkvs::{Client, Health, RequestsReport, Ring, ServerHealth, ServerName, Status};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 
@@ -50,6 +50,7 @@ enum Order {
 /// A server and its last answer.
 struct Row {
     name: String,
+    health: Option<Health>,
     status: Option<Status>,
     asked: Instant,
     /// Requests in a second since the answer before. `None` after the first answer.
@@ -59,7 +60,7 @@ struct Row {
 struct Answers {
     ring: Arc<Ring>,
     /// In the ring's order.
-    statuses: Vec<Result<Status, dkvs::Error>>,
+    reports: Vec<ServerHealth>,
     /// How far a change of the servers is.
     change: Option<String>,
 }
@@ -113,9 +114,9 @@ fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let (ring, statuses) = ask_all(&client).await;
+            let (ring, reports) = ask_all(&client).await;
             let change = change(&client, &ring).await;
-            if sender.send(Answers { ring, statuses, change }).await.is_err() {
+            if sender.send(Answers { ring, reports, change }).await.is_err() {
                 return;
             }
         }
@@ -129,16 +130,16 @@ impl View {
         Self { rows, problems, change: None, order: Order::Server, is_reversed: false }
     }
 
-    fn update(&mut self, Answers { ring, statuses, change }: Answers) {
-        self.problems = problems(&ring, &statuses);
+    fn update(&mut self, Answers { ring, reports, change }: Answers) {
+        self.problems = problems(&ring, &reports);
         self.change = change;
         let before = std::mem::take(&mut self.rows);
-        let row = |(name, status): (&ServerName, Result<Status, _>)| {
+        let row = |(name, report): (&ServerName, ServerHealth)| {
             let name = name.to_string();
             let before = before.iter().find(|row| row.name == name);
-            Row::new(name, status.ok(), before)
+            Row::new(name, report.health.ok(), report.status.ok(), before)
         };
-        self.rows = names(&ring).zip(statuses).map(row).collect();
+        self.rows = names(&ring).zip(reports).map(row).collect();
     }
 
     /// Reacts to a key. Returns false if it ends the view.
@@ -184,9 +185,10 @@ impl View {
 
     /// The lines of the screen. Lines that do not fit are left out, the table's last rows first.
     fn lines(&self, width: usize, height: usize) -> Vec<(Look, String)> {
-        let up = self.rows.iter().filter(|row| row.status.is_some()).count();
+        let states = self.rows.iter().filter_map(|row| row.health.as_ref()).map(|health| health.state);
+        let up = states.filter(|state| state.takes_writes()).count();
         let summary = format!("{up} of {} servers up", self.rows.len());
-        let mut lines = vec![(if up == self.rows.len() { Look::Good } else { Look::Bad }, summary)];
+        let mut lines = vec![(if self.problems.is_empty() { Look::Good } else { Look::Bad }, summary)];
         lines.extend(
             self.change.iter().flat_map(|change| wrapped(change, width)).map(|line| (Look::Plain, line)),
         );
@@ -207,7 +209,7 @@ impl View {
         let rows = self.sorted();
         let mut table = vec![heading.map(str::to_owned).to_vec()];
         table.extend(rows.iter().map(|row| row.cells()));
-        let looks = rows.iter().map(|row| if row.state() == "up" { Look::Plain } else { Look::Bad });
+        let looks = rows.iter().map(|row| if row.has_fault() { Look::Bad } else { Look::Plain });
         let looks = std::iter::once(Look::Heading).chain(looks);
         let problems: Vec<String> =
             self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
@@ -253,7 +255,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 impl Row {
-    fn new(name: String, status: Option<Status>, before: Option<&Row>) -> Self {
+    fn new(name: String, health: Option<Health>, status: Option<Status>, before: Option<&Row>) -> Self {
         let asked = Instant::now();
         let rate = |before: &Row| {
             // After a restart the server counts from 0 again.
@@ -261,15 +263,15 @@ impl Row {
             Some(new as f64 / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE))
         };
         let requests_per_s = before.and_then(rate);
-        Self { name, status, asked, requests_per_s }
+        Self { name, health, status, asked, requests_per_s }
     }
 
-    fn state(&self) -> &'static str {
-        self.status.as_ref().map_or("down", state)
+    fn has_fault(&self) -> bool {
+        self.health.as_ref().is_none_or(|health| health.state.is_fault())
     }
 
     fn cells(&self) -> Vec<String> {
-        let mut cells = vec![self.name.clone(), self.state().to_owned()];
+        let mut cells = vec![self.name.clone(), state(self.health.as_ref())];
         let Some(status) = &self.status else { return cells };
         let differing = status.peers.iter().map(|peer| peer.differing_partitions).sum();
         let copied = status.peers.iter().map(|peer| peer.records_moved).sum();
@@ -358,7 +360,7 @@ mod tests {
     #[test]
     fn a_narrow_terminal_loses_whole_columns_and_no_words() {
         let mut view = View::new();
-        view.rows.push(Row::new("192.168.100.100:12345".into(), None, None));
+        view.rows.push(Row::new("192.168.100.100:12345".into(), None, None, None));
         view.problems.push("many words ".repeat(10) + "end");
         let lines = |width| view.lines(width, 24).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
         let narrow = lines(80);
@@ -366,5 +368,16 @@ mod tests {
         assert!(narrow[2].ends_with("TURN") && !narrow[2].contains("COPIED"), "{narrow:#?}");
         assert!(narrow.iter().any(|line| line.ends_with("words end")), "{narrow:#?}");
         assert!(lines(200)[2].contains("COPIED"));
+    }
+
+    #[test]
+    fn every_health_state_fits_80_columns() {
+        let mut view = View::new();
+        let row = |&state| Row::new("192.168.100.100:12345".into(), Some(Health::new(state, "")), None, None);
+        view.rows = dkvs::HealthState::REPORTED.iter().map(row).collect();
+        let lines: Vec<String> = view.lines(80, 24).into_iter().map(|(_, line)| line).collect();
+        assert_eq!(lines[0], "5 of 12 servers up");
+        assert!(lines.iter().all(|line| line.len() <= 80), "{lines:#?}");
+        assert!(lines.iter().any(|line| line.contains("older copy")), "{lines:#?}");
     }
 }

@@ -1,4 +1,4 @@
-//! A disk in memory. A story can hold back its reads, and cut its power.
+//! A disk in memory. A story can hold back its reads and commits, and cut its power.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,6 +12,7 @@ pub(crate) struct Disk {
     memory: MemoryStore,
     commits: Mutex<Vec<(Batch, Durability)>>,
     held: Mutex<Option<Keyspace>>,
+    are_commits_held: Mutex<bool>,
     /// The keyspaces that the present read has looked at.
     touched: Mutex<Vec<Keyspace>>,
 }
@@ -20,6 +21,11 @@ impl Disk {
     /// Reads of this keyspace do not end until it is released with `None`.
     pub(crate) fn hold(&self, keyspace: Option<Keyspace>) {
         *self.held.lock().unwrap() = keyspace;
+    }
+
+    /// Commits do not end while they are held.
+    pub(crate) fn hold_commits(&self, are_held: bool) {
+        *self.are_commits_held.lock().unwrap() = are_held;
     }
 
     /// Another disk with the same contents.
@@ -78,6 +84,9 @@ impl Store for Disk {
     }
 
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        while *self.are_commits_held.lock().unwrap() {
+            sleep(Duration::from_millis(10)).await;
+        }
         self.commits.lock().unwrap().push((batch.clone(), durability));
         self.memory.commit(batch, durability).await
     }

@@ -8,6 +8,7 @@
 
 mod changes;
 
+mod health;
 mod requests;
 mod tombstone_gc;
 

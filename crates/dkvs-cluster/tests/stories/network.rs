@@ -17,6 +17,8 @@ const LATENCY: Duration = Duration::from_millis(1);
 pub(crate) enum Link {
     Whole,
     Cut,
+    /// A firewall drops new connections.
+    NoTcp,
     /// Datagrams that leave now take this long.
     Slow(Duration),
 }
@@ -61,7 +63,7 @@ impl Network {
 
     fn way(&self, from: SocketAddr, to: SocketAddr) -> io::Result<(Arc<Inbox>, Duration)> {
         let latency = match self.links.lock().unwrap().get(&(from, to)) {
-            None | Some(Link::Whole) => Some(LATENCY),
+            None | Some(Link::Whole | Link::NoTcp) => Some(LATENCY),
             Some(Link::Slow(latency)) => Some(*latency),
             Some(Link::Cut) => None,
         };
@@ -105,6 +107,9 @@ impl Socket for Port {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<DuplexStream> {
+        if self.network.links.lock().unwrap().get(&(self.address, to)) == Some(&Link::NoTcp) {
+            std::future::pending::<()>().await;
+        }
         let ((inbox, _), (ours, theirs)) = (self.network.way(self.address, to)?, duplex(1 << 16));
         inbox.streams.lock().unwrap().push_back((theirs, self.address));
         inbox.news.notify_waiters();

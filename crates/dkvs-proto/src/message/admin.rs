@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Refusal;
 use super::client::Token;
+use super::health::Health;
 use super::view::{LayoutReport, NameReport, ViewReport};
 use crate::wire;
 
@@ -29,11 +30,12 @@ pub enum AdminRequest {
         /// Bytes of keys and values that the page may have. One entry is always sent.
         len_max: u32,
     },
-    /// The server's own copy of one key, without the values.
+    /// The server's own copy of one key, without the values. The empty key asks for its
+    /// [health](AdminRequest::health).
     Explain {
         /// The ring the client knows.
         ring: RingId,
-        /// 1..=32,768 bytes.
+        /// Up to 32,768 bytes.
         #[serde(with = "wire::bytes")]
         key: Bytes,
     },
@@ -49,6 +51,17 @@ pub enum AdminRequest {
         #[serde(with = "wire::list")]
         lost: Vec<NameReport>,
     },
+}
+
+impl AdminRequest {
+    /// The question for a server's health, which it answers on any ring.
+    ///
+    /// It is no variant of its own: older releases drop an unknown variant without an answer, and the caller would wait
+    /// for its timeout. They refuse the empty key at once.
+    #[must_use]
+    pub fn health(ring: RingId) -> Self {
+        Self::Explain { ring, key: Bytes::new() }
+    }
 }
 
 /// A server's answer.
@@ -78,6 +91,8 @@ pub enum AdminAnswer {
         /// Servers whose votes count.
         voters: u16,
     },
+    /// Its health.
+    Health(Health),
 }
 
 /// The servers, and the cluster's defaults.
@@ -162,7 +177,8 @@ pub struct StatusReport {
     pub clock_skew_ms: u64,
     /// Datagrams dropped because they were not ours, damaged or malformed.
     pub junk_datagrams: u64,
-    /// Why the store takes no more writes until it is started again; empty when it does.
+    /// Why it takes no writes, unless its disk is merely full; empty when it does. Older clients know no other sign of
+    /// bad [health](Health).
     #[serde(with = "wire::text")]
     pub poisoned: String,
     /// Bytes left on the disk; `None` when the data is in memory or the system does not say.

@@ -21,6 +21,7 @@ use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Expiry, Failure, Found, Get, GetDone, List, Listed, ListedKey, OwnCopy,
     OwnerAnswer, Put, PutBody, PutDone, QuorumMissed, Read, ReadMany, StandIn, Token,
 };
+use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
@@ -513,6 +514,8 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
             .prop_map(|(entries, next)| AdminAnswer::Page(ScanPage { entries, next })),
         refusal().prop_map(AdminAnswer::Refused),
         key_report().prop_map(AdminAnswer::Key),
+        (proptest::sample::select(HealthState::REPORTED), text())
+            .prop_map(|(state, reason)| AdminAnswer::Health(Health::new(state, reason))),
     ]
 }
 

@@ -25,6 +25,7 @@ use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Expiry, Failure, Found, Get, GetDone, List, Listed, ListedKey, OwnCopy,
     OwnerAnswer, Put, PutBody, PutDone, QuorumMissed, Read, ReadMany, StandIn, Token,
 };
+use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
@@ -505,6 +506,7 @@ fn messages() -> Vec<Golden> {
             "admin_request/explain",
             Request::Admin(AdminRequest::Explain { ring: ring(), key: text("key") }),
         ),
+        request("admin_request/health", Request::Admin(AdminRequest::health(ring()))),
         request("admin_request/cluster", Request::Admin(AdminRequest::Cluster)),
         request(
             "admin_request/change",
@@ -593,6 +595,10 @@ fn messages() -> Vec<Golden> {
         ),
         answer("admin_answer/changed", Answer::Admin(AdminAnswer::Changed { epoch: 8 })),
         answer("admin_answer/undecided", Answer::Admin(AdminAnswer::Undecided { agreed: 1, voters: 3 })),
+        answer(
+            "admin_answer/health",
+            Answer::Admin(AdminAnswer::Health(Health::new(HealthState::Left, "bad"))),
+        ),
     ]
 }
 
@@ -696,6 +702,16 @@ fn the_vectors_read_back() {
     assert_eq!(ContextKeys::open().decode(b"l", &token), Err(ContextError), "of another key");
 }
 
+#[test]
+fn health_states_keep_their_names_and_one_of_a_later_release_is_read() {
+    let names: Vec<_> = HealthState::REPORTED.iter().map(|state| state.name()).collect();
+    let released = "ok filling cert_expiring tcp_blocked cert_expired disk_full older_copy other_disk empty_disk \
+                    disk_hangs store_failed left";
+    assert_eq!(names.join(" "), released);
+    let later = Answer::Admin(AdminAnswer::Health(Health::new(HealthState::Unknown, "bad")));
+    assert_eq!(Answer::decode(Kind::AdminAnswer, b"\x08\x03new\x03bad"), Some(Ok(later)));
+}
+
 /// A message without a vector could change unnoticed.
 #[test]
 fn every_message_has_a_vector() {
@@ -711,7 +727,7 @@ fn every_message_has_a_vector() {
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 16),
         ("replica_answer", Kind::ReplicaAnswer, "", 12),
         ("admin_request", Kind::AdminRequest, "", 7),
-        ("admin_answer", Kind::AdminAnswer, "", 8),
+        ("admin_answer", Kind::AdminAnswer, "", 9),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

@@ -438,16 +438,22 @@ impl<T: Store> Replica<T> {
 
     /// The free space on the disk, measured now and then.
     pub fn free_space(&self) -> Option<u64> {
-        let known = self
-            .space
-            .get()
-            .filter(|space| space.measured.elapsed() < SPACE_KNOWN_FOR && space.written < SPACE_KNOWN_BYTES);
-        let space = known.unwrap_or_else(|| Space {
-            free: self.store.free_bytes(),
-            measured: Instant::now(),
-            written: 0,
-        });
+        let space = self.space();
         self.space.set(Some(space));
         space.free
+    }
+
+    /// As [`Replica::free_space`], for an observer: the next write does not rely on this measurement.
+    pub fn peek_free_space(&self) -> Option<u64> {
+        self.space().free
+    }
+
+    fn space(&self) -> Space {
+        // A file system that holds up a commit may hold up this question too, and with it the server's thread.
+        let is_slow = || self.commit_times.age() >= SPACE_KNOWN_FOR;
+        let known = self.space.get().filter(|space| {
+            space.measured.elapsed() < SPACE_KNOWN_FOR && space.written < SPACE_KNOWN_BYTES || is_slow()
+        });
+        known.unwrap_or_else(|| Space { free: self.store.free_bytes(), measured: Instant::now(), written: 0 })
     }
 }

@@ -1,0 +1,279 @@
+//! The health of this server. It is computed here, and everything else only shows it.
+//!
+//! ```text
+//!   exclusion, store, age of the commit,  ──> Facts ──judge──> Health ──┬─> the log, at each change of state
+//!   free space, certificate, TCP probes                                 ├─> answers: status, top, the live page
+//!                                                                       └─> Published: probes and metrics
+//! ```
+//! The state is computed once a second, and for each question. That waits for no disk and no other server.
+//!
+//! Pings and short values travel by UDP, so a firewall that blocks TCP would stay unnoticed until the first long value.
+//! A probe therefore opens a connection to each other server now and then.
+//!
+//! It leaves out a disk that hangs while nothing is written, and a firewall between a client and this server.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs_core::hlc::WallMs;
+use dkvs_core::servers::{ServerIndex, ServerName};
+use dkvs_core::utc;
+use dkvs_net::Socket;
+use dkvs_proto::message::health::{Health, HealthState};
+use dkvs_proto::message::replica::Ask;
+use dkvs_storage::Store;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::config::ServerConfig;
+use crate::exclusion::Exclusion;
+use crate::owners::Owners;
+use crate::peers::Peers;
+
+/// Time between two computations of the state, if nobody asks.
+const TICK: Duration = Duration::from_secs(1);
+
+/// A disk hangs if a commit lasts longer.
+const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A certificate expires soon if it has less time left: 14 days.
+const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
+
+/// Ping intervals between two rounds of TCP probes.
+const PROBE_PINGS: u32 = 10;
+
+/// Longest wait for a connection. It outlasts the loss of one SYN.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(2_500);
+
+/// The most servers that a reason names. So it fits a datagram, and needs no TCP.
+const NAMED_MAX: usize = 3;
+
+/// The latest findings, for all threads. They outlast changes of the ring.
+#[derive(Debug, Default)]
+pub(crate) struct Published(Mutex<Findings>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) health: Health,
+    pub(crate) certificate_expires: Option<WallMs>,
+    /// Servers that answered by UDP and not by TCP in the last round of probes.
+    tcp_blocked: BTreeSet<ServerName>,
+}
+
+impl Published {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Looks at a server on one ring.
+pub(crate) struct Monitor<S: Socket, T> {
+    pub(crate) owners: Rc<Owners<S, T>>,
+    pub(crate) config: Rc<ServerConfig>,
+    pub(crate) published: Arc<Published>,
+}
+
+/// All that the state depends on.
+#[derive(Default)]
+struct Facts<'a> {
+    exclusion: Option<Exclusion>,
+    store_failure: Option<Arc<str>>,
+    commit_age: Duration,
+    data_dir: &'a str,
+    disk_free: Option<u64>,
+    disk_free_min: u64,
+    tcp_blocked: Vec<&'a ServerName>,
+    certificate_expires: Option<WallMs>,
+    now: WallMs,
+    is_filling: bool,
+}
+
+/// Keeps the state current, until dropped. `monitor` returns that of the present ring.
+pub(crate) async fn watch<S: Socket, T: Store>(monitor: impl Fn() -> Monitor<S, T>) {
+    let ticks = async {
+        loop {
+            monitor().check();
+            sleep(TICK).await;
+        }
+    };
+    let probes = async {
+        let ping_interval = monitor().config.ping_interval;
+        sleep(ping_interval).await;
+        loop {
+            monitor().probe_tcp().await;
+            sleep(ping_interval * PROBE_PINGS).await;
+        }
+    };
+    tokio::join!(biased; ticks, probes);
+}
+
+impl<S: Socket, T: Store> Monitor<S, T> {
+    /// Computes the state, publishes it, and logs a change.
+    pub(crate) fn check(&self) -> Health {
+        let Owners { peers, replica, clock } = &*self.owners;
+        let blocked = self.published.lock().tcp_blocked.clone();
+        let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
+        let facts = Facts {
+            exclusion: peers.exclusion.get(),
+            store_failure: replica.poisoned(),
+            commit_age: replica.commit_times.age(),
+            data_dir: &self.config.data_dir,
+            disk_free: replica.peek_free_space(),
+            disk_free_min: replica.free_space_needed(),
+            tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
+            certificate_expires: (self.config.certificate_expires)(),
+            now: clock.now(),
+            is_filling: !peers.ring.layouts()[0].has(peers.me),
+        };
+        let health = facts.judge();
+        let before = {
+            let mut findings = self.published.lock();
+            findings.certificate_expires = facts.certificate_expires;
+            std::mem::replace(&mut findings.health, health.clone()).state
+        };
+        if health.state != before {
+            log(peers.name(peers.me), before, &health);
+        }
+        health
+    }
+
+    /// Probes one server after the other, so that it needs one descriptor.
+    async fn probe_tcp(&self) {
+        let peers = &self.owners.peers;
+        for server in peers.others() {
+            // A server that serves nobody sends nothing.
+            if peers.check().is_err() {
+                return;
+            }
+            let (is_blocked, name) = (is_tcp_blocked(peers, server).await, peers.name(server));
+            let blocked = &mut self.published.lock().tcp_blocked;
+            blocked.retain(|other| other != name && peers.ring.servers().position(other).is_some());
+            blocked.extend(is_blocked.then(|| name.clone()));
+        }
+    }
+}
+
+/// Whether a server answers a ping between two failed connections. One that stops or starts does not.
+async fn is_tcp_blocked<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> bool {
+    peers.is_up(server)
+        && connection_fails(peers, server).await
+        && peers.check().is_ok()
+        && peers.ask(server, Ask::Ping, Instant::now() + CONNECT_TIME_MAX).await.is_ok()
+        && connection_fails(peers, server).await
+        // It may have ended again, or this server may be cut off altogether.
+        && peers.check().is_ok()
+        && peers.ask(server, Ask::Ping, Instant::now() + CONNECT_TIME_MAX).await.is_ok()
+}
+
+/// Whether a new connection fails as it does at a firewall. A lack of descriptors or ports says nothing.
+async fn connection_fails<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> bool {
+    let Ok(address) = peers.addresses.current(server) else { return false };
+    let Ok(connected) = timeout(CONNECT_TIME_MAX, peers.endpoint.probe_tcp(address)).await else {
+        return true;
+    };
+    connected.is_err_and(|error| {
+        matches!(
+            error.kind(),
+            ErrorKind::ConnectionRefused
+                | ErrorKind::ConnectionReset
+                | ErrorKind::HostUnreachable
+                | ErrorKind::NetworkUnreachable
+                | ErrorKind::PermissionDenied
+                | ErrorKind::TimedOut
+        )
+    })
+}
+
+impl Facts<'_> {
+    /// The worst state that applies.
+    fn judge(&self) -> Health {
+        let excluded = |why: Exclusion| {
+            let state = match why {
+                Exclusion::EmptyDisk => HealthState::EmptyDisk,
+                Exclusion::OtherDisk => HealthState::OtherDisk,
+                Exclusion::OlderCopy => HealthState::OlderCopy,
+                Exclusion::Left => HealthState::Left,
+            };
+            Health::new(state, why.reason())
+        };
+        let certificate_left_ms = self.certificate_expires.map(|time| time.saturating_sub(self.now));
+        let expiry = || utc::format(self.certificate_expires.unwrap_or_default());
+        // The disk of a server that has left no longer matters. Any other needs it to get its place back.
+        if self.exclusion == Some(Exclusion::Left) {
+            excluded(Exclusion::Left)
+        } else if let Some(failure) = &self.store_failure {
+            Health::new(HealthState::StoreFailed, &**failure)
+        } else if self.commit_age > COMMIT_AGE_MAX {
+            let age_s = self.commit_age.as_secs();
+            Health::new(HealthState::DiskHangs, format!("a write to its disk has not ended for {age_s} s"))
+        } else if let Some(why) = self.exclusion {
+            excluded(why)
+        } else if let Some(free) = self.disk_free.filter(|free| *free < self.disk_free_min) {
+            Health::disk_full(self.data_dir, free, self.disk_free_min)
+        } else if certificate_left_ms == Some(0) {
+            Health::new(HealthState::CertExpired, format!("it was valid until {}", expiry()))
+        } else if !self.tcp_blocked.is_empty() {
+            let reason = format!("only UDP reaches {}, so long values do not", listed(&self.tcp_blocked));
+            Health::new(HealthState::TcpBlocked, reason)
+        } else if certificate_left_ms.is_some_and(|left| left < CERTIFICATE_LEFT_MS_MIN) {
+            Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
+        } else if self.is_filling {
+            Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
+        } else {
+            Health::default()
+        }
+    }
+}
+
+fn listed(servers: &[&ServerName]) -> String {
+    let named = servers.iter().take(NAMED_MAX).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    match servers.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// The end of a problem is a warning, so that the default log has both its start and its end.
+fn log(server: &ServerName, before: HealthState, Health { state, reason, .. }: &Health) {
+    let (health, was, summary) = (state.name(), before.name(), state.summary());
+    let (reason, advice) = (Some(reason.as_str()).filter(|reason| !reason.is_empty()), state.advice());
+    if state.is_fault() && *state != HealthState::Left {
+        tracing::error!(%server, health, was, reason, advice, "this server {summary}");
+    } else if advice.is_some() || before.advice().is_some() {
+        tracing::warn!(%server, health, was, reason, advice, "this server {summary}");
+    } else {
+        tracing::info!(%server, health, was, reason, "this server {summary}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_state_outranks_those_before_it() {
+        let other: ServerName = "192.0.2.1:1".parse().unwrap();
+        let mut facts = Facts { now: 1_000, disk_free: Some(5), disk_free_min: 5, ..Facts::default() };
+        (facts.commit_age, facts.certificate_expires) =
+            (COMMIT_AGE_MAX, Some(1_000 + CERTIFICATE_LEFT_MS_MIN));
+        let mut states = vec![facts.judge().state];
+        let mut then = |change: &dyn for<'a> Fn(&mut Facts<'a>, &'a ServerName)| {
+            change(&mut facts, &other);
+            states.push(facts.judge().state);
+        };
+        then(&|facts, _| facts.is_filling = true);
+        then(&|facts, _| facts.now += 1);
+        then(&|facts, other| facts.tcp_blocked.push(other));
+        then(&|facts, _| facts.now += CERTIFICATE_LEFT_MS_MIN);
+        then(&|facts, _| facts.disk_free = Some(4));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::OlderCopy));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::OtherDisk));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::EmptyDisk));
+        then(&|facts, _| facts.commit_age *= 2);
+        then(&|facts, _| facts.store_failure = Some("failed".into()));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::Left));
+        assert_eq!(states, HealthState::REPORTED);
+    }
+}

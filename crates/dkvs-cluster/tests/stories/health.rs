@@ -1,0 +1,109 @@
+//! A server enters each health state for its cause, and leaves it with the cure.
+
+use dkvs::{Health, HealthState};
+use dkvs_net::metrics::Source;
+use tokio::time::sleep;
+
+use crate::network::Link;
+use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name, play};
+
+/// The health that a server tells a client, and whether older clients see a problem.
+async fn told(stage: &Stage, server: char) -> (Health, bool) {
+    let (ring, mut reports) = stage.client().health(LONG).await;
+    let report = reports.remove(ring.servers().position(&name(server)).unwrap().as_usize());
+    (report.health.unwrap(), report.status.unwrap().poisoned.is_some())
+}
+
+/// Checks the state that a server has found unasked, and the one that it tells.
+async fn is(stage: &Stage, server: char, state: HealthState) {
+    assert_eq!(stage.server(server).metrics().health().unwrap().state, state, "{server}");
+    let (health, is_poisoned) = told(stage, server).await;
+    assert_eq!((health.state, is_poisoned), (state, !state.takes_writes()), "{server}");
+}
+
+#[test]
+fn a_server_tells_that_its_disk_hangs_while_it_does() {
+    play(layout(3, "ABC"), async |stage| {
+        sleep(LONG).await;
+        stage.disk('B').hold_commits(true);
+        stage.put('A', &key_of("ABC"), 3, 2).await.unwrap();
+        sleep(LONG / 10).await;
+        is(stage, 'B', HealthState::Ok).await;
+        sleep(LONG).await;
+        is(stage, 'B', HealthState::DiskHangs).await;
+        is(stage, 'A', HealthState::Ok).await;
+        stage.disk('B').hold_commits(false);
+        sleep(LONG).await;
+        is(stage, 'B', HealthState::Ok).await;
+    });
+}
+
+#[test]
+fn idle_servers_find_a_firewall_and_do_not_take_a_dead_server_for_one() {
+    play(layout(3, "ABC"), async |stage| {
+        sleep(LONG).await;
+        stage.link('A', "B", Link::NoTcp);
+        sleep(LONG).await;
+        is(stage, 'A', HealthState::TcpBlocked).await;
+        is(stage, 'C', HealthState::Ok).await;
+        let reason = told(stage, 'A').await.0.reason;
+        assert_eq!(reason, format!("only UDP reaches {}, so long values do not", name('B')));
+        stage.link('A', "B", Link::Whole);
+        sleep(LONG).await;
+        is(stage, 'A', HealthState::Ok).await;
+
+        // The link breaks at each moment between two probes.
+        for _ in 0..20 {
+            stage.link('A', "B", Link::Cut);
+            for _ in 0..100 {
+                sleep(A_MOMENT).await;
+                assert_eq!(stage.server('A').metrics().health().unwrap().state, HealthState::Ok);
+            }
+            stage.link('A', "B", Link::Whole);
+            sleep(27 * A_MOMENT).await;
+        }
+    });
+}
+
+#[test]
+fn a_server_that_joins_is_filling_and_one_that_has_left_says_so() {
+    play(layout(2, "ABC"), async |stage| {
+        sleep(LONG).await;
+        // A change waits for every server.
+        stage.link('C', "ABD", Link::Cut);
+        stage.begin_change(layout(2, "ABD")).await;
+        sleep(LONG).await;
+        is(stage, 'D', HealthState::Filling).await;
+        assert_eq!(told(stage, 'C').await.0.state, HealthState::OtherRing);
+        stage.link('C', "ABD", Link::Whole);
+        assert!(stage.change_ends().await);
+        is(stage, 'D', HealthState::Ok).await;
+        assert_eq!(stage.server('C').metrics().health().unwrap().state, HealthState::Left);
+    });
+}
+
+#[test]
+fn a_server_on_an_empty_disk_or_a_replaced_one_says_so() {
+    play(layout(3, "ABC"), async |stage| {
+        sleep(LONG).await;
+        stage.put('A', &key_of("ABC"), 3, 3).await.unwrap();
+        stage.change(layout(3, "ABCD")).await;
+        let old = stage.disk('B').copy().await;
+        stage.link('D', "ABC", Link::Cut);
+        sleep(LONG).await;
+        stage.start('B', None).await;
+        sleep(LONG).await;
+        is(stage, 'B', HealthState::EmptyDisk).await;
+
+        assert!(stage.command('A', Some(layout(3, "ABCD")), "B").await);
+        sleep(LONG).await;
+        is(stage, 'B', HealthState::Filling).await;
+        stage.link('D', "ABC", Link::Whole);
+        assert!(stage.change_ends().await);
+        is(stage, 'B', HealthState::Ok).await;
+
+        stage.start('B', Some(old)).await;
+        sleep(LONG).await;
+        is(stage, 'B', HealthState::OtherDisk).await;
+    });
+}

@@ -1,0 +1,206 @@
+//! The health of a server: one state, and all that follows from it.
+//!
+//! A server computes its state, and everything else shows it. The state travels as its name, so a release can add
+//! states, and older clients still read the answer.
+
+use std::fmt::Display;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::wire;
+
+/// The health of one server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// The worst state that applies.
+    pub state: HealthState,
+    /// The facts behind the state, in words that follow the server's name and a colon. Empty if all is well.
+    #[serde(with = "wire::text")]
+    pub reason: String,
+}
+
+impl Health {
+    /// A state with its reason.
+    #[must_use]
+    pub fn new(state: HealthState, reason: impl Into<String>) -> Self {
+        Self { state, reason: reason.into() }
+    }
+
+    /// The health of a server whose disk has too few bytes free.
+    #[must_use]
+    pub fn disk_full(data_dir: &str, free: u64, needed: u64) -> Self {
+        let reason = format!("{data_dir} has {free} bytes free, but needs {needed} (disk_free_bytes_min)");
+        Self::new(HealthState::DiskFull, reason)
+    }
+
+    /// The state, its reason and the advice, in sentences about this server.
+    #[must_use]
+    pub fn describe(&self, server: impl Display) -> String {
+        let mut text = format!("{server} {}", self.state.summary());
+        // This reason would repeat the summary.
+        if !self.reason.is_empty() && self.state != HealthState::Left {
+            text.extend([": ", &self.reason]);
+        }
+        text.extend(self.state.advice().into_iter().flat_map(|advice| [". ", advice]));
+        text
+    }
+}
+
+/// The state of a server that answers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HealthState {
+    /// All is well.
+    #[default]
+    Ok,
+    /// It is new in the cluster, and gets its keys from the others. It serves meanwhile.
+    Filling,
+    /// The certificate of its process expires soon.
+    CertExpiring,
+    /// It reaches another server by UDP, but not by TCP.
+    TcpBlocked,
+    /// The certificate of its process has expired.
+    CertExpired,
+    /// Its disk has too little space for puts.
+    DiskFull,
+    /// Its data is an older copy of its disk, such as a backup.
+    OlderCopy,
+    /// Its disk has data, and the cluster knows its name with another one.
+    OtherDisk,
+    /// Its disk is empty, and has not replaced the old one yet.
+    EmptyDisk,
+    /// A commit has not ended for a long time.
+    DiskHangs,
+    /// A write to its disk has failed.
+    StoreFailed,
+    /// It has left the cluster.
+    Left,
+    /// It is on another ring than the client. This is the client's finding: no server reports it.
+    OtherRing,
+    /// A state of a later release.
+    Unknown,
+}
+
+impl HealthState {
+    /// The states that a server of this release reports, from the best to the worst.
+    pub const REPORTED: &[Self] = &[
+        Self::Ok,
+        Self::Filling,
+        Self::CertExpiring,
+        Self::TcpBlocked,
+        Self::CertExpired,
+        Self::DiskFull,
+        Self::OlderCopy,
+        Self::OtherDisk,
+        Self::EmptyDisk,
+        Self::DiskHangs,
+        Self::StoreFailed,
+        Self::Left,
+    ];
+
+    /// Its name in JSON, metrics and logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Filling => "filling",
+            Self::CertExpiring => "cert_expiring",
+            Self::TcpBlocked => "tcp_blocked",
+            Self::CertExpired => "cert_expired",
+            Self::DiskFull => "disk_full",
+            Self::OlderCopy => "older_copy",
+            Self::OtherDisk => "other_disk",
+            Self::EmptyDisk => "empty_disk",
+            Self::DiskHangs => "disk_hangs",
+            Self::StoreFailed => "store_failed",
+            Self::Left => "left",
+            Self::OtherRing => "other_ring",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// The state in words that follow the server's name.
+    #[must_use]
+    pub fn summary(self) -> &'static str {
+        match self {
+            Self::Ok => "is healthy",
+            Self::Filling => "is being filled",
+            Self::CertExpiring => "has a certificate that expires soon",
+            Self::TcpBlocked => "cannot reach all servers by TCP",
+            Self::CertExpired => "has an expired certificate",
+            Self::DiskFull => "has a full disk",
+            Self::OlderCopy => "runs on an older copy of its disk",
+            Self::OtherDisk => "runs on another disk",
+            Self::EmptyDisk => "has an empty disk",
+            Self::DiskHangs => "has a disk that hangs",
+            Self::StoreFailed => "takes no writes",
+            Self::Left => "has left the cluster",
+            Self::OtherRing => "is on another ring",
+            Self::Unknown => "is in a state that this release does not know",
+        }
+    }
+
+    /// What the operator should do; `None` if nothing.
+    #[must_use]
+    pub fn advice(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Ok | Self::Filling => return None,
+            Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
+            Self::TcpBlocked => "Open the servers' ports for TCP as well as UDP",
+            Self::DiskFull => "Make space on the disk",
+            Self::OlderCopy | Self::OtherDisk => "Start it on the right data directory, or on an empty one",
+            Self::EmptyDisk => {
+                "It takes its place when all other servers are up and no other disk is being replaced. If one will \
+                 not return, use 'dkvs-client cluster replace --lost'"
+            }
+            Self::DiskHangs | Self::StoreFailed => "Check the disk, then restart the server",
+            Self::Left => "It can be stopped",
+            Self::OtherRing => "Give the server and the client the same servers.txt",
+            Self::Unknown => "Ask with a client of the server's release",
+        })
+    }
+
+    /// Whether something does not work now. A warning is no fault.
+    #[must_use]
+    pub fn is_fault(self) -> bool {
+        !matches!(self, Self::Ok | Self::Filling | Self::CertExpiring)
+    }
+
+    /// Whether the server accepts puts.
+    #[must_use]
+    pub fn takes_writes(self) -> bool {
+        matches!(self, Self::Ok | Self::Filling | Self::CertExpiring | Self::TcpBlocked | Self::CertExpired)
+    }
+
+    /// Whether a load balancer should send it clients. They would reject an expired certificate.
+    #[must_use]
+    pub fn is_ready(self) -> bool {
+        self.takes_writes() && self != Self::CertExpired
+    }
+
+    /// Whether a restart may help.
+    #[must_use]
+    pub fn needs_restart(self) -> bool {
+        matches!(self, Self::DiskHangs | Self::StoreFailed)
+    }
+
+    /// Whether the server has no place in its cluster, and serves nobody.
+    #[must_use]
+    pub fn is_excluded(self) -> bool {
+        matches!(self, Self::OlderCopy | Self::OtherDisk | Self::EmptyDisk | Self::Left)
+    }
+}
+
+impl Serialize for HealthState {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        wire::text::serialize(self.name(), to)
+    }
+}
+
+impl<'de> Deserialize<'de> for HealthState {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let name = wire::text::deserialize(from)?;
+        Ok(Self::REPORTED.iter().copied().find(|state| state.name() == name).unwrap_or(Self::Unknown))
+    }
+}

@@ -1,0 +1,70 @@
+//! Finds the end of a certificate's validity (RFC 5280, §4.1). rustls does not tell it to a server.
+
+use dkvs_core::hlc::WallMs;
+use dkvs_core::utc;
+
+const INTEGER: u8 = 0x02;
+const UTC_TIME: u8 = 0x17;
+const GENERALIZED_TIME: u8 = 0x18;
+const SEQUENCE: u8 = 0x30;
+const VERSION: u8 = 0xa0;
+
+/// The field `notAfter` of a version 3 certificate in DER; `None` if it is malformed.
+pub(crate) fn not_after(mut certificate: &[u8]) -> Option<WallMs> {
+    let mut signed = expect(&mut certificate, SEQUENCE)?;
+    let mut fields = expect(&mut signed, SEQUENCE)?;
+    // The version, the serial number, the signature's algorithm and the issuer.
+    for tag in [VERSION, INTEGER, SEQUENCE, SEQUENCE] {
+        expect(&mut fields, tag)?;
+    }
+    let mut validity = expect(&mut fields, SEQUENCE)?;
+    let _not_before = element(&mut validity)?;
+    let (tag, text) = element(&mut validity)?;
+    let number = |pair: &[u8]| str::from_utf8(pair).ok()?.parse().ok();
+    let numbers: Vec<u8> = text.strip_suffix(b"Z")?.chunks(2).map(number).collect::<Option<_>>()?;
+    let (century, year, rest) = match (tag, &numbers[..]) {
+        (UTC_TIME, [year, rest @ ..]) => (if *year < 50 { 20 } else { 19 }, *year, rest),
+        (GENERALIZED_TIME, [century, year, rest @ ..]) => (*century, *year, rest),
+        _ => return None,
+    };
+    Some(utc::time_of(100 * u16::from(century) + u16::from(year), rest.try_into().ok()?))
+}
+
+/// Takes the next element if it has this tag, and returns its contents.
+fn expect<'a>(bytes: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
+    element(bytes).and_then(|(found, contents)| (found == tag).then_some(contents))
+}
+
+/// Takes the next element, and returns its tag and its contents.
+fn element<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let (&tag, &first) = (bytes.split_off_first()?, bytes.split_off_first()?);
+    let len = if first < 0x80 {
+        usize::from(first)
+    } else {
+        let digits = bytes.split_off(..usize::from(first & 0x7f))?;
+        digits.iter().try_fold(0_usize, |len, &digit| Some(len.checked_mul(256)? + usize::from(digit)))?
+    };
+    Some((tag, bytes.split_off(..len)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_a_time_are_read_and_no_damage_panics() {
+        for year in [1999, 2049, 2050] {
+            let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+            params.not_after = rcgen::date_time_ymd(year, 3, 4);
+            let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            let der = made.der();
+            assert_eq!(not_after(der).map(utc::format), Some(format!("{year}-03-04T00:00:00Z")));
+            for place in 0..der.len() {
+                assert_eq!(not_after(&der[..place]), None);
+                let mut damaged = der.to_vec();
+                damaged[place] ^= 0x88;
+                let _any_result = not_after(&damaged);
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Asks servers for their health.
+//!
+//! A server computes its own state. An older release refuses the question, and then its state follows from its status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::liveness::Reason;
+use dkvs_core::ring::Ring;
+use dkvs_core::servers::ServerIndex;
+use dkvs_net::{Patience, Socket};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+pub use dkvs_proto::message::health::{Health, HealthState};
+use dkvs_proto::message::{Answer, Refusal, Request};
+use futures::future::{join, join_all};
+use tokio::time::Instant;
+
+use crate::client::{Client, NONSENSE};
+use crate::error::Error;
+use crate::inspect::Status;
+use crate::snapshot::Snapshot;
+
+/// The health of one server, and its status.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerHealth {
+    /// An error if the server does not answer, or the client's credential lacks the role `admin`.
+    pub health: Result<Health, Error>,
+    /// It can be missing although the health is known: a long status needs TCP.
+    pub status: Result<Status, Error>,
+}
+
+impl<S: Socket> Client<S> {
+    /// As [`Client::statuses`], with the health of each server.
+    pub async fn health(&self, patience: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
+        let snapshot = self.snapshot();
+        let servers = self.health_on(&snapshot, patience).await;
+        let id = snapshot.ring.id().to_string();
+        let is_elsewhere =
+            |server: &ServerHealth| server.status.as_ref().is_ok_and(|status| status.ring != id);
+        if servers.iter().any(is_elsewhere)
+            && let Some(newer) = self.newer_than(&snapshot, patience).await
+        {
+            return (newer.ring.clone(), self.health_on(&newer, patience).await);
+        }
+        (snapshot.ring.clone(), servers)
+    }
+
+    async fn health_on(&self, snapshot: &Snapshot, patience: Duration) -> Vec<ServerHealth> {
+        let deadline = Instant::now() + patience.min(self.config().timeout);
+        let ask = |server| self.ask_for_health(snapshot, server, deadline);
+        let answers = join_all(snapshot.ring.servers().indices().map(ask));
+        let (answers, statuses) = join(answers, self.statuses_on(snapshot, patience)).await;
+        let server =
+            |(answer, status)| ServerHealth { health: judge(&snapshot.ring, answer, &status), status };
+        answers.into_iter().zip(statuses).map(server).collect()
+    }
+
+    async fn ask_for_health(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        deadline: Instant,
+    ) -> Result<Result<Health, Refusal>, Error> {
+        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
+        let to = snapshot.address_of(server).map_err(|error| failed(error.to_string()))?;
+        let request = Request::Admin(AdminRequest::health(snapshot.ring.id()));
+        match self.endpoint().call(to, &request, Patience::until(deadline)).await {
+            Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(Ok(health)),
+            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Ok(Err(refusal)),
+            Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => Err(failed(NONSENSE.into())),
+            Err(error) => Err(failed(error.to_string())),
+        }
+    }
+}
+
+/// The health of a server for a client on this ring.
+fn judge(
+    ring: &Ring,
+    answer: Result<Result<Health, Refusal>, Error>,
+    status: &Result<Status, Error>,
+) -> Result<Health, Error> {
+    let health = match (answer, status) {
+        (Ok(Ok(health)), _) => health,
+        (Ok(Err(refusal)), Ok(status)) => of_older_release(ring, refusal, status),
+        (Ok(Err(_)) | Err(_), Err(error)) => return Err(error.clone()),
+        (Err(error), Ok(_)) => return Err(error),
+    };
+    let ours = ring.id().to_string();
+    Ok(match status {
+        // An excluded server follows no ring, and its own state says why.
+        Ok(Status { ring: theirs, .. }) if *theirs != ours && !health.state.is_excluded() => {
+            Health::new(HealthState::OtherRing, format!("it has {theirs}, and this client {ours}"))
+        }
+        Ok(_) | Err(_) => health,
+    })
+}
+
+/// The health of a server that has refused to tell it. It knows nothing of hanging disks and certificates.
+fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
+    let firewall = status.peers.iter().find_map(|peer| {
+        let other = &ring.servers().get(peer.server)?.name;
+        (peer.reason == Reason::NoStream(other.port()).to_string())
+            .then(|| format!("{other} {}", peer.reason))
+    });
+    if let Some(failure) = &status.poisoned {
+        Health::new(HealthState::StoreFailed, failure)
+    } else if let Refusal::Storage(reason) = refusal {
+        // It refuses like this before it looks at the key, and only on an older copy.
+        Health::new(HealthState::OlderCopy, reason)
+    } else if let Some(free) = status.disk_free.filter(|_| status.is_full()) {
+        Health::disk_full(&status.data_dir, free, status.disk_free_min)
+    } else {
+        firewall.map(|reason| Health::new(HealthState::TcpBlocked, reason)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::servers::parse;
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_an_older_release_follows_from_its_refusal_and_its_status() {
+        let ring = Ring::new(parse("192.0.2.1 1 1\n", "servers.txt").unwrap());
+        let well = Status {
+            version: "0.1.0".into(),
+            ring: ring.id().to_string(),
+            uptime: Duration::ZERO,
+            keys: 0,
+            tombstones: 0,
+            bytes: 0,
+            data_dir: String::new(),
+            clock_skew: Duration::ZERO,
+            junk_datagrams: 0,
+            poisoned: None,
+            disk_free: Some(5),
+            disk_free_min: 5,
+            damaged_found: 0,
+            damaged_waiting: 0,
+            scrubs: 0,
+            siblings_warned: 0,
+            partitions_unread: 0,
+            reaped: 0,
+            longest_turn: Duration::ZERO,
+            converges: None,
+            secret: None,
+            secrets_shown: Vec::new(),
+            requests: Vec::new(),
+            peers: Vec::new(),
+        };
+        let empty_key = || Refusal::Invalid("the key is empty".into());
+        for (refusal, status, state) in [
+            (empty_key(), well.clone(), HealthState::Ok),
+            (
+                empty_key(),
+                Status { poisoned: Some("failed".into()), ..well.clone() },
+                HealthState::StoreFailed,
+            ),
+            (empty_key(), Status { disk_free: Some(4), ..well.clone() }, HealthState::DiskFull),
+            (empty_key(), Status { ring: "0".into(), ..well.clone() }, HealthState::OtherRing),
+            (Refusal::Storage("its data is an older copy".into()), well.clone(), HealthState::OlderCopy),
+        ] {
+            assert_eq!(judge(&ring, Ok(Err(refusal)), &Ok(status)).unwrap().state, state);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! `status`, the probes, the metrics and the log of real servers show the same health state.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::{Duration, SystemTime};
+
+use dkvs::{ClientConfig, HealthState};
+use dkvs_net::Role;
+use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::http::{fleet_with_doors, http};
+use dkvs_tests::keys::{credential, secrets, write_key};
+use dkvs_tests::processes::binary;
+use dkvs_tests::tools::has_tool;
+use dkvs_tests::{PATIENCE, eventually};
+use serde_json::Value;
+
+/// Runs `dkvs-client` through the first server.
+fn client(fleet: &Fleet, credential: &str, arguments: &str) -> Output {
+    let mut client = Command::new(binary("dkvs-client"));
+    client.args(["--timeout", "20s", "--connect", &fleet.address(0).to_string()]);
+    client.args(arguments.split(' ')).env("DKVS_CREDENTIAL", credential).output().unwrap()
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Waits until the log and `status` show this state of a server. Returns the remarks of `status`.
+async fn status_shows(fleet: &Fleet, server: usize, state: &str, exit: i32) -> String {
+    let is_logged = || fleet.log_since(server, 0).contains(&format!("health=\"{state}\""));
+    eventually(&format!("the log to show {state}"), || async { is_logged().then_some(()) }).await;
+    eventually(&format!("status to show {state}"), || async {
+        let json: Value = serde_json::from_slice(&client(fleet, "", "status --json").stdout).ok()?;
+        (json["servers"][server]["health"] == state && json["ok"] == (exit == 0)).then_some(())
+    })
+    .await;
+    let status = client(fleet, "", "status");
+    let word = if state == "ok" { "up".into() } else { state.replace('_', " ") };
+    let row = text(&status.stdout).lines().nth(1 + server).unwrap().to_owned();
+    assert!(row.contains(&format!("  {word}  ")), "{status:?}");
+    assert_eq!(status.status.code(), Some(exit), "{status:?}");
+    text(&status.stderr)
+}
+
+/// Checks the door of a server that takes no writes, and needs no restart.
+fn door_shows(door: SocketAddr, server: SocketAddr, state: &str, summary: &str) {
+    let get = |path: &str| http(door, &format!("GET {path}"), &[], b"");
+    let (health, ready) = (get("/health"), get("/ready"));
+    assert_eq!((health.status, ready.status), (200, 503), "{health:?} {ready:?}");
+    assert!(ready.text().contains(&format!("{server} {summary}")), "{}", ready.text());
+    let metrics = get("/metrics").text();
+    let set = metrics.lines().filter(|line| line.starts_with("dkvs_health{") && line.ends_with(" 1.0"));
+    assert_eq!(
+        set.collect::<Vec<_>>(),
+        [format!("dkvs_health{{state=\"{state}\",server=\"{server}\"}} 1.0")]
+    );
+    assert!(metrics.contains(&format!("dkvs_takes_writes{{server=\"{server}\"}} 0.0\n")), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_server_on_an_older_copy_of_its_disk_is_shown_as_such_everywhere() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = "reap_interval_ms = 100\ntimeout_max_ms = 1000";
+    let (mut fleet, doors) = fleet_with_doors(directory.path(), settings);
+    let library = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    eventually("a put", || async { library.put("k", "v").w(3).await.ok() }).await;
+    assert!(fleet.terminate(2).success());
+    let backup = directory.path().join("backup");
+    assert!(Command::new("cp").arg("-a").args([&fleet.data(2), &backup]).status().unwrap().success());
+    fleet.start(&[2]);
+    eventually("a delete", || async { library.delete("k").w(3).await.ok() }).await;
+    eventually("tombstone GC", || async {
+        let statuses = library.statuses(PATIENCE).await.1;
+        statuses.iter().all(|status| status.as_ref().is_ok_and(|status| status.reaped > 0)).then_some(())
+    })
+    .await;
+    assert!(fleet.terminate(2).success());
+    fs::remove_dir_all(fleet.data(2)).unwrap();
+    fs::rename(backup, fleet.data(2)).unwrap();
+    fleet.start(&[2]);
+
+    let server = fleet.address(2);
+    let remarks = status_shows(&fleet, 2, "older_copy", 3).await;
+    assert!(remarks.contains("Start it on the right data directory, or on an empty one"), "{remarks}");
+    assert!(remarks.contains(&format!("unhealthy: {server} runs on an older copy of its disk")), "{remarks}");
+    door_shows(doors[2], server, "older_copy", "runs on an older copy of its disk");
+    eventually("another door to show it", || async {
+        let status = http(doors[0], "GET /v1/status", &[], b"").json();
+        (status["servers"][2]["health"] == "older_copy").then_some(())
+    })
+    .await;
+    assert_eq!(http(doors[0], "GET /ready", &[], b"").status, 200);
+}
+
+#[tokio::test]
+async fn a_server_with_a_full_disk_takes_no_writes_and_needs_no_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, doors) = fleet_with_doors(directory.path(), "disk_free_bytes_min = 1000000000000000000");
+    status_shows(&fleet, 0, "disk_full", 3).await;
+    door_shows(doors[0], fleet.address(0), "disk_full", "has a full disk");
+}
+
+#[tokio::test]
+async fn a_server_that_has_left_gets_no_traffic_and_no_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, doors) = fleet_with_doors(directory.path(), "n = 2");
+    let remove = format!("cluster remove {}", fleet.owner(2));
+    eventually("the command", || async { client(&fleet, "", &remove).status.success().then_some(()) }).await;
+    eventually("its log", || async { fleet.log_since(2, 0).contains("health=\"left\"").then_some(()) }).await;
+    // With this the door learns that its server is no member.
+    assert_eq!(http(doors[2], "GET /v1/status", &[], b"").status, 200);
+    door_shows(doors[2], fleet.address(2), "left", "has left the cluster");
+}
+
+/// Writes a certificate that has so many days left.
+fn write_certificate(directory: &Path, days_left: i32) {
+    let day = Duration::from_secs(86_400);
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    let (now, time) = (SystemTime::now(), day * days_left.unsigned_abs());
+    params.not_after = if days_left < 0 { now - time } else { now + time }.into();
+    let key = rcgen::KeyPair::generate().unwrap();
+    fs::write(directory.join("tls.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(directory.join("tls.key"), key.serialize_pem()).unwrap();
+}
+
+#[tokio::test]
+async fn the_state_follows_the_certificate_and_a_reload_logs_its_end() {
+    let directory = tempfile::tempdir().unwrap();
+    let door = free_ports(1)[0];
+    let settings = format!("tls_cert = \"tls.crt\"\ntls_key = \"tls.key\"\nhttp = \"127.0.0.1:{door}\"");
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, &settings);
+    let has_curl = has_tool("curl", &["--version"]);
+    let passes = |path: &str| {
+        let url = format!("https://127.0.0.1:{door}{path}");
+        Command::new("curl").args(["--insecure", "--fail", &url]).output().unwrap().status.success()
+    };
+    write_certificate(directory.path(), -1);
+    fleet.start(&[0]);
+    status_shows(&fleet, 0, "cert_expired", 3).await;
+    assert!(!has_curl || passes("/health") && !passes("/ready"));
+    for (days_left, state) in [(13, "cert_expiring"), (15, "ok")] {
+        write_certificate(directory.path(), days_left);
+        fleet.signal(0, "HUP");
+        status_shows(&fleet, 0, state, 0).await;
+        assert!(!has_curl || passes("/health") && passes("/ready"));
+    }
+    let is_reload = |line: &&str| line.contains("was read again") && line.contains("tls.crt expires=\"2");
+    let reloads = || fleet.log_since(0, 0).lines().filter(is_reload).count();
+    eventually("both reloads in the log", || async { (reloads() == 2).then_some(()) }).await;
+    assert!(!fleet.log_since(0, 0).contains("the keys were read again"), "there are none");
+}
+
+#[tokio::test]
+async fn status_asks_for_the_role_admin_and_a_reload_logs_its_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    write_key(directory.path(), &secrets());
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "cluster_key = \"cluster.key\"");
+    fleet.start(&[0]);
+    for command in ["status", "status --json", "explain k"] {
+        let refused = client(&fleet, &credential(Role::Write), command);
+        let said = text(&refused.stdout) + &text(&refused.stderr);
+        assert!(said.contains("needs a credential with the role admin") && !said.contains("down"), "{said}");
+        assert_eq!(refused.status.code(), Some(4));
+    }
+    assert!(client(&fleet, &credential(Role::Admin), "status").status.success());
+
+    fleet.configure(0, "revoked = [\"shop\"]");
+    fleet.signal(0, "HUP");
+    let loaded = "cluster.key secrets=[1] in_use=1 revoked=[\"shop\"]";
+    eventually("the log", || async { fleet.log_since(0, 0).contains(loaded).then_some(()) }).await;
+}
+
+#[test]
+fn each_state_has_a_row_in_the_manual_and_each_that_needs_an_operator_an_alert() {
+    let (manual, alerts) =
+        (include_str!("../../docs/operations.md"), include_str!("../../configs/alerts.yml"));
+    for state in HealthState::REPORTED {
+        let name = state.name();
+        let row = manual.lines().find(|line| line.starts_with(&format!("| `{name}` |"))).expect(name);
+        let code = |passes| if passes { 200 } else { 503 };
+        let (exit, health) = (if state.is_fault() { 3 } else { 0 }, code(!state.needs_restart()));
+        let exit = if *state == HealthState::Left { "-".into() } else { exit.to_string() };
+        assert!(row.ends_with(&format!("| {exit} | {health} | {} |", code(state.is_ready()))), "{row}");
+        assert!(state.advice().is_none() || alerts.contains(name), "no alert names {name}");
+    }
+}
