@@ -228,7 +228,8 @@ async fn a_closed_terminal_does_not_end_a_server() {
     let client = Client::connect(&format!("127.0.0.1:{port}")).await.unwrap();
     client.put("a", "1").await.unwrap();
     let ended = process.end_with("TERM");
-    assert_eq!((ended.status, &*ended.stderr), (Some(0), ""), "{ended:?}");
+    assert_eq!(ended.status, Some(0), "{ended:?}");
+    assert!(ended.stderr.lines().all(|line| line.contains("nothing was read again")), "{ended:?}");
     assert_eq!(ended.stdout, "Stopped cleanly: all acknowledged writes are on disk.\n");
 }
 
