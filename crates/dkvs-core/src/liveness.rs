@@ -243,7 +243,13 @@ impl FailureDetector {
         let before = view.liveness;
         match end {
             CallEnd::Runs if view.reason == Reason::Excluded => {}
-            CallEnd::Answered | CallEnd::Runs => view.answered(now),
+            CallEnd::Runs => {
+                // The next ping stays due, and tells whether it serves.
+                let heard = view.heard;
+                view.answered(now);
+                view.heard = heard;
+            }
+            CallEnd::Answered => view.answered(now),
             CallEnd::Excluded => view.turn(Liveness::Down, Reason::Excluded, now),
             CallEnd::NoStream { port } => {
                 view.no_stream = Some((now, port));

@@ -47,6 +47,12 @@ const STORIES: &[(&str, &str)] = &[
         misses the call from 10 to 11      -> down since 3 (did not answer 6 times in a row)
         answers the call from 11 to 12     -> up since 12 (answers), news: up after 12 s
     "),
+    ("a server that serves nobody is down until it serves, whatever else it answers", "
+        answers the call from 0 to 1       -> up since 0 (answers)
+        is excluded from 1 to 2            -> down since 2 (runs, but serves nobody: see its log), news: down
+        tells its view from 2 to 3         -> down since 2 (runs, but serves nobody: see its log)
+        answers the call from 3 to 4       -> up since 4 (answers), news: up after 3 s
+    "),
     ("a server without TCP is shown as down for a minute", "
         answers only UDP from 1 to 2  -> down since 2 (answers by UDP but not by TCP port 7: is a firewall in between?)
         answers the call from 3 to 61  -> down since 2 (answers by UDP but not by TCP port 7: is a firewall in between?)
@@ -69,6 +75,8 @@ fn views_change_as_their_stories_say() {
             let end = match how {
                 ["answers", "only", "UDP"] => CallEnd::NoStream { port: 7 },
                 ["answers", ..] => CallEnd::Answered,
+                ["tells", "its", "view"] => CallEnd::Runs,
+                ["is", "excluded"] => CallEnd::Excluded,
                 ["misses", ..] => CallEnd::Unanswered,
                 ["is", "not", "asked", ..] => CallEnd::SaysNothing,
                 _ => panic!("{how:?} is no end of a call"),
@@ -90,6 +98,15 @@ fn in_words(news: News) -> String {
         News::Up { away: Some(away) } => format!("news: up after {} s", away.as_secs_f64()),
         News::Down(_) => "news: down".into(),
     }
+}
+
+#[test]
+fn questions_for_the_view_put_no_ping_off() {
+    let (b, second) = (server("B"), Duration::from_secs(1));
+    let mut detector = FailureDetector::new(2, second, Duration::ZERO);
+    detector.learn(b, Duration::ZERO, CallEnd::Answered, second);
+    detector.learn(b, second, CallEnd::Runs, 2 * second);
+    assert_eq!(detector.view(b).heard, second);
 }
 
 #[test]

@@ -221,3 +221,30 @@ fn after_any_second_loss_the_others_can_vote_or_recover() {
         }
     }
 }
+
+#[test]
+fn a_majority_decides_except_in_epoch_0_and_where_each_vote_is_needed() {
+    // The servers, whether their disks are named, those that are given up already, the one to replace, and the votes.
+    for (servers, is_named, lost, replaced, needed) in [
+        ("ABC", false, "", "", 3),
+        ("ABC", false, "", "C", 2),
+        ("ABC", true, "", "C", 2),
+        ("AB", true, "", "", 2),
+        ("AB", true, "", "B", 1),
+        ("ABC", true, "A", "", 2),
+        ("ABC", true, "A", "C", 1),
+        ("ABCD", true, "A", "C", 2),
+        ("ABCDE", true, "A", "C", 3),
+    ] {
+        let mut view = View::first(layout(2, servers));
+        if is_named {
+            view = view.upgraded(view.protocol).unwrap();
+        }
+        if !lost.is_empty() {
+            view = view.changed(layout(2, servers), &names(lost), disks(servers)).unwrap();
+        }
+        let next = view.changed(layout(1, servers), &names(replaced), disks(servers)).unwrap();
+        let fewest = (0..=servers.len()).find(|&votes| view.is_decided_by(votes, &next));
+        assert_eq!(fewest, Some(needed), "{servers}, lost: {lost:?}, replaced: {replaced:?}");
+    }
+}
