@@ -115,8 +115,10 @@ impl<S: Socket, T: Store> Monitor<S, T> {
         let Owners { peers, replica, clock } = &*self.owners;
         let blocked = self.published.lock().tcp_blocked.clone();
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
+        // For a moment after its start, a server that joins knows no cluster. That is no fault.
+        let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
         let facts = Facts {
-            exclusion: peers.exclusion.get(),
+            exclusion: peers.exclusion.get().filter(|_| !is_joining),
             store_failure: replica.poisoned(),
             commit_age: replica.commit_times.age(),
             data_dir: &self.config.data_dir,
@@ -125,7 +127,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
             tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
             certificate_expires: (self.config.certificate_expires)(),
             now: clock.now(),
-            is_filling: !peers.ring.layouts()[0].has(peers.me),
+            is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };
         let health = facts.judge();
         let before = {
