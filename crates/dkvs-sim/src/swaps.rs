@@ -26,13 +26,19 @@ const PAUSES_MS: [u64; 4] = [300, 1_500, 1_500, 6_000];
 /// Part of the steps that hit a server again before it is whole.
 const HIT_AGAIN: f64 = 0.4;
 
+/// A vote to give up a disk may still end after the disk has returned: until the next epoch, or for this long after the
+/// faults.
+const VOTE_LASTS: Duration = Duration::from_secs(25);
+
 /// The swaps of one run.
 pub(crate) struct Swaps {
     random: StdRng,
     next: Duration,
+    /// The last time at which faults went on.
+    chaos_at: Duration,
     /// The disks that each server had earlier.
     aside: Vec<Vec<Copy>>,
-    /// The last swap.
+    /// The last swap, until the cluster is whole again.
     last: Option<Swap>,
 }
 
@@ -40,14 +46,14 @@ pub(crate) struct Swaps {
 struct Swap {
     server: Host,
     is_put_back: bool,
-    /// The epoch in which the cluster was whole again.
-    whole_in: Option<u64>,
+    /// The newest epoch at that time.
+    epoch: u64,
 }
 
 impl Swaps {
     pub(crate) fn new(plan: &Plan) -> Self {
         let (random, aside) = (seed::random(plan.seed, "swaps", 0), vec![Vec::new(); plan.servers.into()]);
-        Self { random, next: Duration::ZERO, aside, last: None }
+        Self { random, next: Duration::ZERO, chaos_at: Duration::ZERO, aside, last: None }
     }
 
     /// Takes the next step if it is due.
@@ -59,35 +65,37 @@ impl Swaps {
         let longest = *pick(&PAUSES_MS, &mut self.random);
         self.next = now + Duration::from_millis(self.random.random_range(0..longest));
         let (is_chaos, whole) = (shared.is_chaos(now), whole_view(&shared));
-        match (self.last, whole) {
-            (Some(last @ Swap { whole_in: None, server, .. }), whole) => {
-                let is_refused =
-                    shared.servers[server].standing().as_ref().is_some_and(|(_, serves)| !serves);
-                let is_member = whole.as_ref().is_none_or(|view| view.lists(name_of(&shared, server)));
-                if is_chaos && self.random.random_bool(HIT_AGAIN) {
-                    self.swap(world, server, true);
-                } else if last.is_put_back && (is_refused || !is_member) {
-                    self.swap(world, server, false);
-                } else if let Some(view) = whole {
-                    self.last = Some(Swap { whole_in: Some(view.epoch), ..last });
-                    shared.is_disk_lost.store(false, Ordering::Relaxed);
-                    world.note(format_args!("the cluster is whole in epoch {}", view.epoch));
-                    shared.recorder.with(|history| history.repaired.push(world.now()));
-                }
+        if is_chaos {
+            self.chaos_at = now;
+        }
+        let Some(Swap { server, is_put_back, epoch }) = self.last else {
+            if is_chaos && whole.is_some() {
+                let server = self.random.random_range(0..shared.servers.len());
+                self.swap(world, server, true);
             }
-            (last, Some(view)) if is_chaos => {
-                // A vote to give up a disk that has returned may still end, until the next epoch.
-                let at_risk = last.filter(|last| last.is_put_back && last.whole_in == Some(view.epoch));
-                let any = self.random.random_range(0..shared.servers.len());
-                self.swap(world, at_risk.map_or(any, |last| last.server), true);
-            }
-            _ => {}
+            return;
+        };
+        let is_refused = shared.servers[server].standing().as_ref().is_some_and(|(_, serves)| !serves);
+        let is_member = whole.as_ref().is_none_or(|view| view.lists(name_of(&shared, server)));
+        let is_final = |view: &View| !is_put_back || view.epoch > epoch || now > self.chaos_at + VOTE_LASTS;
+        let whole = whole.filter(is_final);
+        if is_chaos && self.random.random_bool(HIT_AGAIN) {
+            self.swap(world, server, true);
+        } else if is_put_back && (is_refused || !is_member) {
+            self.swap(world, server, false);
+        } else if let Some(view) = whole {
+            self.last = None;
+            shared.is_disk_lost.store(false, Ordering::Relaxed);
+            world.note(format_args!("the cluster is whole in epoch {}", view.epoch));
+            shared.recorder.with(|history| history.repaired.push(world.now()));
         }
     }
 
     fn swap(&mut self, world: &mut World, server: Host, may_put_back: bool) {
         let shared = world.shared.clone();
         let (parts, aside) = (&shared.servers[server], &mut self.aside[server]);
+        let epochs = shared.servers.iter().filter_map(|parts| Some(parts.standing().as_ref()?.0.epoch));
+        let epoch = epochs.max().unwrap_or(0);
         world.kill(server);
         let taken_out = parts.disk.copy(world.now());
         let is_put_back = may_put_back && !aside.is_empty() && self.random.random_bool(0.6);
@@ -107,7 +115,7 @@ impl Swaps {
         ));
         shared.recorder.damaged(Damage::Wiped { server: index(server), at: world.now() });
         shared.is_disk_lost.store(true, Ordering::Relaxed);
-        self.last = Some(Swap { server, is_put_back, whole_in: None });
+        self.last = Some(Swap { server, is_put_back, epoch });
         world.start(server);
     }
 }
