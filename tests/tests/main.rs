@@ -42,6 +42,7 @@ mod http;
 mod live_page;
 mod long_values;
 mod monitoring;
+mod networks;
 mod readme;
 mod real_disks;
 mod strangers;

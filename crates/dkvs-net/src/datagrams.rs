@@ -6,7 +6,7 @@
 //!   outbox ──> channels ──> datagrams
 //! ```
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
 
 use dkvs_proto::datagram::read_contents;
@@ -40,7 +40,8 @@ pub(crate) struct Requests<'a> {
 
 /// Something that leaves at the end of a turn.
 pub(crate) enum Leaving {
-    Hello(SocketAddr, Vec<u8>),
+    /// With the local address of the channel that it renews. The peer may call us there on the next channel too.
+    Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
     /// `None` if there is no channel.
     Messages(SocketAddr, Run, Option<Sealer>, u64),
 }
@@ -51,6 +52,7 @@ impl Datagrams {
         &mut self,
         now: Instant,
         from: SocketAddr,
+        local: Option<IpAddr>,
         datagram: &'a mut [u8],
         counters: &Counters,
     ) -> Result<Taken<'a>, Junk> {
@@ -59,12 +61,12 @@ impl Datagrams {
             Arrival::Answer => {
                 // The server knows our address only when it hears us on the new channel.
                 self.outbox.show_up(from);
-                self.joined(now, from);
+                self.joined(now, from, local);
                 return Ok(Taken::Requests(None));
             }
             Arrival::Sealed { sender, contents, is_new_way } => {
                 if is_new_way {
-                    self.joined(now, from);
+                    self.joined(now, from, local);
                 }
                 (sender, contents)
             }
@@ -88,7 +90,8 @@ impl Datagrams {
     }
 
     /// There is a new channel with the process at this address.
-    fn joined(&mut self, now: Instant, to: SocketAddr) {
+    fn joined(&mut self, now: Instant, to: SocketAddr, local: Option<IpAddr>) {
+        self.channels.set_local(to, local);
         if let Some(way) = self.channels.way(to, now) {
             self.peers.joined(now, to, way, &mut self.outbox);
         }
@@ -98,7 +101,7 @@ impl Datagrams {
     pub(crate) fn next(&mut self, now: Instant, datagram_len: usize) -> Option<Leaving> {
         let Self { channels, peers, outbox, .. } = self;
         if let Some(to) = outbox.next_greeted() {
-            return Some(Leaving::Hello(to, channels.hello(to, now)));
+            return Some(Leaving::Hello(to, channels.local(to), channels.hello(to, now)));
         }
         let (to, run) = outbox.pop()?;
         let sealer = channels.sealer(to, run.datagrams(datagram_len), now);

@@ -4,14 +4,14 @@
 //! pass, as TCP repairs itself, unless a firewall stops all of them.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::lock;
-use crate::socket::Socket;
+use crate::socket::{EachDatagram, Socket};
 
 /// How bad the network is. Each is a probability from 0 to 1, for each datagram and direction.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,9 +57,19 @@ impl<S: Socket> Socket for FaultySocket<S> {
     }
 
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()> {
+        self.send_from(None, to, bytes, segment_len)
+    }
+
+    fn send_from(
+        &self,
+        local: Option<IpAddr>,
+        to: SocketAddr,
+        bytes: &[u8],
+        segment_len: usize,
+    ) -> io::Result<()> {
         for datagram in bytes.chunks(segment_len.max(1)) {
             for _ in 0..self.copies() {
-                self.inner.send(to, datagram, datagram.len())?;
+                self.inner.send_from(local, to, datagram, datagram.len())?;
             }
         }
         Ok(())
@@ -70,8 +80,12 @@ impl<S: Socket> Socket for FaultySocket<S> {
     }
 
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()> {
-        self.inner.try_recv(&mut |from, datagram| {
-            (0..self.copies()).for_each(|_| each(from, &mut datagram.to_vec()));
+        self.try_recv_at(&mut |from, _, datagram| each(from, datagram))
+    }
+
+    fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
+        self.inner.try_recv_at(&mut |from, local, datagram| {
+            (0..self.copies()).for_each(|_| each(from, local, &mut datagram.to_vec()));
         })
     }
 

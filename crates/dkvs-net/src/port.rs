@@ -9,7 +9,7 @@ use socket2::{Domain, Protocol, Type};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::lock;
-use crate::socket::Socket;
+use crate::socket::{EachDatagram, Socket};
 use crate::watched::Watched;
 
 /// Kernel buffer asked for in each direction, in bytes: room for a burst of some thousand datagrams. The
@@ -126,6 +126,10 @@ impl Port {
         Ok(Self { udp, state, listener, local_addr, received: Mutex::new(received) })
     }
 
+    fn serves_all_addresses(&self) -> bool {
+        self.listener.is_some() && self.local_addr.ip().is_unspecified()
+    }
+
     /// A socket of the IPv6 family reaches IPv4 addresses under their mapped form.
     fn in_our_family(&self, to: SocketAddr) -> SocketAddr {
         match to.ip() {
@@ -151,6 +155,14 @@ impl Port {
         });
         *left = 0..received;
         if received == 0 { asked } else { Ok(()) }
+    }
+}
+
+/// Whether the kernel sends from this address. A link-local one would need its interface too.
+fn can_be_source(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(v4) => !v4.is_multicast() && !v4.is_broadcast(),
+        IpAddr::V6(v6) => !v6.is_multicast() && !v6.is_unicast_link_local(),
     }
 }
 
@@ -189,6 +201,16 @@ impl Socket for Port {
     }
 
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()> {
+        self.send_from(None, to, bytes, segment_len)
+    }
+
+    fn send_from(
+        &self,
+        local: Option<IpAddr>,
+        to: SocketAddr,
+        bytes: &[u8],
+        segment_len: usize,
+    ) -> io::Result<()> {
         let to = self.in_our_family(to);
         // Segmentation offload where the kernel has it; otherwise one datagram a call.
         let run_len = segment_len * self.state.max_gso_segments().max(1);
@@ -198,7 +220,7 @@ impl Socket for Port {
                 ecn: None,
                 contents: run,
                 segment_size: (run.len() > segment_len).then_some(segment_len),
-                src_ip: None,
+                src_ip: local,
             };
             // Not through Tokio, which would not try before it has heard that the socket takes something.
             self.state.try_send(self.udp.socket(), &transmit)?;
@@ -211,6 +233,10 @@ impl Socket for Port {
     }
 
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()> {
+        self.try_recv_at(&mut |from, _, datagram| each(from, datagram))
+    }
+
+    fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
         let mut received = lock(&self.received);
         if received.left.is_empty() {
             self.fill(&mut received)?;
@@ -220,7 +246,8 @@ impl Socket for Port {
         let meta = metas[at];
         let from = SocketAddr::new(meta.addr.ip().to_canonical(), meta.addr.port());
         let run = &mut buffers[at * BUFFER_LEN..][..meta.len];
-        run.chunks_mut(meta.stride.max(1)).for_each(|datagram| each(from, datagram));
+        let local = meta.dst_ip.filter(|ip| self.serves_all_addresses() && can_be_source(*ip));
+        run.chunks_mut(meta.stride.max(1)).for_each(|datagram| each(from, local, datagram));
         Ok(())
     }
 

@@ -5,9 +5,12 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Takes a datagram's sender, the local address at which it has arrived, and its bytes.
+pub type EachDatagram<'a> = dyn FnMut(SocketAddr, Option<IpAddr>, &mut [u8]) + 'a;
 
 /// A port: UDP for datagrams and TCP under the same number for streams.
 pub trait Socket: Send + Sync + 'static {
@@ -24,6 +27,21 @@ pub trait Socket: Send + Sync + 'static {
     /// An error is a lost datagram, whatever its kind: a full buffer, a filter's refusal, no route.
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()>;
 
+    /// As [`Socket::send`], from a local address that [`Socket::try_recv_at`] has reported. `None` leaves the choice
+    /// to the kernel.
+    ///
+    /// # Errors
+    /// As [`Socket::send`].
+    fn send_from(
+        &self,
+        _local: Option<IpAddr>,
+        to: SocketAddr,
+        bytes: &[u8],
+        segment_len: usize,
+    ) -> io::Result<()> {
+        self.send(to, bytes, segment_len)
+    }
+
     /// Waits until a datagram has arrived, or seems to have.
     ///
     /// # Errors
@@ -37,6 +55,15 @@ pub trait Socket: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] when there are none. Another error concerns one datagram at most.
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()>;
+
+    /// As [`Socket::try_recv`], with the local address at which each datagram has arrived. Callers accept answers only
+    /// from there. It is `None` if the port has no choice of addresses.
+    ///
+    /// # Errors
+    /// As [`Socket::try_recv`].
+    fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
+        self.try_recv(&mut |from, datagram| each(from, None, datagram))
+    }
 
     /// Opens a stream to a port.
     ///

@@ -11,7 +11,7 @@
 //! Callers never touch the socket or a timer, so calls work on every thread and executor.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -181,7 +181,10 @@ impl<S: Socket> Shared<S> {
         let mut now = began;
         lock(&self.datagrams).channels.begin_turn();
         for _ in 0..BUFFERS_MAX {
-            match self.socket.try_recv(&mut |from, datagram| self.received(now, from, datagram, requested)) {
+            match self
+                .socket
+                .try_recv_at(&mut |from, local, it| self.received(now, from, local, it, requested))
+            {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
                 Err(error) => tracing::debug!(%error, "cannot receive datagrams"),
@@ -198,16 +201,17 @@ impl<S: Socket> Shared<S> {
         &self,
         now: Instant,
         from: SocketAddr,
+        local: Option<IpAddr>,
         datagram: &mut [u8],
         requested: &mut impl FnMut(Instant, &Requests<'_>),
     ) {
         Counters::count(&self.counters.received);
         let len = datagram.len();
-        match self.with(|datagrams| datagrams.received(now, from, datagram, &self.counters)) {
+        match self.with(|datagrams| datagrams.received(now, from, local, datagram, &self.counters)) {
             Ok(Taken::Requests(requests)) => requests.iter().for_each(|requests| requested(now, requests)),
             Ok(Taken::Hello(answer)) => {
                 Counters::count(&self.counters.greeted);
-                self.send(from, &answer, answer.len());
+                self.send(local, from, &answer, answer.len());
             }
             Err(error) => {
                 tracing::debug!(%from, %error, len, "a datagram is not valid");
@@ -223,10 +227,18 @@ impl<S: Socket> Shared<S> {
             let next = lock(&self.datagrams).next(now, datagram_len);
             match next {
                 None => return,
-                Some(Leaving::Hello(to, hello)) => self.send(to, &hello, hello.len()),
+                Some(Leaving::Hello(to, local, hello)) => {
+                    // The machine may have lost that address.
+                    if !self.send(local, to, &hello, hello.len()) && local.is_some() {
+                        self.send(None, to, &hello, hello.len());
+                    }
+                }
                 Some(Leaving::Messages(to, mut run, sealer, oldest)) => {
                     if let Some(sealer) = sealer {
-                        run.send(sealer, oldest, datagram_len, |bytes, len| self.send(to, bytes, len));
+                        let local = sealer.local;
+                        run.send(sealer, oldest, datagram_len, |bytes, len| {
+                            self.send(local, to, bytes, len);
+                        });
                     } else {
                         Counters::count(&self.counters.unsent);
                     }
@@ -236,14 +248,14 @@ impl<S: Socket> Shared<S> {
         }
     }
 
-    /// Sends datagrams now, or loses them.
-    pub(crate) fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) {
+    /// Sends datagrams now, or loses them. Returns whether the socket took them.
+    fn send(&self, local: Option<IpAddr>, to: SocketAddr, bytes: &[u8], segment_len: usize) -> bool {
         let datagrams = bytes.len().div_ceil(segment_len.max(1));
         self.counters.sent.fetch_add(datagrams as u64, Ordering::Relaxed);
-        if let Err(error) = self.socket.send(to, bytes, segment_len) {
-            Counters::count(&self.counters.unsent);
-            tracing::debug!(%to, %error, "cannot send datagrams");
-        }
+        let Err(error) = self.socket.send_from(local, to, bytes, segment_len) else { return true };
+        Counters::count(&self.counters.unsent);
+        tracing::debug!(%to, %error, "cannot send datagrams");
+        false
     }
 }
 

@@ -12,7 +12,7 @@
 //! held back cannot bring an old process back.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dkvs_proto::datagram::{DatagramError, DatagramKind, HEADER_LEN, Header, TAG_LEN};
@@ -246,6 +246,18 @@ impl Channels {
         {
             *clock = clock.better(KnownClock::told(reading, now), now);
         }
+    }
+
+    /// The latest channel with this peer has opened at this local address.
+    pub(crate) fn set_local(&mut self, peer: SocketAddr, local: Option<IpAddr>) {
+        if let Some(outgoing) = self.outgoing.get_mut(&peer) {
+            outgoing.local = local;
+        }
+    }
+
+    /// The address under which a peer knows this port, if the port has several.
+    pub(crate) fn local(&self, peer: SocketAddr) -> Option<IpAddr> {
+        self.outgoing.get(&peer)?.local
     }
 
     /// Seals the next datagrams to this address, of which there are `datagrams`. `None` without a channel.

@@ -1,6 +1,6 @@
 //! The two directions of a channel: each has a key of its own.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,17 +30,19 @@ pub(crate) struct Sealer {
     key: Arc<SealKey>,
     receiver: u32,
     counter: u64,
+    /// The peer opens the datagrams only if they come from this address.
+    pub(crate) local: Option<IpAddr>,
 }
 
 impl Sealer {
     #[cfg(test)]
     pub(crate) fn new(key: SealKey, receiver: u32) -> Self {
-        Self { key: Arc::new(key), receiver, counter: 0 }
+        Self { key: Arc::new(key), receiver, counter: 0, local: None }
     }
 
     /// Seals a datagram in its place. Its header and its tag have room at both ends.
     pub(crate) fn seal(&mut self, datagram: &mut [u8]) {
-        let Self { key, receiver, counter } = self;
+        let Self { key, receiver, counter, .. } = self;
         let header = Header { kind: DatagramKind::Sealed, receiver: *receiver, counter: *counter }.to_bytes();
         let text_end = datagram.len() - TAG_LEN;
         let tag = key.seal(*counter, &header, &mut datagram[HEADER_LEN..text_end]);
@@ -78,12 +80,14 @@ pub(super) struct Outgoing {
     pub(super) made: Instant,
     /// The peer's process ran before this moment, when we first heard it on this channel.
     pub(super) opened: Instant,
+    /// The address under which the peer knows this port, if the port has several.
+    pub(super) local: Option<IpAddr>,
 }
 
 impl Outgoing {
     /// Seals datagrams that count up from this number.
     pub(super) fn sealer(&self, counter: u64) -> Sealer {
-        Sealer { key: self.key.clone(), receiver: self.receiver, counter }
+        Sealer { key: self.key.clone(), receiver: self.receiver, counter, local: self.local }
     }
 
     pub(super) fn lives(&self, now: Instant) -> bool {
@@ -114,6 +118,16 @@ pub(super) fn directions(
     };
     let clock = (clock != 0).then(|| KnownClock::told(clock, now));
     let key = Arc::new(seal);
-    let outgoing = Outgoing { credential, key, receiver: index, sent: 0, session, clock, made, opened: now };
+    let outgoing = Outgoing {
+        credential,
+        key,
+        receiver: index,
+        sent: 0,
+        session,
+        clock,
+        made,
+        opened: now,
+        local: None,
+    };
     (incoming, outgoing)
 }

@@ -1,0 +1,121 @@
+//! Real servers on machines with several addresses, or with a small MTU. Each test has a network of its own, so
+//! ports are free, and no other machine reaches a server that listens on all addresses.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
+use dkvs_core::servers::ServerEntry;
+use dkvs_net::Port;
+use dkvs_tests::PATIENCE;
+use dkvs_tests::fleet::RunDirectory;
+use dkvs_tests::processes::{Process, binary};
+use dkvs_tests::sandbox::{Sandbox, skip};
+use futures::future::try_join_all;
+
+/// Longest time of a whole test on a slow machine.
+const TIME_MAX: Duration = Duration::from_secs(300);
+
+/// Runs a test in a network that has only loopback.
+fn in_own_network(test: &'static str, inside: impl AsyncFnOnce(&Path)) {
+    if let Some(directory) = Sandbox::inside() {
+        ip("link set lo up");
+        return tokio::runtime::Runtime::new().unwrap().block_on(inside(&directory));
+    }
+    let tools = &[("unshare", "util-linux"), ("mount", "mount"), ("ip", "iproute2")];
+    let sandbox = Sandbox { test, has_network: true, tools };
+    let namespaces = match sandbox.namespaces() {
+        Ok(namespaces) => namespaces,
+        Err(reason) => return skip(test, &reason),
+    };
+    // The programs may have to be built, and that may need the network.
+    binary("dkvs-server");
+    let directory = RunDirectory::new("networks", rand::random());
+    let status = sandbox.run(&namespaces, directory.path(), &[], TIME_MAX).unwrap();
+    assert!(status.success(), "inside: {status}");
+}
+
+fn ip(arguments: &str) {
+    assert!(Command::new("ip").args(arguments.split(' ')).status().unwrap().success(), "ip {arguments}");
+}
+
+/// A client that waits for the first server that it asks.
+fn config() -> ClientConfig {
+    ClientConfig { timeout: PATIENCE, silence_max: PATIENCE, ..ClientConfig::default() }
+}
+
+/// Writes and reads values of these lengths at the same time, each with all three servers.
+async fn write_and_read(
+    client: &Client,
+    lengths: impl IntoIterator<Item = usize>,
+) -> Result<(), dkvs::Error> {
+    let one = async |len: usize| {
+        let (key, value) = (format!("key {len}"), Bytes::from(vec![b'v'; len]));
+        client.put(key.clone(), value.clone()).w(3).await?;
+        assert_eq!(client.get(key).r(3).await?.latest(), Some(&value));
+        Ok(())
+    };
+    try_join_all(lengths.into_iter().map(one)).await.map(drop)
+}
+
+/// Three servers listen on `wildcard`, and are named by `hosts`. The client has the first of these addresses, so the
+/// kernel would send all answers from that one.
+async fn wildcard_servers_answer(directory: &Path, wildcard: &str, hosts: [&str; 3]) {
+    let address = |(host, port): (&str, u16)| SocketAddr::new(host.parse::<IpAddr>().unwrap(), port);
+    let addresses: Vec<SocketAddr> = hosts.into_iter().zip(7_001..).map(address).collect();
+    let lines: Vec<String> = addresses.iter().map(|it| format!("{} {} 16\n", it.ip(), it.port())).collect();
+    std::fs::write(directory.join("servers.txt"), lines.concat()).unwrap();
+    let start = |address: &SocketAddr| {
+        let port = address.port();
+        let settings = format!(
+            "listen = \"{wildcard}:{port}\"\nadvertise = \"{address}\"\n\
+             ring_file = \"servers.txt\"\ndata_dir = \"{port}\"\n"
+        );
+        let file = format!("{port}.toml");
+        std::fs::write(directory.join(&file), settings).unwrap();
+        Process::server(directory, &["--config", &file, "--insecure"])
+    };
+    let _servers: Vec<Process> = addresses.iter().map(start).collect();
+
+    let entry =
+        |it: &SocketAddr| ServerEntry::new(ServerName::new(&it.ip().to_string(), it.port()).unwrap(), 16);
+    let ring = Ring::new(ServerList::new(addresses.iter().map(entry).collect()).unwrap());
+    let port = Port::bind(SocketAddr::new(addresses[0].ip(), 0)).unwrap();
+    let client = Client::with_socket(port, ring, addresses, None, config()).unwrap();
+    for server in client.ring().servers().indices() {
+        client.status(server).await.unwrap();
+    }
+    // The answer to a put waits for the disk and for other servers, so it leaves in a later turn.
+    write_and_read(&client, (0..20).chain([5_000, 100_000])).await.unwrap();
+}
+
+const IPV4_HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+
+#[test]
+fn ipv4_servers_answer_from_the_address_that_was_asked() {
+    in_own_network("networks::ipv4_servers_answer_from_the_address_that_was_asked", async |directory| {
+        wildcard_servers_answer(directory, "0.0.0.0", IPV4_HOSTS).await;
+    });
+}
+
+#[test]
+fn dual_stack_servers_answer_from_the_address_that_was_asked() {
+    in_own_network(
+        "networks::dual_stack_servers_answer_from_the_address_that_was_asked",
+        async |directory| {
+            wildcard_servers_answer(directory, "[::]", IPV4_HOSTS).await;
+        },
+    );
+}
+
+#[test]
+fn ipv6_servers_answer_from_the_address_that_was_asked() {
+    in_own_network("networks::ipv6_servers_answer_from_the_address_that_was_asked", async |directory| {
+        let hosts = ["fd00::1", "fd00::2", "fd00::3"];
+        hosts.iter().for_each(|host| ip(&format!("address add {host}/128 dev lo nodad")));
+        wildcard_servers_answer(directory, "[::]", hosts).await;
+    });
+}
