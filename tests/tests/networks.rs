@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
 use dkvs_core::servers::ServerEntry;
-use dkvs_net::Port;
-use dkvs_tests::PATIENCE;
-use dkvs_tests::fleet::RunDirectory;
+use dkvs_net::{EndpointConfig, Port};
+use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::sandbox::{Sandbox, skip};
+use dkvs_tests::{PATIENCE, eventually};
 use futures::future::try_join_all;
 
 /// Longest time of a whole test on a slow machine.
@@ -117,5 +117,27 @@ fn ipv6_servers_answer_from_the_address_that_was_asked() {
         let hosts = ["fd00::1", "fd00::2", "fd00::3"];
         hosts.iter().for_each(|host| ip(&format!("address add {host}/128 dev lo nodad")));
         wildcard_servers_answer(directory, "[::]", hosts).await;
+    });
+}
+
+#[test]
+fn datagrams_above_the_mtu_lose_no_message() {
+    in_own_network("networks::datagrams_above_the_mtu_lose_no_message", async |directory| {
+        ip("link set lo mtu 1400");
+        let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "datagram_len_max = 65507");
+        fleet.start(&fleet.all());
+        let endpoint = EndpointConfig { datagram_len_max: 65_507, ..EndpointConfig::default() };
+        let client = fleet.client(ClientConfig { endpoint, ..config() }).await;
+        // The second MTU is too small for the default length, too.
+        for mtu in [1_400, 600] {
+            ip(&format!("link set lo mtu {mtu}"));
+            // Short messages share datagrams, so they meet the limit as well.
+            write_and_read(&client, (100..150).chain([1_000, 2_000, 20_000, 60_000])).await.unwrap();
+        }
+        for server in fleet.all() {
+            let warnings = || fleet.log_since(server, 0).matches("exceeds the path MTU").count();
+            eventually("the warning", async || (warnings() > 0).then_some(())).await;
+            assert_eq!(warnings(), 1);
+        }
     });
 }

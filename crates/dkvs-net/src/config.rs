@@ -16,7 +16,7 @@ pub struct EndpointConfig {
     /// and can speak only with other simulated ports.
     pub is_simulated: bool,
     /// Longest datagram sent, in bytes. Longer messages take the stream lane. Datagrams of any length are
-    /// received.
+    /// received. Hosts behind a smaller MTU get shorter ones.
     pub datagram_len_max: usize,
     /// Calls waiting for their answers at one time; one more is refused as overloaded.
     pub calls_max: usize,

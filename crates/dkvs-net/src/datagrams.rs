@@ -98,13 +98,13 @@ impl Datagrams {
     }
 
     /// The next datagrams that leave.
-    pub(crate) fn next(&mut self, now: Instant, datagram_len: usize) -> Option<Leaving> {
+    pub(crate) fn next(&mut self, now: Instant) -> Option<Leaving> {
         let Self { channels, peers, outbox, .. } = self;
         if let Some(to) = outbox.next_greeted() {
             return Some(Leaving::Hello(to, channels.local(to), channels.hello(to, now)));
         }
         let (to, run) = outbox.pop()?;
-        let sealer = channels.sealer(to, run.datagrams(datagram_len), now);
+        let sealer = channels.sealer(to, run.datagrams(), now);
         Some(Leaving::Messages(to, run, sealer, peers.oldest(to)))
     }
 }

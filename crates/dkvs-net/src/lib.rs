@@ -24,7 +24,7 @@
 //! - sending never waits.
 //!
 //! Reading order: [`socket`] (the world), [`gauges`] and [`validity`] (how much, and how late), [`metrics`]
-//! (numbers for monitoring), [`credential`] and `seal` (the callers that are heard), `outbox`,
+//! (numbers for monitoring), [`credential`] and `seal` (the callers that are heard), `path_mtu`, `outbox`,
 //! `datagrams`, `turns`, [`endpoint`], [`calling`], [`serving`]; then [`port`] (real sockets), [`addresses`] (where
 //! servers are), [`faults`] and [`scripted`] (bad networks and bad peers for tests).
 //!
@@ -46,6 +46,8 @@ mod watched;
 pub mod credential;
 
 mod seal;
+
+mod path_mtu;
 
 mod outbox;
 

@@ -18,6 +18,7 @@ use dkvs_proto::datagram::{ENVELOPE_LEN, HEADER_LEN, TAG_LEN};
 use dkvs_proto::frame::{Frame, Kind, OLDEST_LEN, end_frame, write_head};
 
 use crate::gauges::Gauge;
+use crate::path_mtu::PathMtus;
 use crate::seal::channels::Sealer;
 
 /// Bytes of a datagram before its frames.
@@ -46,11 +47,13 @@ pub(crate) enum Pushed {
 }
 
 /// The datagrams to one destination. They are sealed when they leave.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Run {
     bytes: Vec<u8>,
     /// Where the last datagram begins.
     last: usize,
+    /// The length of all datagrams before the last.
+    datagram_len: usize,
 }
 
 impl Run {
@@ -61,28 +64,23 @@ impl Run {
 
     /// Moves the frame that begins at `start` from the last datagram, which it made too long, into one of its
     /// own.
-    fn begin_datagram_with(&mut self, start: usize, datagram_len: usize) {
+    fn begin_datagram_with(&mut self, start: usize) {
         let end = self.bytes.len();
-        self.last += datagram_len;
+        self.last += self.datagram_len;
         let moved_to = self.last + HEAD_LEN;
         self.bytes.resize(moved_to + end - start, 0);
         self.bytes.copy_within(start..end, moved_to);
         self.bytes[start..moved_to].fill(Kind::PADDING);
     }
 
-    /// The number of datagrams, each of `datagram_len` bytes but for the last.
-    pub(crate) fn datagrams(&self, datagram_len: usize) -> usize {
-        self.bytes.len().div_ceil(datagram_len)
+    /// The number of datagrams.
+    pub(crate) fn datagrams(&self) -> usize {
+        self.bytes.len().div_ceil(self.datagram_len)
     }
 
     /// Seals all datagrams. Calls `send` with runs that the kernel takes at once.
-    pub(crate) fn send(
-        &mut self,
-        mut sealer: Sealer,
-        oldest: u64,
-        datagram_len: usize,
-        mut send: impl FnMut(&[u8], usize),
-    ) {
+    pub(crate) fn send(&mut self, mut sealer: Sealer, oldest: u64, mut send: impl FnMut(&[u8], usize)) {
+        let datagram_len = self.datagram_len;
         self.bytes.resize(self.bytes.len() + TAG_LEN, 0);
         for datagram in self.bytes.chunks_mut(datagram_len) {
             datagram[HEADER_LEN..HEAD_LEN].copy_from_slice(&oldest.to_be_bytes());
@@ -100,7 +98,7 @@ pub(crate) struct Outbox {
     /// Servers to which a hello leaves, before everything else.
     greeted: BTreeSet<SocketAddr>,
     len: usize,
-    datagram_len_max: usize,
+    pub(crate) paths: PathMtus,
     spare: Vec<Vec<u8>>,
     is_closed: bool,
     pub(crate) gauge: Gauge,
@@ -110,7 +108,7 @@ impl Outbox {
     pub(crate) fn new(datagram_len_max: usize) -> Self {
         let gauge = Gauge::new(OUTBOX_BYTES_MAX);
         let (runs, greeted, spare) = Default::default();
-        Self { runs, greeted, len: 0, datagram_len_max, spare, is_closed: false, gauge }
+        Self { runs, greeted, len: 0, paths: PathMtus::new(datagram_len_max), spare, is_closed: false, gauge }
     }
 
     /// Loses the messages that wait, and those to come.
@@ -147,9 +145,14 @@ impl Outbox {
         }
     }
 
+    /// Whether a frame fits a datagram to this destination.
+    pub(crate) fn fits(&self, to: SocketAddr, frame: &Frame<'_>) -> bool {
+        ENVELOPE_LEN + frame.len() <= self.paths.datagram_len_max(to.ip())
+    }
+
     /// Queues a frame.
     pub(crate) fn push(&mut self, to: SocketAddr, frame: &Frame<'_>) -> Pushed {
-        if !fits(frame, self.datagram_len_max) {
+        if !self.fits(to, frame) {
             return Pushed::TooLong;
         }
         self.write(to, |bytes| frame.write(bytes))
@@ -179,9 +182,8 @@ impl Outbox {
             self.gauge.was_full();
             return Pushed::Lost;
         }
-        let datagram_len = self.datagram_len_max;
         let run = self.run(to);
-        let start = run.bytes.len();
+        let (start, datagram_len) = (run.bytes.len(), run.datagram_len);
         write(&mut run.bytes);
         let frame_len = run.bytes.len() - start;
         if ENVELOPE_LEN + frame_len > datagram_len {
@@ -189,7 +191,7 @@ impl Outbox {
             return Pushed::TooLong;
         }
         if run.bytes.len() + TAG_LEN - run.last > datagram_len {
-            run.begin_datagram_with(start, datagram_len);
+            run.begin_datagram_with(start);
         }
         let added = run.bytes.len() - start;
         self.len += added;
@@ -198,9 +200,10 @@ impl Outbox {
     }
 
     fn run(&mut self, to: SocketAddr) -> &mut Run {
-        let spare = &mut self.spare;
-        self.runs.entry(to).or_insert_with(|| {
-            let mut run = Run { bytes: spare.pop().unwrap_or_default(), last: 0 };
+        let Self { runs, spare, paths, .. } = self;
+        runs.entry(to).or_insert_with(|| {
+            let datagram_len = paths.datagram_len_max(to.ip());
+            let mut run = Run { bytes: spare.pop().unwrap_or_default(), last: 0, datagram_len };
             run.begin_datagram();
             run
         })
@@ -225,11 +228,6 @@ impl Outbox {
     }
 }
 
-/// Whether a frame fits a datagram of this length.
-pub(crate) fn fits(frame: &Frame<'_>, datagram_len_max: usize) -> bool {
-    ENVELOPE_LEN + frame.len() <= datagram_len_max
-}
-
 #[cfg(test)]
 mod tests {
     use dkvs_proto::datagram::{Header, read_contents};
@@ -248,8 +246,8 @@ mod tests {
     /// there were.
     fn sent(outbox: &mut Outbox) -> (Vec<u64>, usize) {
         let (_, mut run) = outbox.pop().unwrap();
-        let (mut ids, mut datagrams, expected) = (Vec::new(), 0, run.datagrams(LEN_MAX));
-        run.send(Sealer::new(SealKey::new(&KEY), 5), 3, LEN_MAX, |run, segment_len| {
+        let (mut ids, mut datagrams, expected) = (Vec::new(), 0, run.datagrams());
+        run.send(Sealer::new(SealKey::new(&KEY), 5), 3, |run, segment_len| {
             assert!(run.len() <= RUN_LEN_MAX && run.len().div_ceil(segment_len) <= RUN_SEGMENTS_MAX);
             for datagram in run.chunks(segment_len) {
                 let (header, mut sealed) =

@@ -117,6 +117,8 @@ impl Port {
     fn new(udp: std::net::UdpSocket, listener: Option<TcpListener>) -> io::Result<Self> {
         let local_addr = udp.local_addr()?;
         let state = UdpSocketState::new((&udp).into())?;
+        #[cfg(target_os = "linux")]
+        discover_path_mtu(&udp, local_addr);
         let udp = Watched::new(udp)?;
         let received = Received {
             buffers: vec![0; BUFFERS * BUFFER_LEN],
@@ -155,6 +157,18 @@ impl Port {
         });
         *left = 0..received;
         if received == 0 { asked } else { Ok(()) }
+    }
+}
+
+/// Has the kernel refuse datagrams above the MTU that a router has reported. `quinn_udp` makes it ignore such reports,
+/// because QUIC sends probes of its own.
+#[cfg(target_os = "linux")]
+fn discover_path_mtu(udp: &std::net::UdpSocket, local_addr: SocketAddr) {
+    use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
+    // Without the options, the MTU of the interface still counts.
+    let _ = sockopt::set_ip_mtu_discover(udp, Ipv4PathMtuDiscovery::DO);
+    if local_addr.is_ipv6() {
+        let _ = sockopt::set_ipv6_mtu_discover(udp, Ipv6PathMtuDiscovery::DO);
     }
 }
 

@@ -30,6 +30,7 @@ use crate::counters::Counters;
 use crate::datagrams::{Datagrams, Leaving, Requests, Taken};
 use crate::gauges::Gauge;
 use crate::lock;
+use crate::path_mtu::exceeds_mtu;
 use crate::seal::stream::SealedStream;
 use crate::socket::Socket;
 
@@ -222,9 +223,9 @@ impl<S: Socket> Shared<S> {
 
     /// Sends all messages that wait.
     pub(crate) fn flush(&self) {
-        let (datagram_len, now) = (self.config.datagram_len_max, Instant::now());
+        let now = Instant::now();
         loop {
-            let next = lock(&self.datagrams).next(now, datagram_len);
+            let next = lock(&self.datagrams).next(now);
             match next {
                 None => return,
                 Some(Leaving::Hello(to, local, hello)) => {
@@ -236,7 +237,7 @@ impl<S: Socket> Shared<S> {
                 Some(Leaving::Messages(to, mut run, sealer, oldest)) => {
                     if let Some(sealer) = sealer {
                         let local = sealer.local;
-                        run.send(sealer, oldest, datagram_len, |bytes, len| {
+                        run.send(sealer, oldest, |bytes, len| {
                             self.send(local, to, bytes, len);
                         });
                     } else {
@@ -255,6 +256,9 @@ impl<S: Socket> Shared<S> {
         let Err(error) = self.socket.send_from(local, to, bytes, segment_len) else { return true };
         Counters::count(&self.counters.unsent);
         tracing::debug!(%to, %error, "cannot send datagrams");
+        if exceeds_mtu(&error) {
+            lock(&self.datagrams).outbox.paths.lower(to.ip(), segment_len);
+        }
         false
     }
 }

@@ -33,7 +33,6 @@ use self::peers::{End, Ended, Heard};
 use self::streams::OnStream;
 use crate::datagrams::Datagrams;
 use crate::endpoint::Endpoint;
-use crate::outbox::fits;
 use crate::socket::Socket;
 use crate::turns::Shared;
 use crate::validity::Validity;
@@ -254,9 +253,7 @@ impl<S: Socket> Endpoint<S> {
 
     /// As [`Endpoint::ask`], for a request in its bytes: several servers can be sent the same.
     pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, patience: Patience) -> Calling<S> {
-        let whole = Frame { kind, id: 0, expires: 0, body: &body };
-        let is_announced = !fits(&whole, self.shared.config.datagram_len_max);
-        self.begin(to, Question { kind, body, patience, is_announced })
+        self.begin(to, Question { kind, body, patience, is_announced: false })
     }
 
     /// Asks `to` by stream: for a request whose answer is known to be long.
@@ -286,7 +283,7 @@ struct Question {
     kind: Kind,
     body: Bytes,
     patience: Patience,
-    /// Whether a datagram without the body asks for a stream first.
+    /// Whether a datagram without the body asks for a stream first. It is set when a request does not fit.
     is_announced: bool,
 }
 
@@ -368,10 +365,11 @@ impl<S: Socket> Drop for InFlight<S> {
 
 impl<S: Socket> InFlight<S> {
     /// Sends a question, or announces it. Returns false if the table has no room.
-    fn begin(&mut self, question: &Question, waker: Option<&Waker>) -> bool {
+    fn begin(&mut self, question: &mut Question, waker: Option<&Waker>) -> bool {
         let Question { kind, body, patience, is_announced } = question;
-        let sent = (*kind, if *is_announced { Bytes::new() } else { body.clone() });
         let begin = |Datagrams { peers, channels, outbox, .. }: &mut _| {
+            *is_announced |= !outbox.fits(self.to, &Frame { kind: *kind, id: 0, expires: 0, body });
+            let sent = (*kind, if *is_announced { Bytes::new() } else { body.clone() });
             peers.begin(self.to, sent, patience, waker, channels, outbox)
         };
         self.id = self.shared.with(begin);
@@ -386,7 +384,7 @@ impl<S: Socket> InFlight<S> {
 
     /// Goes on with a call that has ended once without an answer. Asks until there is an answer, or a reason
     /// to give up.
-    async fn go_on(mut self, mut ended: Ended, question: Question) -> Result<Answered, CallError> {
+    async fn go_on(mut self, mut ended: Ended, mut question: Question) -> Result<Answered, CallError> {
         let mut copies = Copies::default();
         let mut has_expired = false;
         loop {
@@ -413,6 +411,7 @@ impl<S: Socket> InFlight<S> {
                         OnStream::Expired => return Err(copies.refused()),
                     }
                 }
+                End::TooLong => return self.change_lanes(question, copies).await,
                 End::Closed => return Err(CallError::Closed),
                 End::Silent(waited) if !copies.any() => return Err(CallError::Absent(waited)),
                 End::Silent(waited) => return Err(CallError::Silent(waited)),
@@ -424,11 +423,24 @@ impl<S: Socket> InFlight<S> {
                 End::Restarted => copies.elsewhere = true,
             }
             self.forget();
-            if !self.begin(&question, None) {
+            if !self.begin(&mut question, None) {
                 return Err(if copies.any() { copies.refused() } else { CallError::Full });
             }
             ended = (&mut self).await;
         }
+    }
+
+    /// Goes on by stream with a request that has left by datagram. It keeps its id, so it is executed once. But a
+    /// datagram may still arrive, so no error can promise that the request will not be begun.
+    async fn change_lanes(&self, question: Question, mut copies: Copies) -> Result<Answered, CallError> {
+        let Question { kind, body, patience, .. } = question;
+        let reason = match self.ask_by_stream(kind, body, patience, &mut copies).await {
+            Ok(OnStream::Answered(answered)) => return Ok(answered),
+            Err(error) if error.may_begin_later() => return Err(error),
+            Err(error) => error.to_string(),
+            Ok(OnStream::Expired) => "the request has expired".into(),
+        };
+        Err(CallError::Broken(Arc::new(io::Error::other(reason))))
     }
 }
 

@@ -56,6 +56,8 @@ pub(crate) enum End {
     Heard(Heard),
     /// The server was restarted, and the request had gone to the process before.
     Restarted,
+    /// The request does not fit a datagram any more: the path MTU has turned out to be smaller.
+    TooLong,
     /// No sign of life for this long.
     Silent(Duration),
     /// No answer by the deadline, after so long.
@@ -363,7 +365,9 @@ impl Peers {
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));
                     repeated += u64::from(call.times_sent > 0);
-                    call.send(now, to, id, way, outbox);
+                    if call.send(now, to, id, way, outbox) == Some(Pushed::TooLong) {
+                        call.end(End::TooLong, woken);
+                    }
                 }
             }
             if repeated > before {
@@ -406,15 +410,21 @@ impl Call {
     }
 
     /// Sends the request, or has a hello find the way to the server first.
-    fn send(&mut self, now: Instant, to: SocketAddr, id: u64, way: Option<Way>, outbox: &mut Outbox) {
+    fn send(
+        &mut self,
+        now: Instant,
+        to: SocketAddr,
+        id: u64,
+        way: Option<Way>,
+        outbox: &mut Outbox,
+    ) -> Option<Pushed> {
         if way.is_none_or(|way| way.is_old) {
             outbox.greet(to);
         }
-        let Some(way) = way else { return };
+        let way = way?;
         self.times_sent += 1;
         let expires = expires(way.clock, self.until(self.sign_of_life), now);
-        let pushed = outbox.push(to, &Frame { kind: self.kind, id, expires, body: &self.body });
-        debug_assert_ne!(pushed, Pushed::TooLong, "a long request is announced without its body");
+        Some(outbox.push(to, &Frame { kind: self.kind, id, expires, body: &self.body }))
     }
 
     fn end(&mut self, end: End, woken: &mut Vec<Waker>) {

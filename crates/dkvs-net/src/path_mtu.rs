@@ -1,0 +1,70 @@
+//! The longest datagram to each host.
+//!
+//! Datagrams are never fragmented. The kernel refuses one that exceeds the MTU of the interface, or the one that a
+//! router has reported (RFC 1191, RFC 8201). Then datagrams to that host fall back to the default length, and after
+//! another refusal to the least. Longer messages take the stream lane.
+//!
+//! It leaves out probes: a length never grows again, and a path that drops datagrams without a report looks like loss.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+
+use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MIN};
+use rustix::io::Errno;
+
+/// Hosts with a lowered length. One more takes the place of another, which costs that host one more lost datagram.
+const HOSTS_MAX: usize = 16_384;
+
+#[derive(Debug)]
+pub(crate) struct PathMtus {
+    configured: usize,
+    lowered: BTreeMap<IpAddr, usize>,
+}
+
+impl PathMtus {
+    pub(crate) fn new(configured: usize) -> Self {
+        Self { configured, lowered: BTreeMap::new() }
+    }
+
+    pub(crate) fn datagram_len_max(&self, to: IpAddr) -> usize {
+        self.lowered.get(&to).copied().unwrap_or(self.configured)
+    }
+
+    /// The kernel has refused a datagram of this length as too long. Only the first time is worth a warning.
+    pub(crate) fn lower(&mut self, to: IpAddr, refused_len: usize) {
+        let len_max =
+            if refused_len > DATAGRAM_LEN_DEFAULT { DATAGRAM_LEN_DEFAULT } else { DATAGRAM_LEN_MIN };
+        if self.lowered.is_empty() {
+            tracing::warn!(
+                %to,
+                refused_len,
+                "datagram_len_max exceeds the path MTU: such hosts get shorter datagrams, and longer messages by TCP"
+            );
+        }
+        if self.lowered.len() >= HOSTS_MAX && !self.lowered.contains_key(&to) {
+            self.lowered.pop_first();
+        }
+        self.lowered.insert(to, len_max.min(self.datagram_len_max(to)));
+    }
+}
+
+/// Whether a send has failed because of the datagram's length.
+pub(crate) fn exceeds_mtu(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::MSGSIZE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_length_falls_for_one_host_and_never_grows() {
+        let (narrow, wide) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
+        let mut paths = PathMtus::new(9_000);
+        for (refused, left) in [(9_000, 1_200), (1_500, 1_200), (1_200, 508), (9_000, 508)] {
+            paths.lower(narrow, refused);
+            assert_eq!([narrow, wide].map(|to| paths.datagram_len_max(to)), [left, 9_000]);
+        }
+    }
+}
