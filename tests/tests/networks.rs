@@ -141,3 +141,29 @@ fn datagrams_above_the_mtu_lose_no_message() {
         }
     });
 }
+
+/// The ends of established TCP connections to these ports or from them: whether each has a keepalive timer.
+fn keepalive_timers(ports: &[u16]) -> Vec<bool> {
+    let is_ours = |end: &str| ports.iter().any(|port| end.ends_with(&format!(":{port:04X}")));
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let established = rows.filter(|row| row[3] == "01" && (is_ours(row[1]) || is_ours(row[2])));
+    established.map(|row| row[5].starts_with("02:")).collect()
+}
+
+#[test]
+fn both_ends_of_a_connection_have_keepalive() {
+    in_own_network("networks::both_ends_of_a_connection_have_keepalive", async |directory| {
+        let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "");
+        fleet.start(&fleet.all());
+        let client = fleet.client(config()).await;
+        write_and_read(&client, [5_000]).await.unwrap();
+        let ports: Vec<u16> = fleet.all().into_iter().map(|server| fleet.address(server).port()).collect();
+        // The retransmission timer shows until all bytes are acknowledged.
+        let all_have_it = async || {
+            let timers = keepalive_timers(&ports);
+            (timers.len() >= 6 && !timers.contains(&false)).then_some(())
+        };
+        eventually("keepalive timers", all_have_it).await;
+    });
+}

@@ -3,9 +3,10 @@
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
-use socket2::{Domain, Protocol, Type};
+use socket2::{Domain, Protocol, SockRef, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::lock;
@@ -23,6 +24,10 @@ const BUFFER_LEN: usize = 64 * 1024;
 
 /// How often a free UDP port is looked for that is free in TCP too.
 const PORT_TRIES: usize = 64;
+
+/// Finds peers whose machines are gone, so that no request is sent on a dead connection that was kept.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
 
 /// A UDP socket and, on a server, a TCP listener with the same address.
 pub struct Port {
@@ -207,6 +212,13 @@ fn bind_tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
+/// Sets the options of a connection. That fails only if it was reset, which its first use reports.
+fn tuned(stream: TcpStream) -> TcpStream {
+    let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+    stream
+}
+
 impl Socket for Port {
     type Stream = TcpStream;
 
@@ -266,16 +278,13 @@ impl Socket for Port {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(to).await?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
+        TcpStream::connect(to).await.map(tuned)
     }
 
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let Some(listener) = &self.listener else { return std::future::pending().await };
         let (stream, from) = listener.accept().await?;
-        stream.set_nodelay(true)?;
-        Ok((stream, from))
+        Ok((tuned(stream), from))
     }
 }
 
