@@ -37,6 +37,7 @@ mod credentials;
 mod deprecated;
 mod disk_full;
 mod durability;
+mod frozen;
 mod health;
 mod http;
 mod live_page;

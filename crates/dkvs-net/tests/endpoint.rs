@@ -1262,6 +1262,64 @@ async fn a_long_request_is_not_sent_to_a_server_that_is_gone() {
     }
 }
 
+/// A call with failover to a server that answers one datagram with this notice, and then freezes. Its kernel accepts
+/// connections. With `has_connection`, it freezes after the handshake on one.
+async fn frozen_after(
+    notice: Kind,
+    has_connection: bool,
+    request: &Request,
+    deadline: Duration,
+) -> CallError {
+    let (mut udp, listener) = loop {
+        let udp = Faked::start(1).await;
+        if let Ok(listener) = TcpListener::bind(udp.address()).await {
+            break (udp, listener);
+        }
+    };
+    let patience = Patience { silence: Some(FAILOVER_SILENCE), ..Patience::until(Instant::now() + deadline) };
+    let call = caller().await;
+    let call = call.ask(udp.address(), request, patience).with_failover(true);
+    let server = async {
+        let (message, from) = udp.hears().await;
+        udp.says(from, notice, message.id, &[]).await;
+        let _stream = if has_connection { Some(accepted(&listener).await) } else { None };
+        std::future::pending().await
+    };
+    tokio::select! {
+        answered = call => answered.unwrap_err(),
+        never = server => never,
+    }
+}
+
+/// Longer than any pause of a busy machine.
+const FAILOVER_SILENCE: Duration = Duration::from_secs(2);
+
+#[tokio::test]
+async fn a_call_with_failover_leaves_a_frozen_server_unless_it_may_begin_a_put() {
+    let (read, short, long) = (scan(1), put(1, "v"), put(1, vec![0; 2_000]));
+    let errors = tokio::join!(
+        frozen_after(Kind::Working, false, &read, PATIENCE),
+        frozen_after(Kind::UseStream, true, &read, PATIENCE),
+        frozen_after(Kind::UseStream, false, &long, PATIENCE),
+        frozen_after(Kind::UseStream, true, &long, 3 * FAILOVER_SILENCE),
+        frozen_after(Kind::Working, false, &short, 3 * FAILOVER_SILENCE),
+    );
+    use CallError::{Absent, Silent, TimedOut};
+    assert!(matches!(errors, (Silent(_), Silent(_), Absent(_), TimedOut, TimedOut)), "{errors:?}");
+}
+
+#[tokio::test]
+async fn a_call_with_failover_waits_for_a_slow_server_on_a_stream() {
+    let service = Counting::new(0);
+    let server = server(service.clone(), EndpointConfig::default()).await;
+    let (caller, patience) = (caller().await, Patience { silence: Some(FAILOVER_SILENCE), ..patience() });
+    let mut call = caller.ask(server.local_addr(), &long_fetch(), patience).with_failover(true);
+    assert!(timeout(2 * FAILOVER_SILENCE, &mut call).await.is_err(), "it has given up");
+    service.permits.add_permits(1);
+    call.await.unwrap();
+    assert_eq!(service.started.load(Ordering::SeqCst), 1, "a probe is no request");
+}
+
 /// A firewall lets only UDP pass.
 #[tokio::test]
 async fn a_server_that_answers_by_datagram_only_is_named_with_its_port() {

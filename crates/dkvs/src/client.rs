@@ -296,7 +296,9 @@ impl<S: Socket> Client<S> {
         let share = deadline.saturating_duration_since(start) / shares.max(SILENCE_SHARE);
         let silence = share.min(self.inner.config.silence_max);
         let is_write = kind == QuorumKind::Write;
-        let mut route = Route::new(snapshot.candidates(key, n, &self.overdue(kind)), is_write);
+        let candidates = snapshot.candidates(key, n, &self.overdue(kind));
+        let last = candidates.last().copied();
+        let mut route = Route::new(candidates, is_write);
         if attempts.maybe_done {
             route.heard(Reply::Unanswered { maybe_done: true, may_begin: false }, false);
         }
@@ -310,7 +312,9 @@ impl<S: Socket> Client<S> {
             let patience =
                 Patience { deadline, silence: Some(silence), within: None, passed_on, is_short_only };
             let answered = match snapshot.address_of(server) {
-                Ok(to) => self.inner.endpoint.ask(to, &request, patience).await,
+                Ok(to) => {
+                    self.inner.endpoint.ask(to, &request, patience).with_failover(Some(server) != last).await
+                }
                 Err(error) => Err(CallError::NoAddress(error)),
             };
             self.window(kind).heard(&answered);

@@ -148,9 +148,12 @@ impl<S: Socket> Client<S> {
         let start = Instant::now();
         let mut owners = snapshot.ring.settled_owners(partition, n);
         snapshot.suspects_last(&mut owners);
+        let has_alternative = owners.len() > r;
         let mut owners = owners.into_iter();
-        let ask = |owner| self.list(snapshot, owner, request(owner), deadline);
-        let mut under_way: FuturesUnordered<_> = owners.by_ref().take(r).map(ask).collect();
+        let ask =
+            |owner, has_alternative| self.list(snapshot, owner, request(owner), deadline, has_alternative);
+        let mut under_way: FuturesUnordered<_> =
+            owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
         let (mut merged, mut in_vain) = (Merged { keys: BTreeMap::new(), reached: None }, Vec::new());
         while let Some((owner, answer)) = under_way.next().await {
             match answer? {
@@ -166,7 +169,7 @@ impl<S: Socket> Client<S> {
                             waited: start.elapsed(),
                         }));
                     };
-                    under_way.push(ask(next));
+                    under_way.push(ask(next, owners.len() > 0));
                 }
             }
         }
@@ -181,12 +184,14 @@ impl<S: Socket> Client<S> {
         owner: ServerIndex,
         request: wire::List,
         deadline: Instant,
+        has_alternative: bool,
     ) -> (ServerIndex, Result<Result<Listed, OwnerReport>, Error>) {
         let share = deadline.saturating_duration_since(Instant::now()) / SILENCE_SHARE;
         let silence = Some(share.min(self.config().silence_max));
         let patience = Patience { silence, ..Patience::until(deadline) };
+        let request = Request::Client(ClientRequest::List(request));
         let answered = match snapshot.address_of(owner) {
-            Ok(to) => self.endpoint().ask(to, &Request::Client(ClientRequest::List(request)), patience).await,
+            Ok(to) => self.endpoint().ask(to, &request, patience).with_failover(has_alternative).await,
             Err(error) => Err(CallError::NoAddress(error)),
         };
         let listed = match answered.map(|answered| answered.answer) {

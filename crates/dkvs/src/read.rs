@@ -51,6 +51,14 @@ pub(crate) struct Limit {
     pub(crate) is_short_only: bool,
 }
 
+/// How one owner is asked.
+#[derive(Clone, Copy)]
+struct Asking {
+    with_values: bool,
+    /// Whether the get can do without this owner.
+    has_alternative: bool,
+}
+
 /// The copies of one key that its owners have sent.
 #[derive(Default)]
 pub(crate) struct Copies {
@@ -103,10 +111,13 @@ impl<S: Socket> Client<S> {
             let quorum = snapshot.quorum(chosen)?;
             (self.read_order(snapshot, key, quorum.n(), &overdue), quorum.r())
         };
+        // During a change, a coordinator may find other owners.
+        let has_alternative = is_changing || owners.len() > r;
+        let asking = |place| Asking { with_values: place == 0, has_alternative };
         let mut owners = owners.into_iter();
         let first = owners.by_ref().take(r).enumerate();
         let mut under_way: Vec<_> = first
-            .map(|(place, owner)| self.read_owner(snapshot, owner, key, place == 0, start, limit))
+            .map(|(place, owner)| self.read_owner(snapshot, owner, key, asking(place), start, limit))
             .collect();
         let mut copies = Copies::default();
         let (mut in_vain, mut has_overloaded) = (Vec::new(), false);
@@ -123,7 +134,8 @@ impl<S: Socket> Client<S> {
                     let is_over = now >= limit.deadline;
                     match owners.next().filter(|_| !is_over) {
                         Some(next) => {
-                            under_way.push(self.read_owner(snapshot, next, key, with_values, now, limit));
+                            let asking = Asking { with_values, has_alternative: owners.len() > 0 };
+                            under_way.push(self.read_owner(snapshot, next, key, asking, now, limit));
                         }
                         // A coordinator would ask the same owners, and only add to their load. During a change
                         // it may find others.
@@ -166,7 +178,7 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         owner: ServerIndex,
         key: &Bytes,
-        with_values: bool,
+        Asking { with_values, has_alternative }: Asking,
         now: Instant,
         Limit { deadline, is_short_only }: Limit,
     ) -> impl Future<Output = (ServerIndex, bool, Result<Answered, CallError>)> + Unpin + use<S> {
@@ -177,7 +189,7 @@ impl<S: Socket> Client<S> {
                 let silence = Some(share.min(self.config().silence_max));
                 let patience = Patience { silence, is_short_only, ..Patience::until(deadline) };
                 let request = Request::Client(ClientRequest::Read(read));
-                Either::Left(self.endpoint().ask(to, &request, patience))
+                Either::Left(self.endpoint().ask(to, &request, patience).with_failover(has_alternative))
             }
             Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
         };

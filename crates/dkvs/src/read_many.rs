@@ -76,7 +76,7 @@ impl<S: Socket> Client<S> {
             let (ring, count) = (snapshot.ring.id(), keys.len());
             let request =
                 Request::Client(ClientRequest::ReadMany(wire::ReadMany { ring, owner, keys, with_values }));
-            let calling = self.endpoint().ask(to, &request, patience.clone());
+            let calling = self.endpoint().ask(to, &request, patience.clone()).with_failover(n > r);
             Some(async move {
                 let answered = calling.await;
                 if answered.is_err() {

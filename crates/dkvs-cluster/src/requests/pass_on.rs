@@ -38,6 +38,7 @@ impl<S: Socket, T: Store> Requests<S, T> {
         let silence = Some(times.impatient - times.start);
         let mut candidates = peers.by_liveness(owners);
         candidates.retain(|&owner| !put.sloppy || peers.is_up(owner));
+        let last = candidates.last().copied();
         let mut route = Route::new(candidates, true);
         let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
         while let Some(owner) = route.next_server() {
@@ -48,7 +49,13 @@ impl<S: Socket, T: Store> Requests<S, T> {
             let patience = Patience { silence, within, ..Patience::until(times.deadline) };
             let began = peers.begin();
             let answer = match peers.addresses.current(owner) {
-                Ok(to) => peers.endpoint.ask(to, &Request::Client(request), patience).await,
+                Ok(to) => {
+                    peers
+                        .endpoint
+                        .ask(to, &Request::Client(request), patience)
+                        .with_failover(Some(owner) != last)
+                        .await
+                }
                 Err(error) => Err(CallError::NoAddress(error)),
             };
             if answer.is_ok() {

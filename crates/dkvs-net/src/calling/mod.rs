@@ -4,6 +4,9 @@
 //! server is there, tells its clock, and says whether it has room. So a long request goes only to a server
 //! that can take it, and expires there.
 //!
+//! After a sign of life, a call waits until its deadline. One [with failover](Calling::with_failover) also ends if the
+//! server falls silent later, as far as that is safe.
+//!
 //! [`Endpoint::call`] waits for nothing but `peers`, the table of calls in flight. The task that takes the
 //! port's turns keeps that table, and the exchange on a stream is a task of the same runtime.
 
@@ -86,14 +89,15 @@ pub enum CallError {
         /// Whether the request had been sent.
         was_sent: bool,
     },
-    /// No sign of life from the server, to which only an announcement was sent. Nothing was done.
+    /// No sign of life from the server, which has not got the whole request. Nothing was done.
     #[error("it was silent for {} ms", .0.as_millis())]
     Absent(Duration),
     /// The endpoint was closed. The request may have been executed.
     #[error("the endpoint is closed")]
     Closed,
     /// No sign of life from the server within the caller's patience. The request may have been begun, and
-    /// a request that was begun may take effect even later; it will not be begun any more.
+    /// a request that was begun may take effect even later; it will not be begun any more, unless it is
+    /// idempotent and the call had [failover](Calling::with_failover).
     #[error("it was silent for {} ms", .0.as_millis())]
     Silent(Duration),
     /// The server was restarted, and may have passed the request on before. Another server may still begin
@@ -248,12 +252,13 @@ impl<S: Socket> Endpoint<S> {
     /// As [`Endpoint::call`], for a request that is not idempotent and may be refused.
     pub fn ask(&self, to: SocketAddr, request: &Request, patience: Patience) -> Calling<S> {
         let (kind, body) = request.encode();
-        self.ask_encoded(to, kind, body.into(), patience)
+        let is_idempotent = request.is_idempotent();
+        self.begin(to, Question { is_idempotent, ..Question::new(kind, body.into(), patience) })
     }
 
     /// As [`Endpoint::ask`], for a request in its bytes: several servers can be sent the same.
     pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, patience: Patience) -> Calling<S> {
-        self.begin(to, Question { kind, body, patience, is_announced: false })
+        self.begin(to, Question::new(kind, body, patience))
     }
 
     /// Asks `to` by stream: for a request whose answer is known to be long.
@@ -267,7 +272,7 @@ impl<S: Socket> Endpoint<S> {
         patience: Patience,
     ) -> Result<Answer, CallError> {
         let (kind, body) = request.encode();
-        let question = Question { kind, body: body.into(), patience, is_announced: true };
+        let question = Question { is_announced: true, ..Question::new(kind, body.into(), patience) };
         self.begin(to, question).await.map(|answered| answered.answer)
     }
 
@@ -285,6 +290,16 @@ struct Question {
     patience: Patience,
     /// Whether a datagram without the body asks for a stream first. It is set when a request does not fit.
     is_announced: bool,
+    /// Whether the request is known to do no harm if it is executed twice, or late.
+    is_idempotent: bool,
+    /// The silence that ends the call even after a sign of life.
+    failover_after: Option<Duration>,
+}
+
+impl Question {
+    fn new(kind: Kind, body: Bytes, patience: Patience) -> Self {
+        Self { kind, body, patience, is_announced: false, is_idempotent: false, failover_after: None }
+    }
 }
 
 /// A call, as a future. The call begins when the future is first polled, and is abandoned when it is dropped.
@@ -300,6 +315,16 @@ pub struct Calling<S: Socket> {
 enum Stage<S: Socket> {
     Short(InFlight<S>),
     Long(BoxFuture<'static, Result<Answered, CallError>>),
+}
+
+impl<S: Socket> Calling<S> {
+    /// Says whether the caller could ask another server. If so, [`Patience::silence`] also holds after a sign of life,
+    /// and while the call is on a stream. For a put it holds only until the whole request has left, because the server
+    /// may then begin it up to the deadline.
+    pub fn with_failover(mut self, has_alternative: bool) -> Self {
+        self.question.failover_after = self.question.patience.silence.filter(|_| has_alternative);
+        self
+    }
 }
 
 impl<S: Socket> std::fmt::Debug for Calling<S> {
@@ -366,11 +391,10 @@ impl<S: Socket> Drop for InFlight<S> {
 impl<S: Socket> InFlight<S> {
     /// Sends a question, or announces it. Returns false if the table has no room.
     fn begin(&mut self, question: &mut Question, waker: Option<&Waker>) -> bool {
-        let Question { kind, body, patience, is_announced } = question;
         let begin = |Datagrams { peers, channels, outbox, .. }: &mut _| {
-            *is_announced |= !outbox.fits(self.to, &Frame { kind: *kind, id: 0, expires: 0, body });
-            let sent = (*kind, if *is_announced { Bytes::new() } else { body.clone() });
-            peers.begin(self.to, sent, patience, waker, channels, outbox)
+            let whole = Frame { kind: question.kind, id: 0, expires: 0, body: &question.body };
+            question.is_announced |= !outbox.fits(self.to, &whole);
+            peers.begin(self.to, question, waker, channels, outbox)
         };
         self.id = self.shared.with(begin);
         self.id.is_some()
@@ -403,8 +427,7 @@ impl<S: Socket> InFlight<S> {
                 }
                 End::Heard(Heard::UseStream) => {
                     copies.was_executed |= !question.is_announced;
-                    let Question { kind, body, patience, .. } = question.clone();
-                    match self.ask_by_stream(kind, body, patience, &mut copies).await? {
+                    match self.ask_by_stream(question.clone(), &mut copies).await? {
                         OnStream::Answered(answered) => return Ok(answered),
                         // The server was restarted just now. The next hello tells its clock.
                         OnStream::Expired if !has_expired => has_expired = true,
@@ -433,8 +456,7 @@ impl<S: Socket> InFlight<S> {
     /// Goes on by stream with a request that has left by datagram. It keeps its id, so it is executed once. But a
     /// datagram may still arrive, so no error can promise that the request will not be begun.
     async fn change_lanes(&self, question: Question, mut copies: Copies) -> Result<Answered, CallError> {
-        let Question { kind, body, patience, .. } = question;
-        let reason = match self.ask_by_stream(kind, body, patience, &mut copies).await {
+        let reason = match self.ask_by_stream(question, &mut copies).await {
             Ok(OnStream::Answered(answered)) => return Ok(answered),
             Err(error) if error.may_begin_later() => return Err(error),
             Err(error) => error.to_string(),

@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-use super::Patience;
+use super::{Patience, Question};
 use crate::config::EndpointConfig;
 use crate::gauges::Gauge;
 use crate::outbox::{Outbox, Pushed};
@@ -77,6 +77,8 @@ pub(crate) struct Call {
     deadline: Instant,
     /// When the caller gives up if the server shows no sign of life.
     silent_at: Instant,
+    /// The silence of the server that ends the call after a sign of life.
+    failover_after: Option<Duration>,
     /// The request on whose behalf the call is made.
     within: Option<Validity>,
     repeat_at: Instant,
@@ -107,6 +109,8 @@ struct Peer {
     unheard: Option<Instant>,
     /// How long ago that was at the last tick.
     silence: Duration,
+    /// When the last probe left.
+    probed: Option<Instant>,
     /// Until this time, requests without an answer wait in the server's socket. They are probably not lost.
     busy_until: Option<Instant>,
     /// Boxed, as a map moves its values often.
@@ -167,11 +171,10 @@ impl Peers {
 
     /// Sends a request, and returns its id. `None` when there are too many calls already. `waker` is woken
     /// when the call has ended.
-    pub(crate) fn begin(
+    pub(super) fn begin(
         &mut self,
         to: SocketAddr,
-        (kind, body): (Kind, Bytes),
-        patience: &Patience,
+        question: &Question,
         waker: Option<&Waker>,
         channels: &Channels,
         outbox: &mut Outbox,
@@ -182,15 +185,16 @@ impl Peers {
         let (now, id) = (Instant::now(), self.next_id);
         self.next_id += 1;
         self.in_flight += 1;
-        let Patience { deadline, silence, .. } = *patience;
+        let Patience { deadline, silence, ref within, .. } = question.patience;
         let pause = self.pause_min;
         let mut call = Box::new(Call {
-            kind,
-            body,
+            kind: question.kind,
+            body: if question.is_announced { Bytes::new() } else { question.body.clone() },
             began: now,
             deadline,
             silent_at: silence.map_or(deadline, |silence| deadline.min(now + silence)),
-            within: patience.within.clone(),
+            failover_after: question.failover_after.filter(|_| question.is_idempotent),
+            within: within.clone(),
             repeat_at: now + self.jittered(pause),
             pause,
             times_sent: 0,
@@ -278,6 +282,28 @@ impl Peers {
         expires(clock, until, now)
     }
 
+    /// Asks for a sign of life on behalf of a call that is on a stream, and returns for how long the server has given
+    /// none. The probe is the call's announcement, which a server answers at once. Calls share one in each `interval`.
+    pub(crate) fn probe(
+        &mut self,
+        to: SocketAddr,
+        id: u64,
+        interval: Duration,
+        channels: &Channels,
+        outbox: &mut Outbox,
+    ) -> Duration {
+        let now = Instant::now();
+        let Some(peer) = self.peers.get_mut(&to) else { return Duration::ZERO };
+        let is_due = peer.probed.is_none_or(|probed| now - probed >= interval);
+        if let Some(call) = peer.calls.get_mut(&id).filter(|_| is_due) {
+            call.body = Bytes::new();
+            call.send(now, to, id, channels.way(to, now), outbox);
+            peer.probed = Some(now);
+            peer.unheard.get_or_insert(now);
+        }
+        peer.silence
+    }
+
     /// The oldest id that waits for an answer from `to`.
     pub(crate) fn oldest(&self, to: SocketAddr) -> u64 {
         let oldest = self.peers.get(&to).and_then(|peer| peer.calls.keys().next().copied());
@@ -361,6 +387,8 @@ impl Peers {
                     call.end(End::TimedOut(now - call.began), woken);
                 } else if now >= call.silent_at && !call.sign_of_life {
                     call.end(End::Silent(now - call.began), woken);
+                } else if call.sign_of_life && call.failover_after.is_some_and(|max| peer.silence >= max) {
+                    call.end(End::Silent(peer.silence), woken);
                 } else if now >= call.repeat_at && (call.sign_of_life || now >= call.repeat_at + delay) {
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));

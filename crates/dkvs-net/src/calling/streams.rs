@@ -4,10 +4,14 @@
 //! A request keeps its session and id on every connection, so a server knows a retry over a new connection as
 //! one. It expires, as by datagram: TCP delivers a put that its caller gave up minutes ago, once an outage is
 //! over.
+//!
+//! A connection does not tell a slow server from a frozen one, whose kernel still accepts connections and bytes. So a
+//! call with failover probes the server by datagram.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::room::{Purpose, ROOM_UNIT_LEN, answer_room_units};
-use super::{Answered, CallError, Copies, InFlight, Patience, read_answer};
+use super::{Answered, CallError, Copies, InFlight, Patience, Question, read_answer};
 use crate::datagrams::Datagrams;
 use crate::framing::{Head, malformed, read_answer_body, read_head, write_frame};
 use crate::gauges::{Gauge, Held};
@@ -32,6 +36,10 @@ pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server counts as busy if a request has waited this long for a connection.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
+
+/// Probes within the silence that ends a call. So a few lost ones do not end it.
+const PROBES_PER_SILENCE: u32 = 8;
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The outcome of a call by stream.
 pub(crate) enum OnStream {
@@ -49,23 +57,32 @@ enum Exchanged {
 
 impl<S: Socket> InFlight<S> {
     /// Asks by stream, in a task of the port's runtime.
-    pub(crate) async fn ask_by_stream(
+    pub(super) async fn ask_by_stream(
         &self,
-        kind: Kind,
-        body: Bytes,
-        patience: Patience,
+        question: Question,
         copies: &mut Copies,
     ) -> Result<OnStream, CallError> {
         let id = self.id.expect("the server has asked for a stream for this call");
         let (shared, to, mut left) = (self.shared.clone(), self.to, copies.clone());
         let runtime = shared.runtime.clone();
         let asking = runtime.spawn(async move {
+            let Question { kind, body, patience, is_idempotent, failover_after, .. } = question;
             let frame = Frame { kind, id, expires: 0, body: &body };
-            let asking = shared.ask_by_stream(to, frame, &patience, &mut left);
+            let was_sent = AtomicBool::new(left.any());
+            let asking = shared.ask_by_stream(to, frame, &patience, &mut left, &was_sent);
+            let silent = async {
+                let silence = shared.until_silent(to, id, failover_after?).await;
+                if was_sent.load(Ordering::Relaxed) {
+                    is_idempotent.then_some(CallError::Silent(silence))
+                } else {
+                    Some(CallError::Absent(silence))
+                }
+            };
             let asked = tokio::select! {
                 biased;
                 () = shared.closed.cancelled() => Err(CallError::Closed),
                 asked = timeout_at(patience.deadline, asking) => asked.unwrap_or(Err(CallError::TimedOut)),
+                Some(error) = silent => Err(error),
             };
             (asked, left)
         });
@@ -77,13 +94,29 @@ impl<S: Socket> InFlight<S> {
 }
 
 impl<S: Socket> Shared<S> {
-    /// Sends the request again on a new connection when one breaks: its id makes that safe.
+    /// Probes a server until it has been silent for `silence_max`. Returns the length of the silence.
+    async fn until_silent(&self, to: SocketAddr, id: u64, silence_max: Duration) -> Duration {
+        let interval = (silence_max / PROBES_PER_SILENCE).max(PROBE_INTERVAL_MIN);
+        loop {
+            sleep(interval).await;
+            let silence = self.with(|Datagrams { peers, channels, outbox, .. }| {
+                peers.probe(to, id, interval, channels, outbox)
+            });
+            if silence >= silence_max {
+                return silence;
+            }
+        }
+    }
+
+    /// Sends the request again on a new connection when one breaks: its id makes that safe. Sets `was_sent` before the
+    /// end of the request leaves.
     async fn ask_by_stream(
         self: &Arc<Self>,
         to: SocketAddr,
         frame: Frame<'_>,
         patience: &Patience,
         copies: &mut Copies,
+        was_sent: &AtomicBool,
     ) -> Result<OnStream, CallError> {
         let of_client = if copies.was_executed { Purpose::LongAnswer } else { Purpose::LongRequest };
         let purpose = if frame.kind == Kind::ClientRequest { of_client } else { Purpose::Other };
@@ -119,7 +152,7 @@ impl<S: Socket> Shared<S> {
                 }
                 Ok(stream) if stream.session != way.session => continue,
                 Ok(mut stream) => {
-                    let exchanged = self.exchange(to, &mut stream, way, &frame, copies).await;
+                    let exchanged = self.exchange(to, &mut stream, way, &frame, copies, was_sent).await;
                     exchanged.map(|exchanged| (stream, exchanged))
                 }
                 Err(error) => Err(error),
@@ -168,6 +201,7 @@ impl<S: Socket> Shared<S> {
         way: Way,
         frame: &Frame<'_>,
         copies: &mut Copies,
+        was_sent: &AtomicBool,
     ) -> io::Result<Exchanged> {
         loop {
             let (expires, oldest) = self.with(|Datagrams { peers, .. }| {
@@ -176,6 +210,7 @@ impl<S: Socket> Shared<S> {
             // An error here means that the end of the request was not sent, and no server executes a part.
             write_frame(stream, &Frame { expires, ..*frame }, oldest).await?;
             let before = std::mem::replace(&mut copies.unanswered_on_stream, true);
+            was_sent.store(true, Ordering::Relaxed);
             stream.flush().await?;
             let Head { frame: header, .. } = read_head(stream).await?;
             // Held until the answer is read: all answers that are being read have a limit, too.
