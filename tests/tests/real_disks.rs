@@ -66,6 +66,8 @@ async fn a_server_whose_directory_is_removed_stops_taking_writes_and_says_why() 
     fs::remove_dir_all(fleet.data(0)).unwrap();
     let error = eventually("a put to fail", async || client.put("k", "w").await.err()).await;
     assert!(error.to_string().contains("removed or moved while the server was running"), "{error}");
+    let later = client.put("k", "x").await.unwrap_err().to_string();
+    assert_eq!(later.matches("takes no more writes").count(), 1, "{later}");
     assert!(!fleet.terminate(0).success());
 }
 

@@ -91,6 +91,15 @@ impl StoreError {
         Self::io("read", path, source)
     }
 
+    /// The error for all writes after a commit that has failed with this one.
+    #[must_use]
+    pub fn for_later_writes(&self) -> Self {
+        if let Self::Poisoned { .. } = self {
+            return self.clone();
+        }
+        Self::Poisoned { reason: self.to_string().into() }
+    }
+
     /// Whether space or descriptors have run out.
     #[must_use]
     pub fn is_shortage(&self) -> bool {
@@ -105,6 +114,12 @@ impl StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_is_not_wrapped_in_another() {
+        let poisoned = StoreError::Poisoned { reason: "a sync failed".into() };
+        assert_eq!(poisoned.for_later_writes().to_string(), poisoned.to_string());
+    }
 
     #[test]
     fn what_the_disk_does_not_give_back_is_corrupt_and_a_lack_of_descriptors_is_not() {

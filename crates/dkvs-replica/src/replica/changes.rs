@@ -17,7 +17,7 @@ use dkvs_proto::message::client::{Expiry, Token};
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::message::{self, Refusal};
-use dkvs_storage::{Durability, Keyspace, Store, StoreError};
+use dkvs_storage::{Durability, Keyspace, Store};
 use serde::Serialize;
 
 use super::ledgers::damage::Remains;
@@ -110,7 +110,7 @@ impl<T: Store> Replica<T> {
         self.admit_space(cause)?;
         let state = self.state.borrow();
         if let Some(error) = state.commits.failure() {
-            return Err(ReplicaError::Storage(StoreError::Poisoned { reason: error.to_string().into() }));
+            return Err(ReplicaError::Storage(error.for_later_writes()));
         }
         let changes = state.change_bytes + state.under_way.change_bytes;
         if changes > self.config.change_bytes_max {
