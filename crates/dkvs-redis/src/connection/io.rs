@@ -1,0 +1,170 @@
+//! A connection's reads and writes, and the memory for them.
+//!
+//! Many clients send a whole pipeline before they read a reply. So a connection that cannot write goes on reading,
+//! into its [`Backlog`](crate::buffers::Backlog). It runs these requests only when the replies before them are sent.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
+use bytes::BytesMut;
+use tokio::io::AsyncReadExt;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::{Connection, End};
+use crate::budget::STALL_MAX;
+use crate::clients::State;
+use crate::door::ROOM_UNIT;
+use crate::protocol::ProtocolError;
+use crate::session::Session;
+
+/// Bytes to read at once.
+const READ_LEN: usize = 16 * 1024;
+/// Bytes to read at once of a long request.
+const READ_LEN_LONG: usize = 1024 * 1024;
+/// A request up to this length needs no room from the door.
+const SHORT_LEN: usize = 64 * 1024;
+
+/// A buffer of this length stays with its connection. There may be thousands of idle ones.
+const KEPT_LEN: usize = 1024;
+
+/// Replies are written at the latest when they have this many bytes.
+pub(super) const WRITE_LEN: usize = 256 * 1024;
+
+/// What has happened at a connection whose replies wait.
+enum Progress {
+    /// All replies are sent.
+    Sent,
+    /// The client has taken or sent some bytes.
+    Moved,
+    /// The client sends no more.
+    InputEnded,
+}
+
+impl Connection {
+    /// Waits for more bytes. An idle connection has no buffers.
+    pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<(), End> {
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        self.output.shrink(KEPT_LEN);
+        let has_begun = self.decoder.has_begun() || !self.input.is_empty();
+        self.session.client.enter(if has_begun { State::Stalled } else { State::Idle });
+        let len = self.take_room()?;
+        if let Some(chunk) = self.backlog.pop() {
+            self.input.extend_from_slice(&chunk);
+            self.session.client.enter(State::Busy);
+            // A long backlog must not keep other connections waiting.
+            tokio::task::yield_now().await;
+            return Ok(());
+        }
+        let Self { stream, input, .. } = self;
+        let read = poll_fn(|cx| {
+            input.reserve(len);
+            let read = pin!(stream.read_buf(input)).poll(cx);
+            if read.is_pending() && input.is_empty() {
+                *input = BytesMut::new();
+            }
+            read
+        });
+        let read = tokio::select! {
+            read = read => read?,
+            () = stop.cancelled() => 0,
+        };
+        self.session.client.enter(State::Busy);
+        if read == 0 { Err(End::Closed) } else { Ok(()) }
+    }
+
+    /// Takes room for the request that is arriving, or gives it back. Returns the number of bytes to read.
+    fn take_room(&mut self) -> Result<usize, End> {
+        let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
+        let needed = self.decoder.needed() + queued;
+        if needed <= SHORT_LEN {
+            self.room = None;
+            return Ok(READ_LEN);
+        }
+        let needed = needed.div_ceil(ROOM_UNIT);
+        let held = self.room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if needed > held {
+            let more = u32::try_from(needed - held).unwrap_or(u32::MAX);
+            let more = self.session.keys.door.room.clone().try_acquire_many_owned(more);
+            let more = more.map_err(|_| End::Protocol(ProtocolError::TooBig("requests at the same time")))?;
+            match &mut self.room {
+                Some(room) => room.merge(more),
+                None => self.room = Some(more),
+            }
+        }
+        Ok(self.decoder.needed().clamp(READ_LEN, READ_LEN_LONG))
+    }
+
+    pub(super) async fn write(&mut self) -> std::io::Result<()> {
+        if self.output.len() == 0 {
+            return Ok(());
+        }
+        match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
+            Poll::Ready(sent) => sent,
+            // Boxed, so that idle connections need no memory for it.
+            Poll::Pending => Box::pin(self.write_and_read_ahead()).await,
+        }
+    }
+
+    /// Waits for the client to take its replies. Fails if it has stalled while others need the memory.
+    async fn write_and_read_ahead(&mut self) -> std::io::Result<()> {
+        let mut is_reading = !self.session.is_strangers();
+        let Self { stream, output, backlog, session: Session { client, keys, .. }, .. } = self;
+        let budget = &keys.door.budget;
+        let _charge = budget.charge(output.len());
+        client.enter(State::Stalled);
+        let mut moved_at = Instant::now();
+        loop {
+            // One client's requests leave half of the budget to the replies of all.
+            let wants_more = is_reading && backlog.len() < budget.limit() / 2;
+            let (is_exhausted, unsent) = (budget.is_exhausted(), output.len());
+            let progress = poll_fn(|cx| {
+                if let Poll::Ready(sent) = output.poll_send(stream, cx) {
+                    return Poll::Ready(sent.map(|()| Progress::Sent));
+                }
+                let read = if wants_more && !is_exhausted {
+                    backlog.poll_fill(stream, budget, cx)
+                } else {
+                    Poll::Pending
+                };
+                match read {
+                    // The client may have closed only its own direction.
+                    Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Ok(Progress::InputEnded)),
+                    Poll::Pending if output.len() == unsent => Poll::Pending,
+                    Poll::Ready(Ok(_)) | Poll::Pending => Poll::Ready(Ok(Progress::Moved)),
+                }
+            });
+            let evicted = async {
+                sleep_until(moved_at + STALL_MAX).await;
+                budget.exhausted().await;
+            };
+            let progress = tokio::select! {
+                biased;
+                progress = progress => progress?,
+                () = budget.available(), if wants_more && is_exhausted => continue,
+                () = evicted => {
+                    keys.door.config.metrics.evicted();
+                    tracing::warn!(
+                        client = %client.address,
+                        "a Redis client does not read its replies, so its connection is closed: others need the memory"
+                    );
+                    return Err(std::io::ErrorKind::TimedOut.into());
+                }
+            };
+            match progress {
+                Progress::Sent => break,
+                Progress::Moved => {
+                    moved_at = Instant::now();
+                    client.enter(State::Stalled);
+                }
+                Progress::InputEnded => is_reading = false,
+            }
+        }
+        client.enter(State::Busy);
+        Ok(())
+    }
+}

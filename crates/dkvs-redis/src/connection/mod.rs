@@ -1,0 +1,168 @@
+//! One connection: reads requests, runs them, and writes the replies.
+//!
+//! ```text
+//!   socket ──> io ──> dispatch ──> pipeline ──> io ──> socket
+//! ```
+//! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
+
+mod dispatch;
+
+mod io;
+
+mod pipeline;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use dkvs_tls::Stream;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::codec::Decoder as _;
+use tokio_util::sync::CancellationToken;
+
+use self::pipeline::UnderWay;
+use crate::buffers::{Backlog, Output};
+use crate::clients::State;
+use crate::door::Door;
+use crate::failure::Failure;
+use crate::protocol::{Decoder, ProtocolError};
+use crate::queue::Queue;
+use crate::session::Session;
+
+/// The length that a value is expected to have before the first one is seen.
+const VALUE_LEN_FIRST: usize = 256 * 1024;
+
+pub(crate) struct Connection {
+    stream: Stream<TcpStream>,
+    decoder: Decoder,
+    input: BytesMut,
+    backlog: Backlog,
+    output: Output,
+    session: Session,
+    /// The commands since `MULTI`.
+    queue: Option<Queue>,
+    under_way: VecDeque<UnderWay>,
+    /// The longest reply of late.
+    value_len: usize,
+    /// Room for a long request, and for commands that wait for `EXEC`.
+    room: Option<OwnedSemaphorePermit>,
+}
+
+/// The end of a connection.
+enum End {
+    /// The client or the door has closed it.
+    Closed,
+    /// The client speaks another protocol, or none.
+    Protocol(ProtocolError),
+    /// The client asked for it.
+    Asked,
+}
+
+impl From<std::io::Error> for End {
+    fn from(_: std::io::Error) -> Self {
+        Self::Closed
+    }
+}
+
+impl Connection {
+    pub(crate) fn new(stream: Stream<TcpStream>, session: Session) -> Self {
+        Self {
+            stream,
+            decoder: Decoder::default(),
+            input: BytesMut::new(),
+            backlog: Backlog::default(),
+            output: Output::default(),
+            session,
+            queue: None,
+            under_way: VecDeque::new(),
+            value_len: VALUE_LEN_FIRST,
+            room: None,
+        }
+    }
+
+    /// Serves the client until one of both sides ends the connection. After `stop` it still answers the requests
+    /// that have arrived.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        let end = loop {
+            // Boxed, so that idle connections need no memory for it.
+            if let Err(end) = Box::pin(self.run_arrived()).await {
+                break end;
+            }
+            if let Err(end) = self.read(&stop).await {
+                break end;
+            }
+        };
+        let is_written = match end {
+            End::Closed => return,
+            End::Protocol(error) => Box::pin(self.refuse(&error)).await,
+            End::Asked => Box::pin(self.finish()).await.is_ok(),
+        };
+        if is_written {
+            let _ = self.stream.shutdown().await;
+        }
+    }
+
+    /// Answers with the error after all other replies.
+    async fn refuse(&mut self, error: &ProtocolError) -> bool {
+        tracing::debug!(client = %self.session.client.address, %error, "closing a connection");
+        if self.settle().await.is_err() {
+            return false;
+        }
+        self.output.push(&Failure::other(error).into(), self.session.version);
+        self.write().await.is_ok()
+    }
+
+    /// Runs all requests that have arrived, and writes their replies.
+    async fn run_arrived(&mut self) -> Result<(), End> {
+        let mut commands = 0;
+        loop {
+            self.decoder.set_strangers(self.session.is_strangers());
+            match self.decoder.decode(&mut self.input) {
+                Ok(Some(arguments)) => self.begin(arguments).await?,
+                Ok(None) => break,
+                Err(error) => return Err(End::Protocol(error)),
+            }
+            commands += 1;
+            if self.session.is_ending {
+                return Err(End::Asked);
+            }
+        }
+        self.session.keys.door.count_commands(commands);
+        self.finish().await?;
+        Ok(())
+    }
+}
+
+/// Serves a client, and closes the connection at once if somebody asks for it.
+pub(crate) async fn serve(stream: TcpStream, session: Session, stop: CancellationToken) {
+    let (client, door): (_, Arc<Door>) = (session.client.clone(), session.keys.door.clone());
+    let _open = door.config.metrics.connected();
+    let serving = async {
+        client.enter(State::Stalled);
+        match Stream::open(stream, door.config.tls.as_ref()).await {
+            Ok(stream) => Connection::new(stream, session).run(stop).await,
+            Err(error) => {
+                tracing::debug!(client = %client.address, %error, "no encryption with a Redis client");
+            }
+        }
+    };
+    let _ = client.closed.run_until_cancelled(serving).await;
+    door.clients.remove(client.id);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Thousands of connections may be idle, and each has such a task.
+    #[test]
+    fn the_task_of_a_connection_is_small() {
+        const LEN_MAX: usize = 4_096;
+        fn len<A, B, C, F: Future>(_: impl Fn(A, B, C) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(len(serve) <= LEN_MAX, "it has {} bytes", len(serve));
+    }
+}

@@ -1,0 +1,118 @@
+//! The commands of a connection that are under way.
+//!
+//! A client may send many requests without waiting. Those that have arrived are run side by side if they
+//! have different keys, or share a read or a write. The others wait for each other
+//! ([`Footprint`]). The replies leave in the order of the requests, with one write for all that are ready.
+
+use std::time::Duration;
+
+use dkvs_net::metrics::Outcome;
+use futures::FutureExt;
+use tokio::io::{Interest, Ready};
+use tokio::time::{Instant, timeout};
+
+use super::io::WRITE_LEN;
+use super::{Connection, End};
+use crate::footprint::Footprint;
+use crate::protocol::{Reply, Version};
+use crate::spec::{Answer, Running, Spec};
+
+/// The most commands of a connection under way.
+const COMMANDS_MAX: usize = 256;
+/// Bytes of values that these commands may return together, about.
+const VALUES_LEN: usize = 16 * 1024 * 1024;
+
+/// Time between two looks at the connection while `WAIT` waits.
+const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A command whose reply is not written yet.
+pub(super) struct UnderWay {
+    pub(super) spec: &'static Spec,
+    pub(super) footprint: Footprint,
+    pub(super) running: Running,
+    /// The time at which the command began, and began to wait for others.
+    pub(super) begun: Instant,
+    /// `None` if the client wants no reply.
+    pub(super) version: Option<Version>,
+}
+
+impl Connection {
+    /// Waits for all commands under way.
+    pub(super) async fn settle(&mut self) -> Result<(), End> {
+        while !self.under_way.is_empty() {
+            self.retire().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the oldest command.
+    async fn retire(&mut self) -> Result<(), End> {
+        if let Some(first) = self.under_way.pop_front() {
+            self.reply(first).await?;
+        }
+        if self.output.len() >= WRITE_LEN {
+            self.write().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a command can run beside those that are left.
+    pub(super) async fn make_way(&mut self, footprint: &mut Footprint) -> Result<(), End> {
+        let most = (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX);
+        loop {
+            footprint.begin_in(self.session.keys.door.reads.generation());
+            let is_excluded = self.under_way.iter().any(|other| other.footprint.excludes(footprint));
+            if self.under_way.len() < most && !is_excluded {
+                return Ok(());
+            }
+            self.retire().await?;
+        }
+    }
+
+    /// Writes the replies of all commands under way.
+    pub(super) async fn finish(&mut self) -> std::io::Result<()> {
+        while let Some(first) = self.under_way.pop_front() {
+            self.reply(first).await?;
+            if self.output.len() >= WRITE_LEN {
+                self.write().await?;
+            }
+        }
+        self.write().await
+    }
+
+    /// Waits for the oldest command, and appends its reply.
+    async fn reply(&mut self, under_way: UnderWay) -> std::io::Result<()> {
+        let UnderWay { spec, running, begun, version, .. } = under_way;
+        let answer = if spec.name == "wait" { self.unless_gone(running).await? } else { running.await };
+        if let Some(operation) = spec.operation() {
+            self.session.keys.door.config.metrics.answered(operation, outcome(&answer), begun.elapsed());
+        }
+        let reply = answer.unwrap_or_else(Reply::from);
+        self.value_len = reply.len().max(self.value_len - self.value_len / 8);
+        if let Some(version) = version {
+            self.output.push(&reply, version);
+        }
+        Ok(())
+    }
+
+    /// Waits for a command that may take for ever. It ends when the client closes the connection.
+    async fn unless_gone(&mut self, mut running: Running) -> std::io::Result<Answer> {
+        loop {
+            if let Ok(answer) = timeout(GONE_CHECK_INTERVAL, &mut running).await {
+                return Ok(answer);
+            }
+            let state = self.stream.get_ref().ready(Interest::READABLE).now_or_never().transpose()?;
+            if state.is_some_and(Ready::is_read_closed) {
+                return Err(std::io::ErrorKind::ConnectionReset.into());
+            }
+        }
+    }
+}
+
+fn outcome(answer: &Answer) -> Outcome {
+    match answer {
+        Ok(Reply::Null) => Outcome::NotFound,
+        Ok(_) => Outcome::Ok,
+        Err(failure) => failure.outcome(),
+    }
+}
