@@ -303,8 +303,9 @@ async fn the_configured_w_holds_while_the_servers_change() {
     assert!(from_file.is_err(), "a client with a ring file needs W = 3 too: {from_file:?}");
     // This change cannot end, for it waits for the server that is down.
     weigh(18).await;
+    let has_heard = || async { client.refresh().await.ok().filter(|()| client.ring().is_changing()) };
+    eventually_within(CHANGE_MAX, "the client to hear of the change", has_heard).await;
     client.put("k", "chosen").w(2).await.unwrap();
-    assert!(client.ring().is_changing());
     let put = client.put("k", "default").timeout(Duration::from_secs(2)).await;
     assert!(put.is_err(), "two servers are too few for W = 3: {put:?}");
 }
