@@ -199,7 +199,7 @@ impl View {
     /// Whether so many old servers can decide on the next view, if `proposed` is the proposer's own.
     ///
     /// That takes a majority, with two exceptions:
-    /// - In epoch 0 a voter may have lost its disk, and its votes, unnoticed. So all have to agree that are not given up.
+    /// - In epoch 0 a voter may have lost its votes unnoticed. So all have to agree that are not given up.
     /// - If each vote is needed, the others decide that one voter has a new disk. Each majority has them in it.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {

@@ -215,8 +215,8 @@ pub struct Plan {
     /// Whether members lose their disks for good, one at a time. Then every write needs at least two
     /// acknowledgements.
     pub loses_disks: bool,
-    /// Whether these disks are emptied, swapped and put back at any moment, and nobody tells the cluster. Then every read
-    /// needs two answers too.
+    /// Whether these disks are emptied, swapped and put back at any moment, and nobody tells the cluster. Then
+    /// every read needs two answers too.
     pub swaps_disks: bool,
     /// Whether the operator adds and removes servers. Otherwise only disks change.
     pub has_commands: bool,

@@ -157,7 +157,7 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
             problems.push(format!("{name} sends no status"));
         }
         let Some(status) = member(report) else { continue };
-        // A server that is down or serves nobody is already listed. Do not list it again for each server that misses it.
+        // A server that is down or serves nobody is listed already. Do not repeat it for each server that misses it.
         let unreached = status.peers.iter().filter(|peer| {
             peer.liveness == Liveness::Down && reports.get(peer.server.as_usize()).and_then(member).is_some()
         });

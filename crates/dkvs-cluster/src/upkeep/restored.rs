@@ -1,8 +1,8 @@
 //! Notices that a server starts on the wrong disk: an empty one, one that was replaced, or an older copy.
 //!
 //! The view names each server's disk, so the first two show in the views of the other servers. An older copy, such as a
-//! backup that was put back, has the right number. It may have values whose deletions were [forgotten](super::forget) since. They would return. So servers
-//! count how often each disk has taken part in forgetting:
+//! backup that was put back, has the right number. It may have values whose deletions were [forgotten](super::forget)
+//! since. They would return. So servers count how often each disk has taken part in forgetting:
 //!
 //! ```text
 //!   before tombstones are forgotten:   each server counts one more, and all servers note all counts

@@ -140,7 +140,7 @@ impl Tree {
         let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
         let opened = opened.map_err(|_| StoreError::corrupt("opening", &self.dir, "the engine panicked"))?;
         let lsm = opened.map_err(|error| read_error(&self.dir, error))?;
-        // The library replaces `current` through a file with a random name, and never removes one that a crash has left.
+        // The library replaces `current` through a file with a random name, and never removes what a crash leaves.
         for name in files::names(&self.dir)?.iter().filter(|name| name.starts_with(files::TEMPORARY)) {
             let path = self.dir.join(name);
             std::fs::remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;

@@ -94,7 +94,7 @@ impl<S: Socket, T: Store> Changes<S, T> {
         Ok(epoch)
     }
 
-    /// The next view if the servers change to `goal`. It is the same view if all that the command asks for is to replace
+    /// The next view if the servers change to `goal`. It is the same view if the command only asks to replace
     /// disks that are replaced already.
     pub(super) async fn changed(
         &self,

@@ -67,7 +67,7 @@ impl<S: Socket, T: Store> Changes<S, T> {
         }
         let next = self.changed(&view, view.goal().clone(), BTreeSet::from([name.clone()])).await?;
         if next != *view {
-            tracing::warn!(server = %name, "another server has an empty disk: its old one is given up, and it is filled");
+            tracing::warn!(server = %name, "another server has an empty disk: the old one is given up");
             self.decide(next).await.map_err(|undecided| format!("{undecided:?}"))?;
         }
         Ok(())
