@@ -55,7 +55,14 @@ fn metrics_count_requests_and_pass_prometheus_own_parsers() {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
     };
+    // The door has had no request since the servers met, and must notice their view by itself.
+    let (epoch, start) =
+        (format!("dkvs_epoch{{server=\"{}\"}}", fleet.address(0)), std::time::Instant::now());
+    while value(&metrics(doors[0], ""), &epoch) < 1.0 {
+        assert!(start.elapsed() < dkvs_tests::PATIENCE, "the servers do not meet");
+    }
     let before = metrics(doors[0], "");
+    assert!(before.contains("dkvs_peer_up{"), "{before}");
     for number in 0..10 {
         assert_eq!(http(doors[0], &format!("PUT /v1/keys/{number}?w=3"), &[], b"v").status, 204);
     }

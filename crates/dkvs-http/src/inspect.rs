@@ -159,6 +159,8 @@ fn peer_json(ring: &Ring, peer: &Peer) -> Option<Value> {
 // ------------------------------------------------------------------------------------------------------ ring
 
 pub(crate) async fn ring(State(door): State<Arc<Door>>) -> Response {
+    // An idle door has not heard of a change. Without an answer, the ring that it knows will do.
+    let _ = timeout(STATUS_TIME_MAX, door.client.refresh()).await;
     let id = door.client.ring().id();
     let mut last = door.ring.lock().unwrap_or_else(PoisonError::into_inner);
     let text = match last.take() {

@@ -124,7 +124,13 @@ impl<S: Socket> Client<S> {
         Ok(())
     }
 
-    async fn outcome(&self, snapshot: &Arc<Snapshot>, refused_by: ServerIndex, deadline: Instant) -> Outcome {
+    /// Asks a server on another ring for its view, and takes it if it is newer.
+    pub(crate) async fn outcome(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        refused_by: ServerIndex,
+        deadline: Instant,
+    ) -> Outcome {
         let refused_at = Instant::now();
         let mut asked = self.asked().lock().await;
         if !Arc::ptr_eq(snapshot, &self.snapshot()) {

@@ -13,12 +13,15 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::{join, join_all};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, NONSENSE};
 use crate::error::Error;
 use crate::inspect::Status;
 use crate::snapshot::Snapshot;
+
+/// Within this time all servers that are up enter a new view. Until then it is no fault that their rings differ.
+const VIEW_SPREADS: Duration = Duration::from_millis(250);
 
 /// The health of one server, and its status.
 #[derive(Clone, Debug)]
@@ -33,17 +36,19 @@ pub struct ServerHealth {
 impl<S: Socket> Client<S> {
     /// As [`Client::statuses`], with the health of each server.
     pub async fn health(&self, patience: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
-        let snapshot = self.snapshot();
-        let servers = self.health_on(&snapshot, patience).await;
-        let id = snapshot.ring.id().to_string();
-        let is_elsewhere =
-            |server: &ServerHealth| server.status.as_ref().is_ok_and(|status| status.ring != id);
-        if servers.iter().any(is_elsewhere)
-            && let Some(newer) = self.newer_than(&snapshot, patience).await
-        {
-            return (newer.ring.clone(), self.health_on(&newer, patience).await);
+        let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
+        loop {
+            let snapshot = self.snapshot();
+            let servers = self.health_on(&snapshot, patience).await;
+            let is_elsewhere = |server: &ServerHealth| {
+                server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
+            };
+            let Some(pause) = pauses.next().filter(|_| servers.iter().any(is_elsewhere)) else {
+                return (snapshot.ring.clone(), servers);
+            };
+            sleep(pause).await;
+            self.newer_than(&snapshot, patience).await;
         }
-        (snapshot.ring.clone(), servers)
     }
 
     async fn health_on(&self, snapshot: &Snapshot, patience: Duration) -> Vec<ServerHealth> {

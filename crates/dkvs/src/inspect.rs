@@ -13,7 +13,7 @@ pub use dkvs_proto::message::admin::{
 };
 use dkvs_proto::message::client::Token;
 use futures::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -156,13 +156,18 @@ pub struct Page {
 }
 
 impl<S: Socket> Client<S> {
-    /// Asks a server for its status.
+    /// Asks a server for its status. If it is on a newer ring, the client takes that ring, in which its peers count.
     ///
     /// # Errors
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
     pub async fn status(&self, server: impl Into<ServerRef>) -> Result<Status, Error> {
         let (snapshot, server) = self.find(server.into()).await?;
-        self.status_on(&snapshot, server).await
+        let status = self.status_on(&snapshot, server).await?;
+        if status.ring != snapshot.ring.id().to_string() {
+            let deadline = Instant::now() + self.config().silence_max;
+            let _ = timeout_at(deadline, self.outcome(&snapshot, server, deadline)).await;
+        }
+        Ok(status)
     }
 
     /// Asks all servers for their status at the same time. The answers are in the order of the ring that is
