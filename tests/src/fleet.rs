@@ -9,12 +9,14 @@
 //! ```
 //! All servers use free ports on loopback. A dropped fleet kills its processes and keeps their files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
@@ -376,18 +378,16 @@ fn binary_target_directory() -> PathBuf {
     test.ancestors().nth(3).expect("target/PROFILE/deps/TEST").to_owned()
 }
 
-/// Ports that are free in UDP and TCP, below those that the system hands out itself: nobody takes one while its server
-/// is down.
+/// Ports that are free in UDP and TCP, below those that the system hands out itself. No other test gets the same, so
+/// nobody takes one while its server is down.
 #[must_use]
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let mut ports = Vec::new();
-    while ports.len() < count {
-        let port = rand::rng().random_range(10_000..30_000);
-        let free =
-            UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if free && !ports.contains(&port) {
-            ports.push(port);
-        }
-    }
-    ports
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_free = |&port: &u16| {
+        given.insert(port)
+            && UdpSocket::bind(("127.0.0.1", port)).is_ok()
+            && TcpListener::bind(("127.0.0.1", port)).is_ok()
+    };
+    std::iter::repeat_with(|| rand::rng().random_range(10_000..30_000)).filter(is_free).take(count).collect()
 }

@@ -538,7 +538,7 @@ impl Cluster {
 
 /// A port below those that the system hands out itself: nobody takes it while its server is down.
 fn free_port() -> Bound {
-    let port = || SocketAddr::from(([127, 0, 0, 1], rand::random_range(10_000..30_000)));
+    let port = || SocketAddr::from(([127, 0, 0, 1], fleet::free_ports(1)[0]));
     std::iter::repeat_with(|| Bound::new(port()).ok()).flatten().next().expect("it goes on for ever")
 }
 

@@ -122,9 +122,13 @@ pub(crate) fn up_on_free_port(directory: &Path, arguments: impl Fn(u16) -> Vec<S
     panic!("no free port after {PORT_TRIES} tries");
 }
 
-/// Finds a free port. It may be taken again at any moment.
+/// Finds a free port that no other call has returned. Another process may take it at any moment.
 pub(crate) fn free_port() -> u16 {
-    occupied_port().1
+    static GIVEN: std::sync::Mutex<Vec<u16>> = std::sync::Mutex::new(Vec::new());
+    let mut given = GIVEN.lock().unwrap();
+    let port = std::iter::repeat_with(|| occupied_port().1).find(|port| !given.contains(port)).unwrap();
+    given.push(port);
+    port
 }
 
 /// Whether this port of loopback is in use, in UDP or TCP.
