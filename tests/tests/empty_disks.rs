@@ -130,6 +130,18 @@ async fn two_empty_servers_are_replaced_by_a_command_each() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_with_a_full_disk_follows_a_change() {
+    let (mut cluster, _) = filled(Plan::of(3)).await;
+    let [full, emptied, _] = cluster.servers()[..] else { panic!("three servers") };
+    cluster.set_free_bytes(full, 2 << 20);
+    empty(&mut cluster, emptied).await;
+    eventually("the full server to enter the view", async || {
+        (cluster.standing(full).await.0.epoch > 1).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hints_from_a_change_that_was_aborted_make_no_extra_copies() {
     let mut cluster = Cluster::start(Plan::of(5)).await;
     let (client, down) = (client(&cluster).await, cluster.servers()[4]);

@@ -34,6 +34,9 @@ pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions t
 /// file at a time.
 const UPKEEP_SHARE: u64 = 4;
 
+/// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
+const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
+
 /// Part of the room for changes that clients' puts may fill. The rest is for other servers, for which
 /// clients' puts wait.
 const CLIENTS_SHARE: usize = 2;
@@ -385,8 +388,15 @@ impl<T: Store> Replica<T> {
 
     /// Writes down a fact about the server. It is on the disk when the returned commit is done.
     pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
-        self.admit(&Validity::unlimited(), Cause::Upkeep)?;
+        match self.admit(&Validity::unlimited(), Cause::Upkeep) {
+            // A server that cannot note a view stays on an old ring, and serves no reads either.
+            Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
+            admitted => admitted?,
+        }
         let state = &mut *self.state.borrow_mut();
+        if let Some(error) = state.commits.failure() {
+            return Err(ReplicaError::Storage(error.for_later_writes()));
+        }
         state.notes.put(Keyspace::Meta, Bytes::from_static(name), note::encode(note));
         let (newest, durability) = (state.commits.next(), message::Durability::Fsync);
         self.changed();
