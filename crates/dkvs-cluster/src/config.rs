@@ -32,7 +32,7 @@ pub struct ServerConfig {
     pub sloppy: bool,
     /// How durable a write is before it is acknowledged.
     pub durability: Durability,
-    /// Free bytes that the disk needs for puts. With less than a quarter of it, nothing is written. 0 for no
+    /// Free bytes that the disk needs for puts. With less than a quarter of it, no record is written. 0 for no
     /// limit.
     pub disk_free_bytes_min: u64,
     /// Bytes of stored records that are searched for damage in a second; 0 for no search.
