@@ -79,9 +79,12 @@ impl Swaps {
         let is_member = whole.as_ref().is_none_or(|view| view.lists(name_of(&shared, server)));
         let is_final = |view: &View| !is_put_back || view.epoch > epoch || now > self.chaos_at + VOTE_LASTS;
         let whole = whole.filter(is_final);
+        // An empty server that was cut off may have taken a write. It deletes no data, so an operator must empty it.
+        let is_stuck =
+            is_refused && now > self.chaos_at + VOTE_LASTS && shared.servers[server].disk.record_bytes() > 0;
         if is_chaos && self.random.random_bool(HIT_AGAIN) {
             self.swap(world, server, true);
-        } else if is_put_back && (is_refused || !is_member) {
+        } else if is_stuck || is_put_back && (is_refused || !is_member) {
             self.swap(world, server, false);
         } else if let Some(view) = whole {
             self.last = None;
