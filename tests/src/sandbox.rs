@@ -7,8 +7,7 @@
 //! On systems that allow user namespaces, this works without root.
 
 use std::ffi::OsString;
-use std::fmt::Display;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -104,20 +103,6 @@ fn wait(mut child: Child, time_max: Duration) -> Result<ExitStatus, String> {
             Err(error) => return Err(error.to_string()),
         }
     }
-}
-
-/// Shows a text to the person at the terminal, even if the test passes.
-pub fn say(text: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{text}");
-}
-
-/// Reports that this machine cannot run a test. This is a failure if `DKVS_REQUIRE_ALL` is set.
-///
-/// # Panics
-/// Where `DKVS_REQUIRE_ALL` is set.
-pub fn skip(test: &str, reason: &str) {
-    assert!(std::env::var_os("DKVS_REQUIRE_ALL").is_none(), "{test} cannot run: {reason}");
-    say(format_args!("{test}: SKIPPED: {reason}"));
 }
 
 fn is_installed(tool: &str) -> bool {

@@ -1,23 +1,32 @@
-//! Programs of others, which some tests need and not every machine has.
+//! Tests that this machine cannot run, for want of a program or a permission.
 
+use std::fmt::Display;
+use std::io::Write;
 use std::process::{Command, Stdio};
 
-/// If this variable is set, a missing program fails a test instead of skipping it.
-const REQUIRE_ALL: &str = "DKVS_REQUIRE_ALL";
+/// Shows a text to the person at the terminal, even if the test passes. The harness would capture `eprintln!`.
+pub fn say(text: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
 
-/// Whether this command succeeds, which checks for a program. If not, says that the test skips a part.
+/// Reports that the running test leaves something out.
 ///
 /// # Panics
-/// When it does not succeed, and no test may be skipped.
+/// If `DKVS_REQUIRE_ALL` is set, as it is in CI.
+pub fn skip(reason: impl Display) {
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    assert!(std::env::var_os("DKVS_REQUIRE_ALL").is_none(), "{test} cannot run: {reason}");
+    say(format_args!("{test}: SKIPPED: {reason}"));
+}
+
+/// Whether this command succeeds, which checks for a program. Calls [`skip`] if not.
 #[must_use]
-#[expect(clippy::print_stderr, reason = "people should know what was not tested")]
 pub fn has_tool(command: &str, arguments: &[&str]) -> bool {
     let mut command = Command::new(command);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let is_here = command.status().is_ok_and(|status| status.success());
     if !is_here {
-        assert!(std::env::var_os(REQUIRE_ALL).is_none(), "{command:?} fails, and {REQUIRE_ALL} is set");
-        eprintln!("skipped, because {command:?} fails");
+        skip(format_args!("{command:?} fails"));
     }
     is_here
 }

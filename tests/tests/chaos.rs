@@ -43,7 +43,8 @@ mod verdict;
 
 mod run;
 
-use dkvs_tests::sandbox::{Sandbox, skip};
+use dkvs_tests::sandbox::Sandbox;
+use dkvs_tests::tools::skip;
 
 use self::plan::{Ended, Plan};
 
@@ -68,7 +69,7 @@ fn real_servers_keep_their_promises_under_chaos() {
     }
     match Plan::run(&SANDBOX) {
         Ended::Passed => {}
-        Ended::Skipped(reason) => skip("chaos", &reason),
+        Ended::Skipped(reason) => skip(reason),
         Ended::Failed(reason) => panic!("{reason}"),
     }
 }

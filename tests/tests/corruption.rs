@@ -20,7 +20,7 @@ use dkvs::{Client, ClientConfig, Partition};
 use dkvs_storage::{Contents, DataDir, DiskConfig, DiskStore, HEAD_LEN, Keyspace};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
-use dkvs_tests::sandbox::say;
+use dkvs_tests::tools::say;
 use dkvs_tests::{PATIENCE, eventually_within};
 use futures::StreamExt;
 use futures::future::join;

@@ -18,8 +18,7 @@ use dkvs_tests::http::{fleet_with_doors, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::{RawClient, RedisDoor};
-use dkvs_tests::sandbox::skip;
-use dkvs_tests::tools::has_tool;
+use dkvs_tests::tools::{has_tool, skip};
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use redis::{AsyncCommands, Value};
 use tokio::task::JoinHandle;
@@ -187,7 +186,7 @@ async fn a_redis_client_shows_its_credential_in_any_of_the_usual_ways() {
 async fn refusals_are_those_of_redis_byte_for_byte() {
     let version = Command::new("redis-server").arg("--version").output();
     if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains(" v=7.")) {
-        return skip("redis_refusals", "there is no redis-server 7 (Debian package redis-server)");
+        return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
     let _redis = Process::redis(directory.path(), port);

@@ -24,7 +24,8 @@ use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Error};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
-use dkvs_tests::sandbox::{Sandbox, say, skip};
+use dkvs_tests::sandbox::Sandbox;
+use dkvs_tests::tools::{say, skip};
 
 const SERVERS: usize = 3;
 const DISK_MIB: usize = 200;
@@ -55,7 +56,7 @@ fn a_full_disk_refuses_puts_and_nothing_else_until_there_is_room_again() {
     }
     let namespaces = match SANDBOX.namespaces() {
         Ok(namespaces) => namespaces,
-        Err(reason) => return skip("disk_full", &reason),
+        Err(reason) => return skip(reason),
     };
     let directory = RunDirectory::new("disk_full", rand::random());
     let status = SANDBOX.run(&namespaces, directory.path(), &[], TIME_MAX).unwrap();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs::{Client, ClientConfig};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
-use dkvs_tests::sandbox::say;
+use dkvs_tests::tools::say;
 use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -40,6 +40,7 @@ mod durability;
 mod frozen;
 mod health;
 mod http;
+mod interface;
 mod live_page;
 mod long_values;
 mod monitoring;

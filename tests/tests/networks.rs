@@ -12,7 +12,8 @@ use dkvs_core::servers::ServerEntry;
 use dkvs_net::{EndpointConfig, Port};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::{Process, binary};
-use dkvs_tests::sandbox::{Sandbox, skip};
+use dkvs_tests::sandbox::Sandbox;
+use dkvs_tests::tools::skip;
 use dkvs_tests::{PATIENCE, eventually};
 use futures::future::try_join_all;
 
@@ -29,7 +30,7 @@ fn in_own_network(test: &'static str, inside: impl AsyncFnOnce(&Path)) {
     let sandbox = Sandbox { test, has_network: true, tools };
     let namespaces = match sandbox.namespaces() {
         Ok(namespaces) => namespaces,
-        Err(reason) => return skip(test, &reason),
+        Err(reason) => return skip(reason),
     };
     // The programs may have to be built, and that may need the network.
     binary("dkvs-server");

@@ -12,7 +12,7 @@ use dkvs_redis::Config;
 use dkvs_tests::fleet::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisDoor};
-use dkvs_tests::sandbox::skip;
+use dkvs_tests::tools::skip;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use futures::future::join_all;
 use rand::rngs::StdRng;
@@ -34,16 +34,10 @@ async fn run(program: &str, arguments: Vec<String>) -> std::io::Result<Output> {
 
 /// Runs a session against a new cluster, and returns what it prints. `None` if the check fails: then the program
 /// is not installed.
-async fn session(
-    test: &str,
-    check: &[&str],
-    package: &str,
-    program: &str,
-    arguments: &[&str],
-) -> Option<String> {
+async fn session(check: &[&str], package: &str, program: &str, arguments: &[&str]) -> Option<String> {
     let owned = |words: &[&str]| words.iter().map(ToString::to_string).collect();
     if !run(check[0], owned(&check[1..])).await.is_ok_and(|output| output.status.success()) {
-        skip(test, &format!("there is no {package}"));
+        skip(format!("there is no {package}"));
         return None;
     }
     let cluster = Cluster::start(Plan::of(3)).await;
@@ -64,8 +58,7 @@ async fn redis_cli_reads_and_writes() {
     let script =
         "redis-cli -p $1 < redis-cli.txt && redis-cli -p $1 --scan && redis-cli -3 -p $1 config get save";
     let arguments = ["-c", script, "sh", "PORT"];
-    let printed =
-        session("redis_cli", &check, "redis-cli (Debian package redis-tools)", "sh", &arguments).await;
+    let printed = session(&check, "redis-cli (Debian package redis-tools)", "sh", &arguments).await;
     let Some(printed) = printed else { return };
     let mut expected = include_str!("../clients/redis-cli.expected").lines();
     for line in printed.lines() {
@@ -80,8 +73,7 @@ async fn redis_benchmark_runs() {
     let package = "redis-benchmark (Debian package redis-tools)";
     let arguments = "-p PORT -t ping,set,get,mset -n 2000 -c 20 -P 16 -r 1000 --csv";
     let arguments: Vec<&str> = arguments.split(' ').collect();
-    let Some(printed) = session("redis_benchmark", &check, package, "redis-benchmark", &arguments).await
-    else {
+    let Some(printed) = session(&check, package, "redis-benchmark", &arguments).await else {
         return;
     };
     for test in ["PING_INLINE", "PING_MBULK", "SET", "GET", "MSET (10 keys)"] {
@@ -93,7 +85,7 @@ async fn redis_benchmark_runs() {
 async fn redis_py_works() {
     let check = ["python3", "-c", "import redis"];
     let package = "redis-py (PyPI package redis)";
-    let printed = session("redis_py", &check, package, "python3", &["redis_py.py", "PORT"]).await;
+    let printed = session(&check, package, "python3", &["redis_py.py", "PORT"]).await;
     assert!(printed.is_none_or(|printed| printed == "done\n"));
 }
 
@@ -101,7 +93,7 @@ async fn redis_py_works() {
 async fn node_redis_works() {
     let check = ["node", "-e", "require('redis')"];
     let package = "node-redis (npm package redis)";
-    let printed = session("node_redis", &check, package, "node", &["node_redis.js", "PORT"]).await;
+    let printed = session(&check, package, "node", &["node_redis.js", "PORT"]).await;
     assert!(printed.is_none_or(|printed| printed == "done\n"));
 }
 
@@ -416,7 +408,7 @@ fn ten_thousand_idle_connections_take_less_than_200_mib() {
     if setrlimit(Resource::Nofile, files).is_err()
         || files.maximum.is_some_and(|max| max < CONNECTIONS as u64 + 1_024)
     {
-        skip("idle_connections", "the system allows too few open files (ulimit -Hn)");
+        skip("the system allows too few open files (ulimit -Hn)");
         return;
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0].to_string());

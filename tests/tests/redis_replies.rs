@@ -6,7 +6,7 @@ use std::process::Command;
 use dkvs_tests::fleet::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisDoor};
-use dkvs_tests::sandbox::skip;
+use dkvs_tests::tools::skip;
 use dkvs_tests::{Cluster, Plan, eventually};
 
 /// One command on each line. The file explains itself.
@@ -35,7 +35,7 @@ const ODD_REQUESTS: [&str; 15] = [
 async fn replies_are_those_of_redis_byte_for_byte() {
     let version = Command::new("redis-server").arg("--version").output();
     if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains(" v=7.")) {
-        return skip("redis_replies", "there is no redis-server 7 (Debian package redis-server)");
+        return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
     let _redis = Process::redis(directory.path(), port);

@@ -9,7 +9,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use dkvs_tests::processes::binary;
-use dkvs_tests::sandbox::{Sandbox, say};
+use dkvs_tests::sandbox::Sandbox;
+use dkvs_tests::tools::say;
 
 /// Default length of a run. It is long enough for many faults.
 const SECONDS_DEFAULT: u64 = 20;

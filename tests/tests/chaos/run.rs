@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_tests::sandbox::say;
+use dkvs_tests::tools::say;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 

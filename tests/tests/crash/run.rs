@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dkvs::{Client, ClientConfig};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
-use dkvs_tests::sandbox::say;
+use dkvs_tests::tools::say;
 use futures::StreamExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
