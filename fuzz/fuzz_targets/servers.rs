@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use dkvs_core::servers::parse;
+use dkvs_core::ring::servers::parse;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_net::scripted::{Heard, Scripted};
-use dkvs_net::{Arrived, Endpoint, EndpointConfig, Keys, Patience, Reply, Server, Service, Socket};
+use dkvs_net::{Arrived, Endpoint, EndpointConfig, Keys, CallOptions, Responder, Server, Service, Socket};
 use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, PutDone, Token};
@@ -214,7 +214,7 @@ impl Counting {
 }
 
 impl Service for Counting {
-    fn handle(self: &Rc<Self>, arrived: Arrived, reply: Reply) {
+    fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder) {
         let service = self.clone();
         spawn_local(async move {
             sleep(Duration::from_millis(1)).await;
@@ -305,8 +305,8 @@ async fn serve(asked: &Bytes) {
 async fn call(played: &Bytes) {
     let playing = Playing::start(false, |port| Endpoint::start(port, EndpointConfig::default(), 1));
     let ask = || async {
-        let patience = Patience::until(Instant::now() + Duration::from_secs(1));
-        playing.side.call_by_stream(ADDRESS, &QUESTION, patience).await
+        let options = CallOptions::until(Instant::now() + Duration::from_secs(1));
+        playing.side.call_by_stream(ADDRESS, &QUESTION, options).await
     };
     // A first call is told nothing, and shows which ids the next ones will have.
     let written = playing.play(&Bytes::new(), Manner::AtOnceThenClosed);

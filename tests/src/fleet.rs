@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
-use dkvs_core::servers::ServerEntry;
+use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
 use rand::RngExt;
 

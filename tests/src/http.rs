@@ -78,13 +78,13 @@ pub fn http(to: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]
 
 /// A fleet of three running servers, each with an HTTP door, and the addresses of the doors.
 #[must_use]
-pub fn fleet_with_doors(directory: &Path, settings: &str) -> (Fleet, Vec<SocketAddr>) {
+pub fn fleet_with_front_ends(directory: &Path, settings: &str) -> (Fleet, Vec<SocketAddr>) {
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, settings);
-    let doors: Vec<SocketAddr> =
+    let front_ends: Vec<SocketAddr> =
         free_ports(3).into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
-    for (server, door) in doors.iter().enumerate() {
-        fleet.configure(server, &format!("http = \"{door}\""));
+    for (server, front_end) in front_ends.iter().enumerate() {
+        fleet.configure(server, &format!("http = \"{front_end}\""));
     }
     fleet.start(&fleet.all());
-    (fleet, doors)
+    (fleet, front_ends)
 }

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use dkvs_net::{Role, Secrets};
+use dkvs_auth::{Role, Secrets};
 
 /// The secrets of the cluster.
 #[must_use]

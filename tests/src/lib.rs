@@ -15,11 +15,11 @@ use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
 use dkvs_cluster::{HostError, Hosted, ServerConfig};
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerEntry;
-use dkvs_core::view::View;
+use dkvs_core::causal::record::Record;
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::faults::{Faults, FaultySocket};
-use dkvs_net::{Addresses, Bound, Endpoint, EndpointConfig, Patience, Port};
+use dkvs_net::{Addresses, Bound, CallOptions, Endpoint, EndpointConfig, Port};
 use dkvs_proto::PROTOCOL;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::{Answer, Request};
@@ -528,7 +528,7 @@ impl Cluster {
         let socket = self.socket().await;
         let config = EndpointConfig::default();
         let endpoint = Endpoint::start(socket, config, rand::random());
-        let patience = Patience::until(Instant::now() + PATIENCE);
+        let patience = CallOptions::until(Instant::now() + PATIENCE);
         match endpoint.call(self.address(coordinator), &Request::Client(request), patience).await {
             Ok(Answer::Client(answer)) => answer,
             other => panic!("{coordinator:?} answered {other:?}"),

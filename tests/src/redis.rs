@@ -13,12 +13,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{Cluster, PATIENCE, SILENCE_MAX, WALL_MS};
 
 /// A Redis door. It closes when dropped.
-pub struct RedisDoor {
+pub struct RedisFrontEnd {
     address: SocketAddr,
     _stop: DropGuard,
 }
 
-impl RedisDoor {
+impl RedisFrontEnd {
     /// Opens a door to a cluster, with the patience of tests.
     pub async fn open(cluster: &Cluster) -> Self {
         let client = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };

@@ -150,7 +150,7 @@ async fn servers_agree_after_any_restart_and_status_says_since_when() {
 
 /// A record that gets damaged on the disk is repaired and compared again. The damage does not spread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_record_is_mended_and_the_servers_agree_again() {
+async fn a_damaged_record_is_repaired_and_the_servers_agree_again() {
     let mut cluster = Cluster::start(comparing(3)).await;
     let client = client(&cluster).await;
     put_all(&client, 0..50, "v").await;

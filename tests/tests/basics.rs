@@ -149,7 +149,7 @@ async fn a_server_that_does_not_own_a_key_passes_a_put_on() {
             context: None,
             n: 3,
             w: 2,
-            op: dkvs_core::record::OpId { client: 1, sequence: 1 },
+            op: dkvs_core::causal::record::OpId { client: 1, sequence: 1 },
             timeout_ms: 30_000,
             forwarded,
             durability: Durability::default(),

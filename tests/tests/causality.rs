@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs::{Error, ServerIndex};
-use dkvs_core::record::OpId;
+use dkvs_core::causal::record::OpId;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put, PutBody};
 use dkvs_tests::{Cluster, PATIENCE, Plan, TestClient};

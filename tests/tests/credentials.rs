@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use dkvs::{Bytes, Client, EndpointConfig};
-use dkvs_net::{Keys, Role, Secrets};
+use dkvs_auth::{Keys, Role, Secrets};
 use dkvs_redis::Config;
 use dkvs_tests::fleet::{Fleet, free_ports};
-use dkvs_tests::http::{fleet_with_doors, http};
+use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::{Process, binary};
-use dkvs_tests::redis::{RawClient, RedisDoor};
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::{has_tool, skip};
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use redis::{AsyncCommands, Value};
@@ -30,10 +30,10 @@ use tokio_util::sync::CancellationToken;
 // ----------------------------------------------------------------------------------------------------- Redis
 
 /// A Redis door that accepts all credentials but those of `eve`.
-async fn redis_door(cluster: &Cluster) -> RedisDoor {
+async fn redis_front_end(cluster: &Cluster) -> RedisFrontEnd {
     let client = dkvs::ClientConfig { timeout: PATIENCE, ..dkvs::ClientConfig::default() };
     let credentials = Keys::server(secrets(), BTreeSet::from(["eve".into()]));
-    RedisDoor::open_with(cluster, client, Config { credentials, flush: true, ..Config::default() }).await
+    RedisFrontEnd::open_with(cluster, client, Config { credentials, flush: true, ..Config::default() }).await
 }
 
 /// Commands that need more than the role `read`.
@@ -111,8 +111,8 @@ fn commands(described: &Value, found: &mut Vec<(String, usize)>) {
 #[tokio::test]
 async fn each_role_may_run_its_redis_commands() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = redis_door(&cluster).await;
-    let url = format!("redis://:{}@{}", credential(Role::Read), door.address());
+    let front_end = redis_front_end(&cluster).await;
+    let url = format!("redis://:{}@{}", credential(Role::Read), front_end.address());
     let client = redis::Client::open(url).unwrap();
     let mut client = client.get_multiplexed_async_connection().await.unwrap();
     let mut all = Vec::new();
@@ -130,14 +130,14 @@ async fn each_role_may_run_its_redis_commands() {
         let words = command.split(' ').count();
         command += &" 1".repeat(arguments.saturating_sub(words));
         for role in [Role::Read, Role::Write, Role::Admin] {
-            let mut client = door.connect().await;
+            let mut client = front_end.connect().await;
             assert_eq!(client.ask(&format!("AUTH {}", credential(role))).await, "OK");
             let reply = client.ask(&command).await;
             let refusal = format!("NOPERM this user has no permissions to run the '{name}' command");
             assert_eq!(reply == refusal, role < needed, "{role}: {command}: {reply}");
             assert!(!reply.starts_with("NOAUTH"), "{role}: {command}: {reply}");
         }
-        let reply = door.connect().await.ask(&command).await;
+        let reply = front_end.connect().await.ask(&command).await;
         let is_for_strangers = ["auth", "hello", "quit", "reset"].contains(&&*name);
         assert_eq!(
             reply.contains("NOAUTH Authentication required."),
@@ -150,10 +150,10 @@ async fn each_role_may_run_its_redis_commands() {
 #[tokio::test]
 async fn a_redis_client_shows_its_credential_in_any_of_the_usual_ways() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = redis_door(&cluster).await;
+    let front_end = redis_front_end(&cluster).await;
     let (line, revoked) = (credential(Role::Write), secrets().credential(Role::Write, "eve"));
     for command in ["AUTH", "AUTH default", "AUTH write", "HELLO 2 AUTH write", "HELLO 2 AUTH default"] {
-        let mut client = door.connect().await;
+        let mut client = front_end.connect().await;
         let reply = client.ask(&format!("{command} {line}")).await;
         assert!(reply == "OK" || reply.starts_with("[server, redis"), "{command}: {reply}");
         assert_eq!(client.ask("ACL WHOAMI").await, "write");
@@ -164,15 +164,15 @@ async fn a_redis_client_shows_its_credential_in_any_of_the_usual_ways() {
     let other_role = line.replace("write.write", "admin.write");
     let stranger = Secrets::new([8; 32]).credential(Role::Write, "write").line().to_string();
     for wrong in [&revoked.line(), "secret", "", &line[..line.len() - 1], &other_role, &stranger] {
-        let reply = door.connect().await.ask(&format!("AUTH \"{wrong}\"")).await;
+        let reply = front_end.connect().await.ask(&format!("AUTH \"{wrong}\"")).await;
         assert_eq!(reply, "WRONGPASS invalid username-password pair or user is disabled.", "{wrong}");
     }
-    let reply = door.connect().await.ask(&format!("AUTH read {line}")).await;
+    let reply = front_end.connect().await.ask(&format!("AUTH read {line}")).await;
     assert!(reply.starts_with("WRONGPASS"), "another client's name: {reply}");
 
-    let mut admin = door.connect().await;
+    let mut admin = front_end.connect().await;
     assert_eq!(admin.ask(&format!("AUTH {}", credential(Role::Admin))).await, "OK");
-    let mut writer = door.connect().await;
+    let mut writer = front_end.connect().await;
     assert_eq!(writer.ask(&format!("AUTH {line}")).await, "OK");
     let list = admin.ask("CLIENT LIST").await;
     assert!(list.contains(" user=admin ") && list.contains(" user=write "), "{list}");
@@ -198,7 +198,7 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
     assert_eq!(operator.ask("CONFIG SET requirepass secret").await, "OK");
 
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = redis_door(&cluster).await;
+    let front_end = redis_front_end(&cluster).await;
     let shown = format!("AUTH read {line}");
     let requests = [
         "PING",
@@ -239,7 +239,7 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
         "*11\r\n$4\r\nPING",
     ];
     for requests in [&requests[..], &["*2\r\n$4\r\nECHO\r\n$16385"], &["QUIT"]] {
-        let [mut theirs, mut ours] = [RawClient::connect(redis).await, door.connect().await];
+        let [mut theirs, mut ours] = [RawClient::connect(redis).await, front_end.connect().await];
         for request in requests {
             for client in [&mut theirs, &mut ours] {
                 client.send(format!("{request}\r\n")).await;
@@ -255,8 +255,8 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
 #[tokio::test]
 async fn redis_clients_send_their_credential_by_themselves() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = redis_door(&cluster).await;
-    let (line, address) = (credential(Role::Write), door.address());
+    let front_end = redis_front_end(&cluster).await;
+    let (line, address) = (credential(Role::Write), front_end.address());
     for url in
         [format!("redis://:{line}@{address}"), format!("redis://write:{line}@{address}?protocol=resp3")]
     {
@@ -296,12 +296,12 @@ fn bearer(line: &str) -> String {
 }
 
 #[test]
-fn each_role_may_use_its_part_of_the_http_door() {
+fn each_role_may_use_its_part_of_the_http_front_end() {
     let directory = tempfile::tempdir().unwrap();
     write_key(directory.path(), &secrets());
-    let (_fleet, doors) =
-        fleet_with_doors(directory.path(), "cluster_key = \"cluster.key\"\nrevoked = [\"eve\"]");
-    let door = doors[0];
+    let (_fleet, front_ends) =
+        fleet_with_front_ends(directory.path(), "cluster_key = \"cluster.key\"\nrevoked = [\"eve\"]");
+    let front_end = front_ends[0];
     for (request, needed, done) in [
         ("PUT /v1/keys/k", Role::Write, 204),
         ("GET /v1/keys/k", Role::Read, 200),
@@ -311,7 +311,7 @@ fn each_role_may_use_its_part_of_the_http_door() {
         ("GET /v1/explain/k", Role::Admin, 200),
     ] {
         for role in [Role::Read, Role::Write, Role::Admin] {
-            let answer = http(door, request, &[("authorization", &bearer(&credential(role)))], b"v");
+            let answer = http(front_end, request, &[("authorization", &bearer(&credential(role)))], b"v");
             let expected = if role < needed { 403 } else { done };
             assert_eq!(answer.status, expected, "{request} as {role}: {answer:?}");
         }
@@ -319,13 +319,13 @@ fn each_role_may_use_its_part_of_the_http_door() {
         let stranger = bearer(&Secrets::new([8; 32]).credential(Role::Admin, "admin").line());
         let basic = format!("Basic {}", credential(Role::Admin));
         for wrong in ["", "Bearer", "Bearer x", &revoked, &stranger, &basic] {
-            let answer = http(door, request, &[("authorization", wrong)], b"v");
+            let answer = http(front_end, request, &[("authorization", wrong)], b"v");
             assert_eq!((answer.status, answer.header("www-authenticate")), (401, "Bearer"), "{wrong}");
             assert_eq!(answer.json()["kind"], "unauthorized");
         }
     }
     for open in ["/health", "/ready", "/metrics", "/openapi.json", "/"] {
-        assert_eq!(http(door, &format!("GET {open}"), &[], b"").status, 200, "{open}");
+        assert_eq!(http(front_end, &format!("GET {open}"), &[], b"").status, 200, "{open}");
     }
 }
 
@@ -360,7 +360,7 @@ fn ask_encrypted(
 }
 
 #[test]
-fn doors_with_a_certificate_encrypt_everything() {
+fn front_ends_with_a_certificate_encrypt_everything() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     write_key(path, &secrets());
@@ -396,8 +396,10 @@ fn doors_with_a_certificate_encrypt_everything() {
     }
 
     // Clients without encryption get no word of either protocol.
-    for (door, request) in [(redis, "PING\r\n"), (web, "GET /health HTTP/1.1\r\nhost: localhost\r\n\r\n")] {
-        let mut stream = TcpStream::connect(door).unwrap();
+    for (front_end, request) in
+        [(redis, "PING\r\n"), (web, "GET /health HTTP/1.1\r\nhost: localhost\r\n\r\n")]
+    {
+        let mut stream = TcpStream::connect(front_end).unwrap();
         stream.write_all(request.as_bytes()).unwrap();
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
@@ -581,7 +583,7 @@ async fn the_secret_is_replaced_without_a_failed_request() {
     let mut secrets = secrets();
     write_key(directory.path(), &secrets);
     let settings = "cluster_key = \"cluster.key\"\nlog = \"info\"\ndurability = \"memory\"";
-    let (fleet, _) = fleet_with_doors(directory.path(), settings);
+    let (fleet, _) = fleet_with_front_ends(directory.path(), settings);
     let old = client(&fleet, &secrets, "old").await;
     let load = Load::start(client(&fleet, &secrets, "shop").await, "a");
     load.go_on().await;
@@ -627,7 +629,8 @@ async fn the_secret_is_replaced_without_a_failed_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_gets_its_first_key() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, doors) = fleet_with_doors(directory.path(), "log = \"info\"\ndurability = \"memory\"");
+    let (mut fleet, front_ends) =
+        fleet_with_front_ends(directory.path(), "log = \"info\"\ndurability = \"memory\"");
     let config = dkvs::ClientConfig { timeout: PATIENCE, ..dkvs::ClientConfig::default() };
     let open = fleet.client(config).await;
     let mut secrets = Secrets::beside_open([7; 32]);
@@ -650,14 +653,14 @@ async fn a_running_cluster_gets_its_first_key() {
     old.go_on().await;
     new.go_on().await;
     old.end().await;
-    assert_eq!(http(doors[0], "GET /v1/keys/a", &[], b"").status, 200);
+    assert_eq!(http(front_ends[0], "GET /v1/keys/a", &[], b"").status, 200);
 
     secrets.drop_unused(0);
     write_key(directory.path(), &secrets);
     reload(&fleet).await;
     new.go_on().await;
     new.end().await;
-    assert_eq!(http(doors[0], "GET /v1/keys/a", &[], b"").status, 401);
+    assert_eq!(http(front_ends[0], "GET /v1/keys/a", &[], b"").status, 401);
     let refused = timeout(PATIENCE / 60, open.get("a")).await;
     assert!(!matches!(refused, Ok(Ok(_))), "it has no credential: {refused:?}");
 }
@@ -668,11 +671,11 @@ async fn a_revoked_client_is_cut_off_at_once_and_a_wrong_file_changes_nothing() 
     write_key(directory.path(), &secrets());
     let settings = "cluster_key = \"cluster.key\"\nlog = \"info\"";
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, settings);
-    let door = SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
-    fleet.configure(0, &format!("redis = \"{door}\""));
+    let front_end = SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
+    fleet.configure(0, &format!("redis = \"{front_end}\""));
     fleet.start(&[0]);
     let connect = async |name| {
-        let mut client = RawClient::connect(door).await;
+        let mut client = RawClient::connect(front_end).await;
         let credential = secrets().credential(Role::Write, name);
         (client.ask(&format!("AUTH {}", &*credential.line())).await, client)
     };

@@ -50,7 +50,7 @@ const SANDBOX: Sandbox = Sandbox {
 };
 
 #[test]
-fn a_full_disk_refuses_puts_and_nothing_else_until_there_is_room_again() {
+fn a_full_disk_refuses_puts_and_nothing_else_until_there_is_capacity_again() {
     if let Some(directory) = Sandbox::inside() {
         return inside(&directory);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, ServerList};
-use dkvs_core::servers::ServerEntry;
+use dkvs_core::ring::servers::ServerEntry;
 use dkvs_tests::fleet::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::{PATIENCE, name};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{EXPIRES_MAX, Error, ServerIndex, TTL_MAX};
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::record::OpId;
+use dkvs_core::causal::record::OpId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Expiry, Failure, Get, Put, PutBody};
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_storage::Keyspace;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dkvs::{Error, KeyReport, ServerIndex, SiblingState};
-use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::merkle::EntryHash;
 use dkvs_storage::Keyspace;
 use dkvs_tests::{Cluster, Plan, TestClient, eventually};
 

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Error, Liveness, OwnerReport, Peer, QuorumKind, Ring, ServerList};
-use dkvs_core::record::OpId;
-use dkvs_core::servers::ServerEntry;
+use dkvs_auth::Keys;
+use dkvs_core::causal::record::OpId;
+use dkvs_core::ring::servers::ServerEntry;
+use dkvs_net::Port;
 use dkvs_net::faults::Faults;
 use dkvs_net::scripted::{Heard, Scripted};
-use dkvs_net::{Keys, Port};
 use dkvs_proto::frame::Frame;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, OwnerAnswer, Put, PutBody};
 use dkvs_proto::message::{Answer, Durability, Refusal};

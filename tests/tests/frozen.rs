@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Once};
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig};
-use dkvs_core::position::Partition;
+use dkvs_core::ring::position::Partition;
 use dkvs_net::{Port, Socket};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;

@@ -7,9 +7,9 @@ use std::process::{Command, Output};
 use std::time::{Duration, SystemTime};
 
 use dkvs::{ClientConfig, HealthState};
-use dkvs_net::Role;
+use dkvs_auth::Role;
 use dkvs_tests::fleet::{Fleet, free_ports};
-use dkvs_tests::http::{fleet_with_doors, http};
+use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;
 use dkvs_tests::tools::has_tool;
@@ -45,8 +45,8 @@ async fn status_shows(fleet: &Fleet, server: usize, state: &str, exit: i32) -> S
 }
 
 /// Checks the door of a server that takes no writes, and needs no restart.
-fn door_shows(door: SocketAddr, server: SocketAddr, state: &str, summary: &str) {
-    let get = |path: &str| http(door, &format!("GET {path}"), &[], b"");
+fn front_end_shows(front_end: SocketAddr, server: SocketAddr, state: &str, summary: &str) {
+    let get = |path: &str| http(front_end, &format!("GET {path}"), &[], b"");
     let (health, ready) = (get("/health"), get("/ready"));
     assert_eq!((health.status, ready.status), (200, 503), "{health:?} {ready:?}");
     assert!(ready.text().contains(&format!("{server} {summary}")), "{}", ready.text());
@@ -63,7 +63,7 @@ fn door_shows(door: SocketAddr, server: SocketAddr, state: &str, summary: &str) 
 async fn a_server_on_an_older_copy_of_its_disk_is_shown_as_such_everywhere() {
     let directory = tempfile::tempdir().unwrap();
     let settings = "reap_interval_ms = 100\ntimeout_max_ms = 1000";
-    let (mut fleet, doors) = fleet_with_doors(directory.path(), settings);
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), settings);
     let library = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
     eventually("a put", || async { library.put("k", "v").w(3).await.ok() }).await;
     assert!(fleet.terminate(2).success());
@@ -85,33 +85,34 @@ async fn a_server_on_an_older_copy_of_its_disk_is_shown_as_such_everywhere() {
     let remarks = status_shows(&fleet, 2, "older_copy", 3).await;
     assert!(remarks.contains("Start it on the right data directory, or on an empty one"), "{remarks}");
     assert!(remarks.contains(&format!("unhealthy: {server} runs on an older copy of its disk")), "{remarks}");
-    door_shows(doors[2], server, "older_copy", "runs on an older copy of its disk");
+    front_end_shows(front_ends[2], server, "older_copy", "runs on an older copy of its disk");
     eventually("another door to show it", || async {
-        let status = http(doors[0], "GET /v1/status", &[], b"").json();
+        let status = http(front_ends[0], "GET /v1/status", &[], b"").json();
         (status["servers"][2]["health"] == "older_copy").then_some(())
     })
     .await;
-    assert_eq!(http(doors[0], "GET /ready", &[], b"").status, 200);
+    assert_eq!(http(front_ends[0], "GET /ready", &[], b"").status, 200);
 }
 
 #[tokio::test]
 async fn a_server_with_a_full_disk_takes_no_writes_and_needs_no_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let (fleet, doors) = fleet_with_doors(directory.path(), "disk_free_bytes_min = 1000000000000000000");
+    let (fleet, front_ends) =
+        fleet_with_front_ends(directory.path(), "disk_free_bytes_min = 1000000000000000000");
     status_shows(&fleet, 0, "disk_full", 3).await;
-    door_shows(doors[0], fleet.address(0), "disk_full", "has a full disk");
+    front_end_shows(front_ends[0], fleet.address(0), "disk_full", "has a full disk");
 }
 
 #[tokio::test]
 async fn a_server_that_has_left_gets_no_traffic_and_no_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let (fleet, doors) = fleet_with_doors(directory.path(), "n = 2");
+    let (fleet, front_ends) = fleet_with_front_ends(directory.path(), "n = 2");
     let remove = format!("cluster remove {}", fleet.owner(2));
     eventually("the command", || async { client(&fleet, "", &remove).status.success().then_some(()) }).await;
     eventually("its log", || async { fleet.log_since(2, 0).contains("health=\"left\"").then_some(()) }).await;
     // With this the door learns that its server is no member.
-    assert_eq!(http(doors[2], "GET /v1/status", &[], b"").status, 200);
-    door_shows(doors[2], fleet.address(2), "left", "has left the cluster");
+    assert_eq!(http(front_ends[2], "GET /v1/status", &[], b"").status, 200);
+    front_end_shows(front_ends[2], fleet.address(2), "left", "has left the cluster");
 }
 
 /// Writes a certificate that has so many days left.
@@ -128,12 +129,12 @@ fn write_certificate(directory: &Path, days_left: i32) {
 #[tokio::test]
 async fn the_state_follows_the_certificate_and_a_reload_logs_its_end() {
     let directory = tempfile::tempdir().unwrap();
-    let door = free_ports(1)[0];
-    let settings = format!("tls_cert = \"tls.crt\"\ntls_key = \"tls.key\"\nhttp = \"127.0.0.1:{door}\"");
+    let front_end = free_ports(1)[0];
+    let settings = format!("tls_cert = \"tls.crt\"\ntls_key = \"tls.key\"\nhttp = \"127.0.0.1:{front_end}\"");
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, &settings);
     let has_curl = has_tool("curl", &["--version"]);
     let passes = |path: &str| {
-        let url = format!("https://127.0.0.1:{door}{path}");
+        let url = format!("https://127.0.0.1:{front_end}{path}");
         Command::new("curl").args(["--insecure", "--fail", &url]).output().unwrap().status.success()
     };
     write_certificate(directory.path(), -1);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs::{Liveness, ServerIndex};
-use dkvs_core::record::Record;
+use dkvs_core::causal::record::Record;
 use dkvs_storage::Keyspace;
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::{Cluster, Plan, TestClient, eventually};

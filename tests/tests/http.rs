@@ -3,84 +3,84 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use dkvs_tests::http::{HttpAnswer, fleet_with_doors, http};
+use dkvs_tests::http::{HttpAnswer, fleet_with_front_ends, http};
 use dkvs_tests::tools::has_tool;
 
-fn get(door: SocketAddr, path: &str) -> HttpAnswer {
-    http(door, &format!("GET {path}"), &[], b"")
+fn get(front_end: SocketAddr, path: &str) -> HttpAnswer {
+    http(front_end, &format!("GET {path}"), &[], b"")
 }
 
-fn put(door: SocketAddr, path: &str, value: &[u8]) -> HttpAnswer {
-    http(door, &format!("PUT {path}"), &[], value)
+fn put(front_end: SocketAddr, path: &str, value: &[u8]) -> HttpAnswer {
+    http(front_end, &format!("PUT {path}"), &[], value)
 }
 
 #[test]
-fn keys_and_values_of_any_bytes_go_in_and_come_out_at_every_door() {
+fn keys_and_values_of_any_bytes_go_in_and_come_out_at_every_front_end() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "value_len_max = 100000");
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "value_len_max = 100000");
     let every_byte: Vec<u8> = (0..=255).collect();
     for key in ["color", "a/b", "a%2Fb?x", "%00%FF%25", "%C3%A4%20%2E", "%2F", "?", "//"] {
         let path = format!("/v1/keys/{}", key.replace('?', "%3F"));
-        assert_eq!(get(doors[0], &path).status, 404, "{key}");
-        let written = put(doors[0], &path, &every_byte);
+        assert_eq!(get(front_ends[0], &path).status, 404, "{key}");
+        let written = put(front_ends[0], &path, &every_byte);
         assert_eq!((written.status, &*written.body), (204, &b""[..]), "{written:?}");
-        for door in &doors {
-            let got = get(*door, &path);
+        for front_end in &front_ends {
+            let got = get(*front_end, &path);
             assert_eq!((got.status, &got.body), (200, &every_byte), "{key}");
             assert_eq!(got.header("dkvs-context"), written.header("dkvs-context"));
             assert_eq!(got.header("content-type"), "application/octet-stream");
         }
-        assert_eq!(http(doors[1], &format!("DELETE {path}"), &[], b"").status, 204);
-        let gone = get(doors[2], &path);
+        assert_eq!(http(front_ends[1], &format!("DELETE {path}"), &[], b"").status, 204);
+        let gone = get(front_ends[2], &path);
         assert_eq!((gone.status, gone.json()["kind"].as_str()), (404, Some("not_found")), "{gone:?}");
         assert!(!gone.header("dkvs-context").is_empty(), "a deletion can be replaced by its context");
     }
     // A slash is the same key, escaped or not.
-    assert_eq!(put(doors[0], "/v1/keys/x/y", b"1").status, 204);
-    assert_eq!(get(doors[0], "/v1/keys/x%2Fy").body, b"1");
+    assert_eq!(put(front_ends[0], "/v1/keys/x/y", b"1").status, 204);
+    assert_eq!(get(front_ends[0], "/v1/keys/x%2Fy").body, b"1");
 
     let long = vec![b'v'; 100_000];
-    assert_eq!(put(doors[0], "/v1/keys/long", &long).status, 204);
-    assert_eq!(get(doors[1], "/v1/keys/long").body, long);
-    let refused = put(doors[0], "/v1/keys/long", &vec![b'v'; 100_001]);
+    assert_eq!(put(front_ends[0], "/v1/keys/long", &long).status, 204);
+    assert_eq!(get(front_ends[1], "/v1/keys/long").body, long);
+    let refused = put(front_ends[0], "/v1/keys/long", &vec![b'v'; 100_001]);
     assert_eq!((refused.status, refused.json()["kind"].as_str()), (413, Some("too_long")), "{refused:?}");
 }
 
 #[test]
 fn values_written_side_by_side_are_siblings_until_a_context_replaces_them() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
-    let (door, path) = (doors[0], "/v1/keys/tags");
-    let never_written = get(door, path);
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let (front_end, path) = (front_ends[0], "/v1/keys/tags");
+    let never_written = get(front_end, path);
     assert_eq!((never_written.status, never_written.header("dkvs-context")), (404, ""));
     for value in [&b"red"[..], b"\xFF\x00"] {
         // Both clients have seen no value.
-        assert_eq!(http(door, "PUT /v1/keys/tags", &[("dkvs-context", "")], value).status, 204);
+        assert_eq!(http(front_end, "PUT /v1/keys/tags", &[("dkvs-context", "")], value).status, 204);
     }
-    let got = get(door, path);
+    let got = get(front_end, path);
     assert_eq!(got.status, 300, "{got:?}");
     let json = got.json();
     assert_eq!((&json["siblings"], &json["values"][1]["value"]), (&2.into(), &"red".into()), "{json}");
     assert_eq!(json["values"][0]["value_hex"], "ff00");
     assert_eq!(json["context"], got.header("dkvs-context"));
-    let latest = get(door, "/v1/keys/tags?latest");
+    let latest = get(front_end, "/v1/keys/tags?latest");
     assert_eq!((latest.status, &*latest.body), (200, &b"\xFF\x00"[..]));
 
     let context = [("dkvs-context", got.header("dkvs-context"))];
-    let elsewhere = http(door, "PUT /v1/keys/other", &context, b"x");
+    let elsewhere = http(front_end, "PUT /v1/keys/other", &context, b"x");
     assert_eq!(elsewhere.status, 400, "the context belongs to another key: {elsewhere:?}");
-    assert_eq!(http(door, "PUT /v1/keys/tags", &context, b"red,blue").status, 204);
-    assert_eq!(get(door, path).body, b"red,blue");
+    assert_eq!(http(front_end, "PUT /v1/keys/tags", &context, b"red,blue").status, 204);
+    assert_eq!(get(front_end, path).body, b"red,blue");
     // The same context again: it has not seen the merged value.
-    assert_eq!(http(door, "PUT /v1/keys/tags", &context, b"old").status, 204);
-    assert_eq!(get(door, path).status, 300);
+    assert_eq!(http(front_end, "PUT /v1/keys/tags", &context, b"old").status, 204);
+    assert_eq!(get(front_end, path).status, 300);
 }
 
 #[test]
 fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
-    let door = doors[0];
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let front_end = front_ends[0];
     let cases = [
         ("GET /v1/keys/", 404, "not_found", "/openapi.json"),
         ("POST /v1/keys/k", 405, "usage", "/openapi.json"),
@@ -93,7 +93,7 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
         ("GET /v2", 404, "not_found", "/openapi.json"),
     ];
     for (request, status, kind, reason) in cases {
-        let answer = http(door, request, &[], b"v");
+        let answer = http(front_end, request, &[], b"v");
         let json = answer.json();
         assert_eq!((answer.status, json["kind"].as_str()), (status, Some(kind)), "{request}: {json}");
         assert!(json["error"].as_str().unwrap().contains(reason), "{request}: {json}");
@@ -101,21 +101,21 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
     for header in
         [("origin", "http://evil.example"), ("host", "evil.example"), ("sec-fetch-site", "cross-site")]
     {
-        let answer = http(door, "PUT /v1/keys/k", &[header], b"v");
+        let answer = http(front_end, "PUT /v1/keys/k", &[header], b"v");
         assert_eq!((answer.status, answer.json()["kind"].as_str()), (403, Some("forbidden")), "{header:?}");
     }
-    assert_eq!(http(door, "OPTIONS /v1/keys/k", &[], b"").header("access-control-allow-origin"), "");
+    assert_eq!(http(front_end, "OPTIONS /v1/keys/k", &[], b"").header("access-control-allow-origin"), "");
     let long = "x".repeat(1 << 20);
-    assert_eq!(http(door, "GET /v1/keys/k", &[("x", &long)], b"").status, 431);
-    assert_eq!(get(door, "/v1/keys/k").status, 404);
+    assert_eq!(http(front_end, "GET /v1/keys/k", &[("x", &long)], b"").status, 431);
+    assert_eq!(get(front_end, "/v1/keys/k").status, 404);
 }
 
 #[test]
 fn a_condition_or_a_range_is_honoured_or_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
-    let door = doors[0];
-    assert_eq!(put(door, "/v1/keys/k", b"kept").status, 204);
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let front_end = front_ends[0];
+    assert_eq!(put(front_end, "/v1/keys/k", b"kept").status, 204);
     let cases = [
         (("If-Match", "\"tag\""), 412),
         (("If-Match", "*"), 200),
@@ -127,26 +127,26 @@ fn a_condition_or_a_range_is_honoured_or_refused() {
     ];
     for (header, status_of_get) in cases {
         for (request, body) in [("PUT /v1/keys/k", &b"x"[..]), ("DELETE /v1/keys/k", b"")] {
-            let answer = http(door, request, &[header], body);
+            let answer = http(front_end, request, &[header], body);
             assert_eq!(answer.status, 400, "{request} with {header:?}");
             assert!(answer.json()["error"].as_str().unwrap().starts_with(header.0), "{answer:?}");
         }
-        assert_eq!(http(door, "GET /v1/keys/k", &[header], b"").status, status_of_get, "{header:?}");
-        assert_eq!(http(door, "GET /v1/keys/none", &[header], b"").status, 404, "{header:?}");
+        assert_eq!(http(front_end, "GET /v1/keys/k", &[header], b"").status, status_of_get, "{header:?}");
+        assert_eq!(http(front_end, "GET /v1/keys/none", &[header], b"").status, 404, "{header:?}");
     }
-    assert_eq!(get(door, "/v1/keys/k").body, b"kept");
+    assert_eq!(get(front_end, "/v1/keys/k").body, b"kept");
 }
 
 #[test]
-fn a_door_behind_a_proxy_accepts_the_names_that_it_is_told() {
+fn a_front_end_behind_a_proxy_accepts_the_names_that_it_is_told() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "http_hosts = [\"kv.example.org\"]");
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "http_hosts = [\"kv.example.org\"]");
     for (host, origin, status) in [
         ("kv.example.org", "https://kv.example.org", 204),
         ("kv.example.org", "https://evil.example", 403),
         ("evil.example", "https://evil.example", 403),
     ] {
-        let answer = http(doors[0], "PUT /v1/keys/k", &[("host", host), ("origin", origin)], b"v");
+        let answer = http(front_ends[0], "PUT /v1/keys/k", &[("host", host), ("origin", origin)], b"v");
         assert_eq!(answer.status, status, "{host} {origin}: {answer:?}");
     }
 }
@@ -154,42 +154,42 @@ fn a_door_behind_a_proxy_accepts_the_names_that_it_is_told() {
 #[test]
 fn probes_tell_of_this_server_and_status_codes_of_the_others() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, doors) = fleet_with_doors(directory.path(), "ping_interval_ms = 50");
-    let door = doors[0];
-    assert_eq!(put(door, "/v1/keys/k", b"v").status, 204);
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "ping_interval_ms = 50");
+    let front_end = front_ends[0];
+    assert_eq!(put(front_end, "/v1/keys/k", b"v").status, 204);
     for path in ["/health", "/ready", "/ready?quorum"] {
-        assert_eq!(get(door, path).status, 200, "{path}");
+        assert_eq!(get(front_end, path).status, 200, "{path}");
     }
     fleet.kill(&[1, 2]);
-    let read = get(door, "/v1/keys/k");
+    let read = get(front_end, "/v1/keys/k");
     assert_eq!((read.status, read.header("retry-after")), (503, "1"), "{read:?}");
-    assert_eq!(get(door, "/v1/keys/k?r=1").body, b"v");
-    let written = put(door, "/v1/keys/k", b"w");
+    assert_eq!(get(front_end, "/v1/keys/k?r=1").body, b"v");
+    let written = put(front_end, "/v1/keys/k", b"w");
     assert_eq!((written.status, written.json()["kind"].as_str()), (202, Some("unknown")), "{written:?}");
-    let status = get(door, "/v1/status").json();
+    let status = get(front_end, "/v1/status").json();
     let states: Vec<_> =
         status["servers"].as_array().unwrap().iter().map(|server| &server["state"]).collect();
     assert_eq!(states, ["up", "down", "down"]);
 
     for path in ["/health", "/ready"] {
-        assert_eq!(get(door, path).status, 200, "{path} ignores other servers");
+        assert_eq!(get(front_end, path).status, 200, "{path} ignores other servers");
     }
     // The server needs some pings to notice it.
-    while get(door, "/ready?quorum").status == 200 {}
-    let reason = get(door, "/ready?quorum").json();
+    while get(front_end, "/ready?quorum").status == 200 {}
+    let reason = get(front_end, "/ready?quorum").json();
     assert!(reason["error"].as_str().unwrap().starts_with("2 of 3 servers are down"), "{reason}");
 }
 
 #[test]
-fn the_description_fits_the_running_door() {
+fn the_description_fits_the_running_front_end() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
-    let description = get(doors[0], "/openapi.json").json();
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let description = get(front_ends[0], "/openapi.json").json();
     for (path, methods) in description["paths"].as_object().unwrap() {
         let path = path.replace("{key}", "k");
         for method in ["get", "put", "delete"] {
             let request = format!("{} {path}", method.to_uppercase());
-            let is_known = !matches!(http(doors[0], &request, &[], b"").status, 405);
+            let is_known = !matches!(http(front_ends[0], &request, &[], b"").status, 405);
             assert_eq!(is_known, methods.get(method).is_some(), "{request}");
         }
     }
@@ -198,7 +198,7 @@ fn the_description_fits_the_running_door() {
     }
     // A schema cannot say that w must not exceed n, so the last check would fail.
     let tested = Command::new("schemathesis")
-        .args(["run", &format!("http://{}/openapi.json", doors[0])])
+        .args(["run", &format!("http://{}/openapi.json", front_ends[0])])
         .args(["--max-examples", "20", "--generation-deterministic", "--continue-on-failure"])
         .args(["--exclude-checks", "positive_data_acceptance"])
         .current_dir(directory.path())

@@ -5,8 +5,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dkvs::ClientConfig;
-use dkvs_net::Role;
-use dkvs_tests::http::fleet_with_doors;
+use dkvs_auth::Role;
+use dkvs_tests::http::fleet_with_front_ends;
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::tools::has_tool;
 
@@ -71,11 +71,11 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, doors) = fleet_with_doors(directory.path(), "");
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     let client = fleet.client(ClientConfig::default()).await;
     client.put("color", "green").w(3).await.unwrap();
 
-    let mut page = Page::open(&format!("http://{}/", doors[0]));
+    let mut page = Page::open(&format!("http://{}/", front_ends[0]));
     page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
 
     page.value("document.getElementById('key').value = 'color'");
@@ -124,11 +124,11 @@ fn the_live_page_shows_a_health_state_with_its_cure() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, doors) = fleet_with_doors(directory.path(), "");
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     assert!(fleet.terminate(2).success());
     fleet.configure(2, "disk_free_bytes_min = 1000000000000000000");
     fleet.start(&[2]);
-    let mut page = Page::open(&format!("http://{}/", doors[0]));
+    let mut page = Page::open(&format!("http://{}/", front_ends[0]));
     page.wait_for(&format!("document.querySelector('h1').textContent === '{}: disk full'", fleet.address(2)));
     page.wait_for("document.getElementById('sub').textContent.endsWith('Make space on the disk.')");
     assert_eq!(page.value("!errors"), serde_json::json!([]));
@@ -141,8 +141,8 @@ fn the_live_page_of_a_cluster_with_a_key_asks_for_a_credential() {
     }
     let directory = tempfile::tempdir().unwrap();
     write_key(directory.path(), &secrets());
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "cluster_key = \"cluster.key\"");
-    let url = format!("http://{}/", doors[0]);
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "cluster_key = \"cluster.key\"");
+    let url = format!("http://{}/", front_ends[0]);
     let mut page = Page::open(&url);
     page.wait_for("document.querySelector('h1').textContent === 'This cluster has a key'");
     let is_up = "document.querySelector('h1').textContent === 'All 3 servers are up'";

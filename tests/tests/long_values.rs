@@ -63,7 +63,7 @@ async fn a_long_put_that_a_stopped_server_finds_later_replaces_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_who_announce_long_requests_or_say_nothing_do_not_keep_others_out() {
-    use dkvs_net::Keys;
+    use dkvs_auth::Keys;
     use dkvs_net::scripted::Scripted;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpStream;

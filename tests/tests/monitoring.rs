@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use dkvs_tests::fleet::free_ports;
-use dkvs_tests::http::{fleet_with_doors, http};
+use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::Process;
 use dkvs_tests::tools::has_tool;
 
@@ -25,8 +25,8 @@ assert all(family.type != 'unknown' for family in families), families
 print(sum(len(family.samples) for family in families))
 ";
 
-fn metrics(door: SocketAddr, accept: &str) -> String {
-    let answer = http(door, "GET /metrics", &[("accept", accept)], b"");
+fn metrics(front_end: SocketAddr, accept: &str) -> String {
+    let answer = http(front_end, "GET /metrics", &[("accept", accept)], b"");
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.text()
 }
@@ -50,7 +50,7 @@ fn value(metrics: &str, sample: &str) -> f64 {
 #[test]
 fn metrics_count_requests_and_pass_prometheus_own_parsers() {
     let directory = tempfile::tempdir().unwrap();
-    let (fleet, doors) = fleet_with_doors(directory.path(), "");
+    let (fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     let samples = |text: &str| -> BTreeSet<String> {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
@@ -58,16 +58,16 @@ fn metrics_count_requests_and_pass_prometheus_own_parsers() {
     // The door has had no request since the servers met, and must notice their view by itself.
     let (epoch, start) =
         (format!("dkvs_epoch{{server=\"{}\"}}", fleet.address(0)), std::time::Instant::now());
-    while value(&metrics(doors[0], ""), &epoch) < 1.0 {
+    while value(&metrics(front_ends[0], ""), &epoch) < 1.0 {
         assert!(start.elapsed() < dkvs_tests::PATIENCE, "the servers do not meet");
     }
-    let before = metrics(doors[0], "");
+    let before = metrics(front_ends[0], "");
     assert!(before.contains("dkvs_peer_up{"), "{before}");
     for number in 0..10 {
-        assert_eq!(http(doors[0], &format!("PUT /v1/keys/{number}?w=3"), &[], b"v").status, 204);
+        assert_eq!(http(front_ends[0], &format!("PUT /v1/keys/{number}?w=3"), &[], b"v").status, 204);
     }
-    assert_eq!(http(doors[0], "GET /v1/keys/none", &[], b"").status, 404);
-    let after = metrics(doors[0], "");
+    assert_eq!(http(front_ends[0], "GET /v1/keys/none", &[], b"").status, 404);
+    let after = metrics(front_ends[0], "");
     assert_eq!(samples(&after), samples(&before), "all labels are there from the start");
 
     let server = fleet.address(0);
@@ -77,17 +77,20 @@ fn metrics_count_requests_and_pass_prometheus_own_parsers() {
     assert_eq!(value(&after, missing), 1.0);
     assert_eq!(value(&after, &format!("dkvs_keys{{server=\"{server}\"}}")), 10.0);
     // Each server coordinates some of the puts.
-    let coordinated = |door: SocketAddr, server: SocketAddr| {
+    let coordinated = |front_end: SocketAddr, server: SocketAddr| {
         let labels = format!("door=\"dkvs\",operation=\"put\",outcome=\"ok\",server=\"{server}\"");
-        value(&metrics(door, ""), &format!("dkvs_requests_total{{{labels}}}"))
+        value(&metrics(front_end, ""), &format!("dkvs_requests_total{{{labels}}}"))
     };
-    let puts: f64 =
-        doors.iter().zip(fleet.all()).map(|(door, server)| coordinated(*door, fleet.address(server))).sum();
+    let puts: f64 = front_ends
+        .iter()
+        .zip(fleet.all())
+        .map(|(front_end, server)| coordinated(*front_end, fleet.address(server)))
+        .sum();
     assert_eq!(puts, 10.0);
     let commits = format!("dkvs_commit_duration_seconds_count{{server=\"{server}\"}}");
     assert!(value(&after, &commits) > value(&before, &commits));
 
-    let open = metrics(doors[0], "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.2");
+    let open = metrics(front_ends[0], "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.2");
     assert!(open.ends_with("# EOF\n") && !after.contains("# EOF"));
     if has_tool("python3", &["-c", "import prometheus_client"]) {
         for (format, text) in [("prometheus", &after), ("open", &open)] {
@@ -107,8 +110,8 @@ fn metrics_count_requests_and_pass_prometheus_own_parsers() {
 #[test]
 fn the_requests_of_redis_clients_are_counted_too() {
     let directory = tempfile::tempdir().unwrap();
-    let doors = free_ports(2).into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    let [http, redis] = doors.collect::<Vec<_>>().try_into().unwrap();
+    let front_ends = free_ports(2).into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let [http, redis] = front_ends.collect::<Vec<_>>().try_into().unwrap();
     let arguments =
         ["--memory", "--base-port", "0", "--http", &http.to_string(), "--redis", &redis.to_string()];
     let _server = Process::server(directory.path(), &arguments);
@@ -138,8 +141,8 @@ fn the_requests_of_redis_clients_are_counted_too() {
 #[test]
 fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
-    let metrics = metrics(doors[0], "");
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let metrics = metrics(front_ends[0], "");
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c| !is_name(c)).map(str::to_owned);

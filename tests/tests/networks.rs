@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
-use dkvs_core::servers::ServerEntry;
+use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::{EndpointConfig, Port};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::{Process, binary};

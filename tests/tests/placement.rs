@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dkvs::ServerIndex;
-use dkvs_core::servers::ServerEntry;
+use dkvs_core::ring::servers::ServerEntry;
 use dkvs_tests::{Cluster, Plan, TestClient, eventually, name};
 
 async fn keys_held(client: &TestClient, server: ServerIndex) -> BTreeSet<Bytes> {

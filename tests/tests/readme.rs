@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::{Fleet, free_ports};
-use dkvs_tests::http::{fleet_with_doors, http};
+use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::tools::has_tool;
 
@@ -134,11 +134,11 @@ fn the_commands_of_the_http_page_do_what_their_comments_say() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, doors) = fleet_with_doors(directory.path(), "");
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     fs::write(directory.path().join("photo.jpg"), [0xff, 0xd8, 0xff]).unwrap();
-    assert_eq!(http(doors[0], "PUT /v1/keys/tags", &[], b"old\n").status, 204);
+    assert_eq!(http(front_ends[0], "PUT /v1/keys/tags", &[], b"old\n").status, 204);
     let run = |script: &str| {
-        let script = script.replace("127.0.0.1:8080", &doors[0].to_string());
+        let script = script.replace("127.0.0.1:8080", &front_ends[0].to_string());
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script]).current_dir(directory.path()).env("DKVS_CREDENTIAL", "none");
         let output = shell.output().unwrap();
@@ -155,7 +155,7 @@ fn the_commands_of_the_http_page_do_what_their_comments_say() {
     }
     assert!(run(credential).contains("not_found"), "a door without a key takes any credential");
     run(context);
-    assert_eq!(http(doors[0], "GET /v1/keys/tags", &[], b"").body, b"old\nnew\n");
+    assert_eq!(http(front_ends[0], "GET /v1/keys/tags", &[], b"").body, b"old\nnew\n");
 }
 
 /// So the page lacks nothing that a client needs.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig};
-use dkvs_core::position::Partition;
+use dkvs_core::ring::position::Partition;
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
 use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually, eventually_within};

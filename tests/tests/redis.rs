@@ -11,7 +11,7 @@ use dkvs::{Bytes, ClientConfig};
 use dkvs_redis::Config;
 use dkvs_tests::fleet::free_ports;
 use dkvs_tests::processes::Process;
-use dkvs_tests::redis::{RawClient, RedisDoor};
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use futures::future::join_all;
@@ -41,8 +41,8 @@ async fn session(check: &[&str], package: &str, program: &str, arguments: &[&str
         return None;
     }
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let port = door.address().port().to_string();
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let port = front_end.address().port().to_string();
     let arguments: Vec<&str> =
         arguments.iter().map(|word| if *word == "PORT" { &port } else { *word }).collect();
     let output = run(program, owned(&arguments)).await.unwrap();
@@ -100,9 +100,10 @@ async fn node_redis_works() {
 #[tokio::test]
 async fn redis_rs_works() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
     for version in ["resp2", "resp3"] {
-        let client = redis::Client::open(format!("redis://{}/?protocol={version}", door.address())).unwrap();
+        let client =
+            redis::Client::open(format!("redis://{}/?protocol={version}", front_end.address())).unwrap();
         let mut connection = client.get_multiplexed_async_connection().await.unwrap();
         let () = connection.set("a", "1").await.unwrap();
         let () = connection.set_ex("b", "2", 100).await.unwrap();
@@ -130,12 +131,12 @@ async fn redis_rs_works() {
 async fn a_pipeline_looks_as_if_its_commands_ran_one_after_the_other() {
     const SEED: u64 = 7;
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
     let pipelines = (0..4).map(|connection| {
-        let door = &door;
+        let front_end = &front_end;
         async move {
             let mut random = StdRng::seed_from_u64(SEED + connection);
-            let mut client = door.connect().await;
+            let mut client = front_end.connect().await;
             let mut model: HashMap<String, String> = HashMap::new();
             for _ in 0..20 {
                 let (mut sent, mut expected) = (String::new(), Vec::new());
@@ -183,8 +184,8 @@ async fn a_pipeline_looks_as_if_its_commands_ran_one_after_the_other() {
 #[tokio::test]
 async fn a_session_refreshed_beside_a_logout_does_not_return() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let (door, other) = (RedisDoor::open(&cluster).await, RedisDoor::open(&cluster).await);
-    let (mut refresh, mut logout) = (door.connect().await, other.connect().await);
+    let (front_end, other) = (RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await);
+    let (mut refresh, mut logout) = (front_end.connect().await, other.connect().await);
     let mut refreshed = 0;
     for round in 0..600 {
         let key = format!("session:{round}");
@@ -216,8 +217,8 @@ async fn ask_later(client: &mut RawClient, command: &str, others: usize) -> Stri
 #[tokio::test]
 async fn siblings_are_hidden_from_redis_clients_and_shown_to_ours() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let (library, mut client) = (cluster.client().await, door.connect().await);
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (library, mut client) = (cluster.client().await, front_end.connect().await);
     let empty = library.get("cart").await.unwrap().context().clone();
     for item in ["bread", "milk"] {
         library.put("cart", item).context(&empty).await.unwrap();
@@ -242,12 +243,12 @@ async fn a_server_killed_during_a_pipeline_loses_nothing_acknowledged() {
     const CONNECTIONS: usize = 8;
     const COMMANDS: usize = 1_000;
     let mut cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
     let victim = cluster.servers()[0];
     let write = |connection: usize| {
-        let door = &door;
+        let front_end = &front_end;
         async move {
-            let mut client = door.connect().await;
+            let mut client = front_end.connect().await;
             let command = |number| format!("SET {connection}:{number} {number}\r\n");
             client.send((0..COMMANDS).map(command).collect::<String>()).await;
             (client, connection)
@@ -274,7 +275,7 @@ async fn a_server_killed_during_a_pipeline_loses_nothing_acknowledged() {
     }
     assert!(acknowledged.len() > COMMANDS * CONNECTIONS / 2, "only {} were acknowledged", acknowledged.len());
     cluster.restart(victim).await;
-    let mut client = door.connect().await;
+    let mut client = front_end.connect().await;
     for (connection, number) in acknowledged {
         client.send(format!("GET {connection}:{number}\r\n")).await;
         assert_eq!(client.reply().await, number.to_string());
@@ -285,8 +286,8 @@ async fn a_server_killed_during_a_pipeline_loses_nothing_acknowledged() {
 async fn the_first_word_of_an_error_says_whether_to_repeat() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let config = ClientConfig { timeout: Duration::from_secs(2), ..ClientConfig::default() };
-    let door = RedisDoor::open_with(&cluster, config, Config::default()).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open_with(&cluster, config, Config::default()).await;
+    let mut client = front_end.connect().await;
     assert_eq!(client.ask("SET a 1").await, "OK");
     let owners = cluster.owners("a", 3);
     cluster.kill(owners[1]);
@@ -305,15 +306,15 @@ async fn the_first_word_of_an_error_says_whether_to_repeat() {
 #[tokio::test]
 async fn wait_counts_the_owners_that_hold_the_writes() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
     let commands: String = (0..100).map(|number| format!("SET {number} {number}\r\n")).collect();
     client.send(commands).await;
     for _ in 0..100 {
         assert_eq!(client.reply().await, "OK");
     }
     assert_eq!(client.ask("WAIT 5 30000").await, "1", "writes that are no longer known count as W copies");
-    let mut client = door.connect().await;
+    let mut client = front_end.connect().await;
     assert_eq!(client.ask("SET a 1").await, "OK");
     assert_eq!(client.ask("WAIT 2 30000").await, "2");
     cluster.kill(cluster.servers()[2]);
@@ -327,32 +328,32 @@ async fn wait_counts_the_owners_that_hold_the_writes() {
 #[tokio::test]
 async fn connections_that_speak_http_are_closed() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = RedisDoor::open(&cluster).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
     let attacks = [
         "POST / HTTP/1.1\r\nContent-Length: 20\r\n\r\nSET a 1\r\n",
         "GET / HTTP/1.1\r\nHost: x\r\n\r\nSET a 1\r\n",
     ];
     for attack in attacks {
-        let mut browser = door.connect().await;
+        let mut browser = front_end.connect().await;
         browser.send(attack).await;
         while let Some(line) = browser.line().await {
             assert!(line.starts_with("-ERR wrong number of arguments for 'get'"), "{line}");
         }
     }
-    assert_eq!(door.connect().await.ask("EXISTS a").await, "0");
+    assert_eq!(front_end.connect().await.ask("EXISTS a").await, "0");
 }
 
 #[tokio::test]
 async fn a_malformed_request_ends_only_its_own_connection() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut other = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut other = front_end.connect().await;
     assert_eq!(other.ask("SET a 1").await, "OK");
     for (bytes, error) in [
         ("PING\r\n*1\r\n$x\r\n", "-ERR Protocol error: invalid bulk length"),
         ("PING\r\n*2\r\n$3\r\nGET\r\nfoo\r\n", "-ERR Protocol error: expected '$', got 'f'"),
     ] {
-        let mut client = door.connect().await;
+        let mut client = front_end.connect().await;
         client.send(bytes).await;
         assert_eq!(client.line().await.as_deref(), Some("+PONG"), "earlier requests are answered");
         assert_eq!(client.line().await.as_deref(), Some(error));
@@ -371,10 +372,10 @@ async fn there_are_limits_on_connections_silence_and_memory() {
         request_bytes_max: 1 << 20,
         ..Config::default()
     };
-    let door = RedisDoor::open_with(&cluster, client, config).await;
-    let (mut first, mut second) = (door.connect().await, door.connect().await);
+    let front_end = RedisFrontEnd::open_with(&cluster, client, config).await;
+    let (mut first, mut second) = (front_end.connect().await, front_end.connect().await);
     assert_eq!((first.ask("PING").await, second.ask("PING").await), ("PONG".into(), "PONG".into()));
-    let refusal = door.connect().await.line().await;
+    let refusal = front_end.connect().await.line().await;
     assert_eq!(refusal.as_deref(), Some("-ERR max number of clients reached"));
 
     second.send("*2\r\n$4\r\nECHO\r\n$2000000\r\nabc").await;
@@ -382,7 +383,7 @@ async fn there_are_limits_on_connections_silence_and_memory() {
     assert_eq!(first.line().await, None, "a silent connection is closed");
     // Both places are free again.
     let client = eventually("a free place", || async {
-        let mut client = RawClient::connect(door.address()).await;
+        let mut client = RawClient::connect(front_end.address()).await;
         client.send("PING\r\n").await;
         (client.line().await.as_deref() == Some("+PONG")).then_some(client)
     });
@@ -436,8 +437,8 @@ fn ten_thousand_idle_connections_take_less_than_200_mib() {
 #[tokio::test]
 async fn a_scan_finds_each_key_once_while_others_come_and_go() {
     let cluster = Cluster::start(Plan::of(5)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let (mut client, mut other) = (door.connect().await, door.connect().await);
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (mut client, mut other) = (front_end.connect().await, front_end.connect().await);
     let pairs: String = (0..500).map(|number| format!(" stays:{number} 1")).collect();
     assert_eq!(client.ask(&format!("MSET{pairs}")).await, "OK");
     assert_eq!(client.ask("DBSIZE").await, "500");
@@ -468,8 +469,8 @@ async fn a_scan_finds_each_key_once_while_others_come_and_go() {
 #[tokio::test]
 async fn a_key_whose_last_write_is_a_deletion_is_not_listed() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let (library, mut client) = (cluster.client().await, door.connect().await);
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (library, mut client) = (cluster.client().await, front_end.connect().await);
     let empty = library.get("a").await.unwrap().context().clone();
     library.put("a", "1").context(&empty).await.unwrap();
     library.delete("a").context(&empty).await.unwrap();
@@ -490,8 +491,8 @@ async fn a_key_whose_last_write_is_a_deletion_is_not_listed() {
 #[tokio::test]
 async fn a_value_ends_at_its_time() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
     for command in ["SET a 1 EX 100", "SETEX b 100 1", "SET c 1", "SET d 1 EX 1000"] {
         assert_eq!(client.ask(command).await, "OK");
     }

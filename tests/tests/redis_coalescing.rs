@@ -2,7 +2,7 @@
 
 use dkvs::{Bytes, ClientConfig};
 use dkvs_redis::Config;
-use dkvs_tests::redis::RedisDoor;
+use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX};
 use futures::future::join_all;
 use rand::rngs::StdRng;
@@ -104,8 +104,8 @@ async fn pipelines_on_one_key_have_the_replies_of_some_serial_order() {
         value_len_max: VALUE_LEN_MAX,
         ..ClientConfig::default()
     };
-    let door = RedisDoor::open_with(&cluster, client, Config::default()).await;
-    let mut clients = join_all((0..4).map(|_| door.connect())).await;
+    let front_end = RedisFrontEnd::open_with(&cluster, client, Config::default()).await;
+    let mut clients = join_all((0..4).map(|_| front_end.connect())).await;
     for seed in 0..300 {
         let (mut random, key) = (StdRng::seed_from_u64(seed), format!("key-{seed}"));
         let (mut model, first) = (Model::default(), format!("SET {key} first"));
@@ -134,10 +134,10 @@ async fn pipelines_on_one_key_have_the_replies_of_some_serial_order() {
 #[tokio::test]
 async fn refreshes_at_the_same_time_leave_one_value() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let doors = [RedisDoor::open(&cluster).await, RedisDoor::open(&cluster).await];
+    let front_ends = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
     let library = cluster.client().await;
     // More than a key may have siblings.
-    let mut clients = join_all((0..120).map(|number| doors[number % 2].connect())).await;
+    let mut clients = join_all((0..120).map(|number| front_ends[number % 2].connect())).await;
     assert_eq!(clients[0].ask("SET session user").await, "OK");
     for (command, expected) in [("EXPIRE session 1000", "1"), ("GETEX session EX 2000", "user")].repeat(3) {
         let replies = join_all(clients.iter_mut().map(|client| client.ask(command))).await;
@@ -150,8 +150,8 @@ async fn refreshes_at_the_same_time_leave_one_value() {
 async fn a_shared_write_that_fails_is_an_error_only_for_commands_that_write() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let client = ClientConfig { timeout: std::time::Duration::from_secs(2), ..ClientConfig::default() };
-    let door = RedisDoor::open_with(&cluster, client, Config::default()).await;
-    let mut clients = join_all((0..4).map(|_| door.connect())).await;
+    let front_end = RedisFrontEnd::open_with(&cluster, client, Config::default()).await;
+    let mut clients = join_all((0..4).map(|_| front_end.connect())).await;
     for client in &mut clients {
         client.ask("DKVS.QUORUM 3 1 3").await;
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use dkvs_tests::fleet::free_ports;
 use dkvs_tests::processes::Process;
-use dkvs_tests::redis::{RawClient, RedisDoor};
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;
 use dkvs_tests::{Cluster, Plan, eventually};
 
@@ -41,7 +41,7 @@ async fn replies_are_those_of_redis_byte_for_byte() {
     let _redis = Process::redis(directory.path(), port);
     let redis = SocketAddr::from(([127, 0, 0, 1], port));
     let cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
 
     let mut differences = String::new();
     let mut compare = |request: &str, theirs: Vec<u8>, ours: Vec<u8>, are_equal: bool| {
@@ -51,7 +51,7 @@ async fn replies_are_those_of_redis_byte_for_byte() {
         }
     };
     for version in [2, 3] {
-        let mut clients = [RawClient::connect(redis).await, door.connect().await];
+        let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
         for client in &mut clients {
             client.send(format!("FLUSHALL\r\nHELLO {version}\r\n")).await;
             assert_eq!(client.reply_bytes().await, b"+OK\r\n");
@@ -66,7 +66,7 @@ async fn replies_are_those_of_redis_byte_for_byte() {
         }
     }
     for request in ODD_REQUESTS {
-        let (theirs, ours) = (all(redis, request).await, all(door.address(), request).await);
+        let (theirs, ours) = (all(redis, request).await, all(front_end.address(), request).await);
         compare(request, theirs, ours, true);
     }
     assert!(differences.is_empty(), "\n{differences}");
@@ -88,8 +88,8 @@ async fn all(server: SocketAddr, request: &str) -> Vec<u8> {
 #[tokio::test]
 async fn wait_without_a_time_limit_lasts_until_the_owners_hold_the_write() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
     let absent = cluster.servers()[2];
     cluster.kill(absent);
     assert_eq!(client.ask("SET a 1").await, "OK");
@@ -100,7 +100,7 @@ async fn wait_without_a_time_limit_lasts_until_the_owners_hold_the_write() {
 
     client.send("WAIT 2 0\r\n").await;
     eventually("a client that waits", || async {
-        door.connect().await.ask("CLIENT LIST").await.contains(" cmd=wait ").then_some(())
+        front_end.connect().await.ask("CLIENT LIST").await.contains(" cmd=wait ").then_some(())
     })
     .await;
     cluster.restart(absent).await;
@@ -110,12 +110,12 @@ async fn wait_without_a_time_limit_lasts_until_the_owners_hold_the_write() {
 #[tokio::test]
 async fn a_wait_ends_when_its_client_leaves() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
     cluster.kill(cluster.servers()[2]);
     assert_eq!(client.ask("SET a 1").await, "OK");
     client.send("WAIT 2 0\r\n").await;
-    let waits = || async { door.connect().await.ask("CLIENT LIST").await.contains(" cmd=wait ") };
+    let waits = || async { front_end.connect().await.ask("CLIENT LIST").await.contains(" cmd=wait ") };
     eventually("a client that waits", || async { waits().await.then_some(()) }).await;
     drop(client);
     eventually("the end of its connection", || async { (!waits().await).then_some(()) }).await;
@@ -124,8 +124,8 @@ async fn a_wait_ends_when_its_client_leaves() {
 #[tokio::test]
 async fn a_wrong_key_keeps_all_others_as_they_are() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
     let error = client.ask("MSET a 1 \"\" 2 b 3").await;
     assert!(error.starts_with("ERR the key is empty"), "{error}");
     assert_eq!(client.ask("EXISTS a b").await, "0");
@@ -138,8 +138,8 @@ async fn a_wrong_key_keeps_all_others_as_they_are() {
 #[tokio::test]
 async fn commands_are_listed_with_their_subcommands() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let door = RedisDoor::open(&cluster).await;
-    let mut client = door.connect().await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
     let all = client.ask("COMMAND LIST").await;
     for name in ["[acl, acl|help, ", " config|get, ", " get, "] {
         assert!(all.contains(name), "{name} is missing in {all}");

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use dkvs::ClientConfig;
-use dkvs_net::metrics::{Source, Value};
+use dkvs_metrics::{Source, Value};
 use dkvs_redis::{Config, Metrics};
-use dkvs_tests::redis::RedisDoor;
+use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -13,19 +13,19 @@ use tokio::time::timeout;
 
 const MIB: usize = 1 << 20;
 
-async fn open(cluster: &Cluster, reply_bytes_max: usize) -> (RedisDoor, Arc<Metrics>) {
+async fn open(cluster: &Cluster, reply_bytes_max: usize) -> (RedisFrontEnd, Arc<Metrics>) {
     let client = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     let config = Config { reply_bytes_max, ..Config::default() };
     let metrics = config.metrics.clone();
-    (RedisDoor::open_with(cluster, client, config).await, metrics)
+    (RedisFrontEnd::open_with(cluster, client, config).await, metrics)
 }
 
 /// A connection whose buffers in the kernel do not grow.
-async fn connect(door: &RedisDoor) -> TcpStream {
+async fn connect(front_end: &RedisFrontEnd) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(128 << 10).unwrap();
     socket.set_send_buffer_size(128 << 10).unwrap();
-    socket.connect(door.address()).await.unwrap()
+    socket.connect(front_end.address()).await.unwrap()
 }
 
 fn metric(metrics: &Metrics, name: &str) -> f64 {
@@ -43,8 +43,8 @@ fn long_pipeline() -> (String, String) {
 #[tokio::test]
 async fn a_client_may_send_a_whole_pipeline_before_it_reads() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let (door, metrics) = open(&cluster, 512 * MIB).await;
-    let (mut client, (requests, expected)) = (connect(&door).await, long_pipeline());
+    let (front_end, metrics) = open(&cluster, 512 * MIB).await;
+    let (mut client, (requests, expected)) = (connect(&front_end).await, long_pipeline());
     timeout(PATIENCE, client.write_all(requests.as_bytes())).await.expect("the server reads on").unwrap();
     client.shutdown().await.unwrap();
     let mut replies = String::new();
@@ -56,8 +56,8 @@ async fn a_client_may_send_a_whole_pipeline_before_it_reads() {
 #[tokio::test]
 async fn a_pipeline_beyond_the_budget_works_for_a_client_that_reads() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let (door, _) = open(&cluster, 2 * MIB).await;
-    let (mut client, (requests, expected)) = (connect(&door).await, long_pipeline());
+    let (front_end, _) = open(&cluster, 2 * MIB).await;
+    let (mut client, (requests, expected)) = (connect(&front_end).await, long_pipeline());
     let ((mut reader, mut writer), mut replies) = (client.split(), vec![0; expected.len()]);
     tokio::try_join!(writer.write_all(requests.as_bytes()), reader.read_exact(&mut replies)).unwrap();
     assert!(replies == expected.as_bytes());
@@ -66,17 +66,17 @@ async fn a_pipeline_beyond_the_budget_works_for_a_client_that_reads() {
 #[tokio::test]
 async fn clients_that_do_not_read_give_way_to_those_that_do() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let (door, metrics) = open(&cluster, 24 * MIB).await;
+    let (front_end, metrics) = open(&cluster, 24 * MIB).await;
     let (library, value) = (cluster.client().await, "v".repeat(MIB));
     library.put("long", value.clone()).await.unwrap();
     library.put("short", "v").await.unwrap();
     let mut stalled = Vec::new();
     for _ in 0..4 {
-        let mut client = connect(&door).await;
+        let mut client = connect(&front_end).await;
         client.write_all(format!("MGET{}\r\n", " long".repeat(20)).as_bytes()).await.unwrap();
         stalled.push(client);
     }
-    let mut reader = door.connect().await;
+    let mut reader = front_end.connect().await;
     assert_eq!(reader.ask("GET short").await, "v");
     let is_evicted = || metric(&metrics, "redis_evicted_clients") >= 3.0;
     eventually("three evictions", || async { is_evicted().then_some(()) }).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{ClientConfig, Error, ServerIndex, ServerName};
-use dkvs_core::record::Body;
+use dkvs_core::causal::record::Body;
 use dkvs_storage::Keyspace;
 use dkvs_tests::{Cluster, Plan, SILENCE_MAX, TestClient, eventually};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Error, ServerIndex};
-use dkvs_core::record::Body;
+use dkvs_core::causal::record::Body;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, OwnerAnswer};
 use dkvs_storage::Keyspace;

@@ -4,16 +4,17 @@
 use std::net::{SocketAddr, UdpSocket as BlockingSocket};
 
 use dkvs::{Client, ClientConfig, Context, EndpointConfig};
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::position::Partition;
-use dkvs_core::record::OpId;
+use dkvs_auth::{Credential, Keys, Role};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::membership::paxos::Ballot;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::Dot;
-use dkvs_core::view::DiskId;
-use dkvs_core::vote::Ballot;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::scripted::{Heard, Message, Scripted};
-use dkvs_net::{Credential, Keys, Port, Role, Socket};
+use dkvs_net::{Port, Socket};
 use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};

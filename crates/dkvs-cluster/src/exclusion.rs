@@ -1,6 +1,6 @@
 //! Why a running server serves nobody. Clients and other servers treat it as one that is down.
 
-use dkvs_core::servers::ServerName;
+use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Refusal;
 
 /// The reason why a server has no place in its cluster.

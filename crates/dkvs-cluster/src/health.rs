@@ -18,8 +18,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dkvs_core::hlc::WallMs;
-use dkvs_core::servers::{ServerIndex, ServerName};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
 use dkvs_net::Socket;
 use dkvs_proto::message::health::{Health, HealthState};

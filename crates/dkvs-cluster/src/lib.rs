@@ -6,11 +6,11 @@
 //!      └──────> upkeep ────────────┘             └──> dkvs_replica    this server's copies
 //! ```
 //! - [`server`] starts, runs and stops one server on one thread. `hosted` gives it a thread of its own.
-//! - `gate`: every request enters here, and is checked once. `present` has the gate of the moment. `status` answers
+//! - `dispatcher`: every request enters here, and is checked once. `present` has the gate of the moment. `status` answers
 //!   questions about the server itself.
 //! - `health`: computes the one state that `status`, probes, metrics and the log show.
 //! - `requests`: puts and gets, for which a client waits.
-//! - `upkeep`: background work. It keeps copies equal, repairs damage and removes old deletions.
+//! - `background`: background work. It keeps copies equal, repairs damage and removes old deletions.
 //! - `owners`: any server's copy of a key, this one's included.
 //! - `peers`: how to ask another server, and whether it answers.
 //! - `metrics`: numbers for monitoring, which other threads read.
@@ -23,32 +23,42 @@
 
 pub mod config;
 
-mod metrics;
+pub mod server;
 
-mod peers;
+mod hosted;
+
+mod dispatch;
+
+mod coordinator;
+
+mod hinted_handoff;
+
+mod anti_entropy;
+
+mod membership;
+
+mod tombstone_gc;
+
+mod corruption_repair;
+
+mod rollback_detection;
+
+mod clock_witness;
 
 mod owners;
 
-mod requests;
+mod peers;
 
-mod upkeep;
+mod exclusion;
 
 mod health;
 
 mod status;
 
-mod gate;
-
-mod present;
-
-mod exclusion;
-
-pub mod server;
-
-mod hosted;
+mod metrics;
 
 pub use config::ServerConfig;
-pub use dkvs_replica::views::view_in;
+pub use dkvs_replica::membership::view_in;
 pub use dkvs_replica::{ReplicaError, SiblingLimits, WallClock};
 pub use hosted::{HostError, Hosted};
 pub use metrics::Metrics;

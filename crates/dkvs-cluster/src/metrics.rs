@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use dkvs_net::metrics::{Metric, Outcome, Requests, Source, US, Value, to_f64};
-use dkvs_net::{Counters, Reply};
+use dkvs_metrics::{Metric, Outcome, Requests, Source, US, Value, to_f64};
+use dkvs_net::{Counters, Responder};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::{
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::health::Published;
 
 /// The name of the servers' own protocol among the doors.
-const DOOR: &str = "dkvs";
+const FRONT_END: &str = "dkvs";
 
 /// The numbers of one server.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct Metrics {
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
     network: Arc<Counters>,
-    gc_watched: Arc<dkvs_net::Gauge>,
+    gc_watched: Arc<dkvs_metrics::Gauge>,
     /// Counts the changes of servers.
     pub(crate) epoch: AtomicU64,
     pub(crate) is_changing: AtomicBool,
@@ -40,7 +40,7 @@ pub struct Metrics {
 impl Metrics {
     pub(crate) fn new<T: Store>(replica: &Replica<T>, network: Arc<Counters>) -> Self {
         Self {
-            requests: Requests::new(DOOR, &Operation::ALL),
+            requests: Requests::new(FRONT_END, &Operation::ALL),
             health: Arc::default(),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
@@ -84,7 +84,7 @@ impl Source for Metrics {
         metrics.push(Metric::new(
             "turn_duration_seconds",
             "Time of a turn of the server's thread. All requests wait during a turn.",
-            self.network.turns_us.value(US),
+            self.network.ticks_us.value(US),
         ));
         let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
         metrics.extend([
@@ -146,7 +146,7 @@ fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage
 /// The right to answer a client, and the numbers that count the answer.
 #[derive(Debug)]
 pub(crate) struct ClientReply {
-    reply: Reply,
+    reply: Responder,
     metrics: Arc<Metrics>,
     /// `None` if another server has passed the request on, and counts it.
     operation: Option<Operation>,
@@ -154,7 +154,7 @@ pub(crate) struct ClientReply {
 }
 
 impl ClientReply {
-    pub(crate) fn new(reply: Reply, request: &ClientRequest, metrics: &Arc<Metrics>) -> Self {
+    pub(crate) fn new(reply: Responder, request: &ClientRequest, metrics: &Arc<Metrics>) -> Self {
         let operation = match request {
             ClientRequest::Put(Put { forwarded: true, .. }) => None,
             ClientRequest::Put(Put { body: PutBody::Value(_), .. }) => Some(Operation::Put),

@@ -7,17 +7,17 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::placement::copies_implied;
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::Dot;
-use dkvs_net::{Socket, Validity};
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::placement::copies_implied;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
-use dkvs_replica::pace::PIECE_LEN;
+use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Replica, ReplicaError, Terms};
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
@@ -89,7 +89,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         self.replica.load(key).await?;
         self.peers.check().map_err(ReplicaError::Refused)?;
         let terms = self.terms_here(key, terms);
-        let merged = self.replica.merge(key, &record, terms, &Validity::unlimited())?;
+        let merged = self.replica.merge(key, &record, terms, &Lease::unlimited())?;
         self.replica.done(merged.commit).await?;
         Ok(merged.missed)
     }
@@ -166,9 +166,9 @@ impl<S: Socket, T: Store> Owners<S, T> {
         from: SocketAddr,
         entries: &[Entry],
         terms: Terms,
-        validity: &Validity,
+        lease: &Lease,
     ) -> Merging {
-        entries.iter().map(|entry| self.merge_entry(from, entry, terms, validity)).fold(nothing(), both)
+        entries.iter().map(|entry| self.merge_entry(from, entry, terms, lease)).fold(nothing(), both)
     }
 
     /// Merges records that the server at `from` has sent. After an error, some of them may have been merged.
@@ -177,12 +177,12 @@ impl<S: Socket, T: Store> Owners<S, T> {
         from: SocketAddr,
         entries: Vec<Entry>,
         terms: Terms,
-        validity: &Validity,
+        lease: &Lease,
     ) -> Merging {
         let merge = |entry: Entry| async move {
             self.replica.load(&entry.key).await?;
             self.peers.check().map_err(ReplicaError::Refused)?;
-            self.merge_entry(from, &entry, terms, validity)
+            self.merge_entry(from, &entry, terms, lease)
         };
         let merge_all = |entries: Vec<Entry>| {
             let merged = stream::iter(entries).map(merge).buffer_unordered(LOADS_AT_ONCE);
@@ -204,10 +204,10 @@ impl<S: Socket, T: Store> Owners<S, T> {
         from: SocketAddr,
         Entry { key, record }: &Entry,
         terms: Terms,
-        validity: &Validity,
+        lease: &Lease,
     ) -> Merging {
         let terms = self.terms_here(key, terms);
-        self.replica.merge(key, &self.received(from, record)?, terms, validity)
+        self.replica.merge(key, &self.received(from, record)?, terms, lease)
     }
 
     fn terms_here(&self, key: &[u8], terms: Terms) -> Terms {

@@ -11,17 +11,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::forgetting::message_life;
-use dkvs_core::record::Record;
+use dkvs_core::causal::record::Record;
+use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::ring::Ring;
-use dkvs_core::view::{Layout, View};
-use dkvs_net::{Level, Socket, Validity};
+use dkvs_core::tombstone_gc::message_life;
+use dkvs_metrics::Level;
+use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
-use dkvs_replica::compared::Comparisons;
-use dkvs_replica::views::{Notes, Place, Views};
-use dkvs_replica::{
-    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, expiry, read_tree, scrub, tidy,
-};
+use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::cleanup;
+use dkvs_replica::membership::{Notes, Seat, Views};
+use dkvs_replica::merkle_rebuild;
+use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, expiry, scrub};
 use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -29,29 +30,34 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
+use crate::anti_entropy;
+use crate::clock_witness;
 use crate::config::ServerConfig;
+use crate::coordinator::Coordinator;
+use crate::corruption_repair;
+use crate::dispatch::Dispatcher;
+use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
-use crate::gate::Gate;
+use crate::hinted_handoff;
+use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::peers::Peers;
-use crate::present::Present;
-use crate::requests::Requests;
+use crate::rollback_detection;
 use crate::status::Status;
-use crate::upkeep::change::Changes;
-use crate::upkeep::{compare, forget, hand_off, mend, restored, witness};
+use crate::tombstone_gc;
 
 /// A running server. To drop it without [`Server::stop`] is like a crash.
 pub struct Server<S: Socket, T: Store> {
-    net: dkvs_net::Server<S, Present<S, T>>,
+    net: dkvs_net::Server<S, CurrentDispatcher<S, T>>,
     parts: Rc<Parts<T>>,
     /// The tasks that take the turns, commit, and follow the views.
     engine: Vec<AbortHandle>,
-    upkeep: Rc<Upkeep>,
+    background: Rc<Background>,
 }
 
 /// The background tasks on the present ring. They end when they are taken out.
-type Upkeep = RefCell<JoinSet<()>>;
+type Background = RefCell<JoinSet<()>>;
 
 /// The parts of a server that stay when other servers come and go.
 struct Parts<T: Store> {
@@ -75,17 +81,21 @@ impl<S: Socket, T: Store> std::fmt::Debug for Server<S, T> {
 
 impl<T: Store> Parts<T> {
     /// The gate on a ring. `before` has the requests on the ring before.
-    fn gate<S: Socket>(&self, peers: Peers<S>, before: Option<&Requests<S, T>>) -> Rc<Gate<S, T>> {
+    fn dispatcher<S: Socket>(
+        &self,
+        peers: Peers<S>,
+        before: Option<&Coordinator<S, T>>,
+    ) -> Rc<Dispatcher<S, T>> {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
         let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
-        let comparisons = Rc::new(Comparisons::new(&peers.ring, peers.me, interval, pace));
+        let anti_entropy = Rc::new(AntiEntropy::new(&peers.ring, peers.me, interval, pace));
         let metrics =
             self.metrics.get_or_init(|| Arc::new(Metrics::new(replica, peers.endpoint.counters().clone())));
         let peers = Rc::new(peers);
         let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
-        let changes = Rc::new(Changes {
+        let membership = Rc::new(Membership {
             owners: owners.clone(),
-            comparisons: comparisons.clone(),
+            anti_entropy: anti_entropy.clone(),
             views: views.clone(),
             metrics: metrics.clone(),
             protocol: config.protocol,
@@ -95,133 +105,144 @@ impl<T: Store> Parts<T> {
         });
         let status = Status {
             owners: owners.clone(),
-            comparisons: comparisons.clone(),
-            changes: changes.clone(),
+            anti_entropy: anti_entropy.clone(),
+            membership: membership.clone(),
             config: config.clone(),
             scrubs: scrubs.clone(),
             start: *start,
             metrics: metrics.clone(),
         };
-        let requests = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
+        let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
             let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
-            Requests::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
+            Coordinator::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
         });
-        let (requests, metrics) = (Rc::new(requests), metrics.clone());
-        Rc::new(Gate { owners, requests, comparisons, changes, status, metrics })
+        let (coordinator, metrics) = (Rc::new(coordinator), metrics.clone());
+        Rc::new(Dispatcher { owners, coordinator, anti_entropy, membership, status, metrics })
     }
 
     /// Starts the background tasks on a ring.
-    fn upkeep<S: Socket>(&self, gate: &Gate<S, T>) -> JoinSet<()> {
+    fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {
         let Self { config, replica, clock, views, scrubs, .. } = self;
-        let (owners, comparisons) = (&gate.owners, &gate.comparisons);
+        let (owners, anti_entropy) = (&dispatcher.owners, &dispatcher.anti_entropy);
         let (ring, me) = (&owners.peers.ring, owners.peers.me);
         let number = self.random.borrow_mut().next_u64();
         let message_life = message_life(config.timeout_max);
         let (scrub_rate, scrub_pause) = (config.scrub_bytes_per_s, config.scrub_pause);
-        let mut upkeep = JoinSet::new();
+        let mut background = JoinSet::new();
         if owners.peers.check().is_err() {
             // An older copy of a disk sends nothing, on any ring.
-            return upkeep;
+            return background;
         }
-        upkeep.spawn_local(mend::run(owners.clone()));
-        upkeep.spawn_local(read_tree::run(replica.clone()));
+        background.spawn_local(corruption_repair::run(owners.clone()));
+        background.spawn_local(merkle_rebuild::run(replica.clone()));
         let peers = owners.peers.clone();
-        upkeep.spawn_local(expiry::run(replica.clone(), clock.clone(), move || witness::time(peers.clone())));
+        background.spawn_local(expiry::run(replica.clone(), clock.clone(), move || {
+            clock_witness::time(peers.clone())
+        }));
         // Until the view names the disks, an empty one could vouch for a server whose real disk has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;
-            upkeep.spawn_local(forget::run(owners.clone(), views.clone(), interval, message_life, number));
+            background.spawn_local(tombstone_gc::run(
+                owners.clone(),
+                views.clone(),
+                interval,
+                message_life,
+                number,
+            ));
         }
-        upkeep.spawn_local(scrub::run(
+        background.spawn_local(scrub::run(
             replica.clone(),
             clock.clone(),
             scrub_rate,
             scrub_pause,
             scrubs.clone(),
         ));
-        upkeep.spawn_local(gate.changes.clone().run(config.timeout_max));
+        background.spawn_local(dispatcher.membership.clone().run(config.timeout_max));
         if !ring.is_first_layout() {
             if !ring.is_changing() {
-                upkeep.spawn_local(tidy::run(replica.clone(), ring.clone(), me));
+                background.spawn_local(cleanup::run(replica.clone(), ring.clone(), me));
             }
-            upkeep.spawn_local(hand_off::run_for_absent(owners.clone()));
+            background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
         }
         // This server exchanges records with one other at a time.
         let outgoing = Rc::new(Semaphore::new(1));
         for server in owners.peers.others() {
-            upkeep.spawn_local(owners.peers.clone().watch(server));
-            upkeep.spawn_local(hand_off::run(owners.clone(), server));
-            let (comparisons, outgoing) = (comparisons.clone(), outgoing.clone());
-            upkeep.spawn_local(compare::run(
+            background.spawn_local(owners.peers.clone().watch(server));
+            background.spawn_local(hinted_handoff::run(owners.clone(), server));
+            let (anti_entropy, outgoing) = (anti_entropy.clone(), outgoing.clone());
+            background.spawn_local(anti_entropy::run(
                 owners.clone(),
-                comparisons,
+                anti_entropy,
                 outgoing,
                 server,
                 config.timeout_max,
             ));
         }
-        upkeep
+        background
     }
 
     /// Lets requests enter once this disk is known to be the right one, and then enters each newer view, until dropped.
     async fn follow_views<S: Socket>(
         self: Rc<Self>,
-        present: Rc<Present<S, T>>,
-        upkeep: Rc<Upkeep>,
+        current: Rc<CurrentDispatcher<S, T>>,
+        background: Rc<Background>,
         start: Start,
     ) {
         // A new disk has nothing that could do harm, so its background work need not wait.
         if start == Start::New {
-            upkeep.replace(self.upkeep(&present.gate()));
+            background.replace(self.background(&current.dispatcher()));
         }
         loop {
-            let gate = present.gate();
-            if gate.owners.peers.check().is_err() {
+            let dispatcher = current.dispatcher();
+            if dispatcher.owners.peers.check().is_err() {
                 break;
             }
             tokio::select! {
                 biased;
-                () = self.views.news.notified() => self.enter(&present, &upkeep, start == Start::New),
-                is_latest = restored::is_latest(&gate.changes, || present.open()) => {
+                () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
+                is_latest = rollback_detection::is_latest(&dispatcher.membership, || current.open()) => {
                     // The answers may have brought a newer view.
-                    self.enter(&present, &upkeep, start == Start::New);
-                    let gate = present.gate();
+                    self.enter(&current, &background, start == Start::New);
+                    let dispatcher = current.dispatcher();
                     if !is_latest {
-                        drop(upkeep.take());
-                        gate.changes.exclude(Exclusion::OlderCopy);
+                        drop(background.take());
+                        dispatcher.membership.exclude(Exclusion::OlderCopy);
                     } else if start != Start::New {
-                        upkeep.replace(self.upkeep(&gate));
+                        background.replace(self.background(&dispatcher));
                     }
                     break;
                 }
             }
         }
-        present.open();
+        current.open();
         loop {
             self.views.news.notified().await;
-            self.enter(&present, &upkeep, true);
+            self.enter(&current, &background, true);
         }
     }
 
     /// Enters the newest view, if the server is not in it yet. `is_proven` says whether background work may begin.
-    fn enter<S: Socket>(&self, present: &Present<S, T>, upkeep: &Upkeep, is_proven: bool) {
-        let (view, gate) = (self.views.view(), present.gate());
-        let before = &gate.owners.peers;
+    fn enter<S: Socket>(&self, current: &CurrentDispatcher<S, T>, background: &Background, is_proven: bool) {
+        let (view, dispatcher) = (self.views.view(), current.dispatcher());
+        let before = &dispatcher.owners.peers;
         if view.epoch == before.ring.epoch() {
             return;
         }
         let Ok(ring) = Ring::of(&view) else { return };
-        drop(upkeep.take());
+        drop(background.take());
         let me = match self.views.place(&view, &ring) {
-            Place::Member(me) => me,
-            place @ (Place::OtherDisk | Place::Outside) => return gate.changes.leave(place, ring.id()),
+            Seat::Member(me) => me,
+            place @ (Seat::OtherDisk | Seat::Outside) => {
+                return dispatcher.membership.leave(place, ring.id());
+            }
         };
         let (epoch, servers) = (view.epoch, ring.servers().len());
         let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
-        let next = self.gate(before.follow(Arc::new(ring), me, addresses), Some(&gate.requests));
-        present.replace(next.clone());
+        let next =
+            self.dispatcher(before.follow(Arc::new(ring), me, addresses), Some(&dispatcher.coordinator));
+        current.replace(next.clone());
         if is_proven {
-            upkeep.replace(self.upkeep(&next));
+            background.replace(self.background(&next));
         }
         if view.is_first_layout() {
             tracing::info!(epoch, servers, "all servers have met, and know each other's disks");
@@ -279,7 +300,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         for (key, value) in initial {
             replica.load(&key).await?;
             let record = Record::initial(&key, value);
-            let merged = replica.merge(&key, &record, Terms::UPKEEP, &Validity::unlimited())?;
+            let merged = replica.merge(&key, &record, Terms::BACKGROUND, &Lease::unlimited())?;
             replica.done(merged.commit).await?;
         }
 
@@ -304,7 +325,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         if let Err(error) = views.disk().await {
             tracing::debug!(%error, "the disk gets its number later");
         }
-        let place = if is_first { Place::Member(config.me) } else { views.place(&views.view(), &ring) };
+        let place = if is_first { Seat::Member(config.me) } else { views.place(&views.view(), &ring) };
         let parts = Rc::new(Parts {
             replica,
             clock,
@@ -317,7 +338,7 @@ impl<S: Socket, T: Store> Server<S, T> {
             config: Rc::new(config),
         });
         let ServerConfig { endpoint, ping_interval, addresses, .. } = (*parts.config).clone();
-        let is_member = matches!(place, Place::Member(_));
+        let is_member = matches!(place, Seat::Member(_));
         let addresses = match is_member && !is_first {
             true => addresses.follow(parts.config.ring.servers(), ring.servers()),
             false => addresses,
@@ -325,47 +346,48 @@ impl<S: Socket, T: Store> Server<S, T> {
         let net = dkvs_net::Server::new(socket, endpoint, net_seed, |endpoint| {
             let next = ring.id();
             let (ring, me) = match place {
-                Place::Member(me) => (Arc::new(ring), me),
-                Place::OtherDisk | Place::Outside => (parts.config.ring.clone(), parts.config.me),
+                Seat::Member(me) => (Arc::new(ring), me),
+                Seat::OtherDisk | Seat::Outside => (parts.config.ring.clone(), parts.config.me),
             };
             let peers = Peers::new(ring, me, endpoint, addresses, ping_interval);
-            let gate = parts.gate(peers, None);
+            let dispatcher = parts.dispatcher(peers, None);
             if !is_member {
-                gate.changes.leave(place, next);
+                dispatcher.membership.leave(place, next);
             } else if is_first && parts.config.is_joining {
-                gate.owners.peers.exclusion.set(Some(Exclusion::EmptyDisk));
+                dispatcher.owners.peers.exclusion.set(Some(Exclusion::EmptyDisk));
             }
-            Rc::new(Present::new(gate))
+            Rc::new(CurrentDispatcher::new(dispatcher))
         });
-        let turns = net.clone();
-        engine.push(spawn_local(async move { turns.run().await }).abort_handle());
+        let ticks = net.clone();
+        engine.push(spawn_local(async move { ticks.run().await }).abort_handle());
 
-        let upkeep = Rc::new(Upkeep::default());
-        let following = parts.clone().follow_views(net.service().clone(), upkeep.clone(), start);
+        let background = Rc::new(Background::default());
+        let following = parts.clone().follow_views(net.service().clone(), background.clone(), start);
         engine.push(spawn_local(following).abort_handle());
-        let present = net.service().clone();
-        engine
-            .push(spawn_local(crate::health::watch(move || present.gate().status.monitor())).abort_handle());
-        Ok(Self { net, parts, engine, upkeep })
+        let current = net.service().clone();
+        engine.push(
+            spawn_local(crate::health::watch(move || current.dispatcher().status.monitor())).abort_handle(),
+        );
+        Ok(Self { net, parts, engine, background })
     }
 
     /// The address at which the server receives.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
-        self.net.service().gate().owners.peers.endpoint.local_addr()
+        self.net.service().dispatcher().owners.peers.endpoint.local_addr()
     }
 
     /// The numbers for monitoring. Any thread may read them.
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {
-        self.net.service().gate().metrics.clone()
+        self.net.service().dispatcher().metrics.clone()
     }
 
     /// The newest view that this server knows, and whether it serves in it.
     #[must_use]
     pub fn standing(&self) -> (View, bool) {
-        let (view, gate) = (self.parts.views.view(), self.net.service().gate());
-        let peers = &gate.owners.peers;
+        let (view, dispatcher) = (self.parts.views.view(), self.net.service().dispatcher());
+        let peers = &dispatcher.owners.peers;
         ((*view).clone(), peers.check().is_ok() && peers.ring.epoch() == view.epoch)
     }
 
@@ -374,7 +396,7 @@ impl<S: Socket, T: Store> Server<S, T> {
     /// # Errors
     /// When the view has no place for this server, or the store failed.
     pub async fn join(&self, view: &View) -> Result<(), ReplicaError> {
-        self.net.service().gate().changes.join(&view.into()).await.map(drop)
+        self.net.service().dispatcher().membership.join(&view.into()).await.map(drop)
     }
 
     /// The committed record of a key, as this server has it.
@@ -389,12 +411,12 @@ impl<S: Socket, T: Store> Server<S, T> {
     /// How full each limited queue and table is now, and was at most.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
-        let requests = &self.net.service().gate().requests;
+        let coordinator = &self.net.service().dispatcher().coordinator;
         let mut levels = self.net.levels();
         levels.extend(self.parts.replica.levels());
         levels.push(self.parts.replica.in_use().gauge().level("gc_watched_keys"));
-        levels.push(requests.read_bytes.level("read_bytes"));
-        levels.push(requests.background_bytes.level("background_bytes"));
+        levels.push(coordinator.read_bytes.level("read_bytes"));
+        levels.push(coordinator.background_bytes.level("background_bytes"));
         levels.push(self.parts.clock.level());
         levels
     }
@@ -409,11 +431,11 @@ impl<S: Socket, T: Store> Server<S, T> {
         self.net.finish(Instant::now() + grace).await;
         // No other view any more.
         self.engine.iter().skip(2).for_each(AbortHandle::abort);
-        drop(self.upkeep.take());
-        let requests = &self.net.service().gate().requests;
-        requests.stopping.cancel();
-        requests.tasks.close();
-        requests.tasks.wait().await;
+        drop(self.background.take());
+        let coordinator = &self.net.service().dispatcher().coordinator;
+        coordinator.stopping.cancel();
+        coordinator.tasks.close();
+        coordinator.tasks.wait().await;
         self.net.close();
         self.parts.replica.close().await
     }
@@ -421,7 +443,7 @@ impl<S: Socket, T: Store> Server<S, T> {
 
 impl<S: Socket, T: Store> Drop for Server<S, T> {
     fn drop(&mut self) {
-        drop(self.upkeep.take());
+        drop(self.background.take());
         self.engine.iter().for_each(AbortHandle::abort);
         self.net.close_now();
     }

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{
@@ -17,24 +17,25 @@ use dkvs_proto::message::admin::{
 };
 use dkvs_proto::message::health::HealthState;
 use dkvs_proto::message::view::ViewReport;
-use dkvs_replica::compared::Comparisons;
-use dkvs_replica::{Hint, ReplicaError, Stored, Totals, read_tree};
+use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::merkle_rebuild;
+use dkvs_replica::{Hint, ReplicaError, Stored, Totals};
 use dkvs_storage::Store;
 use tokio::time::Instant;
 
+use crate::anti_entropy;
 use crate::config::ServerConfig;
 use crate::exclusion::Exclusion;
 use crate::health::Monitor;
+use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
-use crate::upkeep::change::Changes;
-use crate::upkeep::compare;
 
 /// Everything that a server reports.
 pub(crate) struct Status<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
-    pub(crate) comparisons: Rc<Comparisons>,
-    pub(crate) changes: Rc<Changes<S, T>>,
+    pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) membership: Rc<Membership<S, T>>,
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) scrubs: Rc<Cell<u64>>,
     pub(crate) start: Instant,
@@ -46,7 +47,7 @@ impl<S: Socket, T: Store> Status<S, T> {
         match request {
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
                 // Its own first ring must not be taken for the cluster's.
-                Some(why) if why != Exclusion::OlderCopy && self.changes.views.view().epoch == 0 => {
+                Some(why) if why != Exclusion::OlderCopy && self.membership.views.view().epoch == 0 => {
                     AdminAnswer::Refused(why.refusal())
                 }
                 Some(_) | None => AdminAnswer::Ring(self.ring()),
@@ -62,9 +63,9 @@ impl<S: Socket, T: Store> Status<S, T> {
                 // This server has left, and others know more.
                 AdminAnswer::Refused(Refusal::WrongRing { ring: self.owners.peers.ring.id() })
             }
-            AdminRequest::Cluster => AdminAnswer::Cluster(self.changes.report().await),
-            AdminRequest::Change(change) => self.changes.command(change).await,
-            AdminRequest::Recover { epoch, lost } => self.changes.recover(epoch, &lost).await,
+            AdminRequest::Cluster => AdminAnswer::Cluster(self.membership.report().await),
+            AdminRequest::Change(change) => self.membership.command(change).await,
+            AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
             AdminRequest::Explain { key, .. } if key.is_empty() => {
                 AdminAnswer::Health(self.monitor().check())
             }
@@ -81,7 +82,7 @@ impl<S: Socket, T: Store> Status<S, T> {
     }
 
     fn ring(&self) -> RingReport {
-        let view = self.changes.views.view();
+        let view = self.membership.views.view();
         let copies = view.goal().copies;
         // The configured quorums fit only the configured number of copies.
         let majority = copies / 2 + 1;
@@ -120,7 +121,7 @@ impl<S: Socket, T: Store> Status<S, T> {
             siblings_warned: replica.siblings_warned(),
             partitions_unread: replica.tree_unknown_len() as u64,
             reaped: replica.reaped(),
-            longest_turn_us: counters.longest_turn_us.load(Ordering::Relaxed),
+            longest_turn_us: counters.longest_tick_us.load(Ordering::Relaxed),
             converges_ms: self.converges_in(&totals).map(ms),
             secret: peers.endpoint.keys().own().secret(),
             secrets_shown: peers.endpoint.keys().secrets_in_use(),
@@ -134,14 +135,14 @@ impl<S: Socket, T: Store> Status<S, T> {
     fn converges_in(&self, totals: &Totals) -> Option<Duration> {
         let noticed = self.config.ping_interval * 2;
         let entries = totals.keys + totals.tombstones;
-        let compared = compare::takes_at_most(&self.comparisons, entries, totals.bytes)?;
-        Some(compared.saturating_add(noticed + read_tree::takes(entries)))
+        let compared = anti_entropy::takes_at_most(&self.anti_entropy, entries, totals.bytes)?;
+        Some(compared.saturating_add(noticed + merkle_rebuild::takes(entries)))
     }
 
     fn peer(&self, server: ServerIndex) -> PeerReport {
         let Owners { peers, replica, .. } = &*self.owners;
         let (view, since) = peers.shown(server);
-        let pair = self.comparisons.with(server);
+        let pair = self.anti_entropy.with(server);
         let kept = replica.hints_for(peers.target(server));
         PeerReport {
             server,

@@ -28,40 +28,29 @@
 //!
 //! The layout of records and messages in bytes is in `dkvs-proto`.
 
-pub mod limits;
-pub mod position;
-pub mod servers;
-pub mod text;
-pub mod utc;
-
 pub mod ring;
 
-pub mod view;
-
-pub mod vote;
-
-pub mod placement;
-
-pub mod version;
-
-pub mod record;
-
-pub mod entry;
-
-pub mod hlc;
+pub mod causal;
 
 pub mod quorum;
 
-pub mod slots;
+pub mod membership;
 
-pub mod write;
+pub mod merkle;
 
-pub mod read;
+pub mod tombstone_gc;
 
-pub mod route;
+pub mod limits;
+pub mod text;
+pub mod utc;
 
-pub mod liveness;
-
-pub mod forgetting;
-
-pub mod hash_tree;
+// Programs name the types in the signatures of `dkvs` by these paths too.
+#[doc(hidden)]
+pub use self::{
+    causal::{entry, hlc, record, version},
+    membership::{failure_detector as liveness, paxos as vote, view},
+    merkle as hash_tree,
+    quorum::{read, route, slots, write},
+    ring::{placement, position, servers},
+    tombstone_gc as forgetting,
+};

@@ -2,7 +2,7 @@
 //!
 //! Days are counted from 0000-03-01. Then a leap day is always the last day of its year.
 
-use crate::hlc::WallMs;
+use crate::causal::hlc::WallMs;
 
 /// Days from 0000-03-01 to 1970-01-01.
 const EPOCH_DAYS: u64 = 719_468;

@@ -6,7 +6,7 @@
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
-use dkvs_net::{Credential, Keys, Role};
+use dkvs_auth::{Credential, Keys, Role};
 
 use crate::answer::failed;
 use crate::connections::Caller;

@@ -9,8 +9,8 @@ use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dkvs_net::metrics::Outcome;
-use dkvs_net::{Gauge, Held};
+use dkvs_metrics::Outcome;
+use dkvs_metrics::{Gauge, Held};
 use hyper::body::{Body, Frame, SizeHint};
 use serde_json::json;
 
@@ -61,14 +61,14 @@ pub(crate) fn add_context(answer: &mut Response, context: &dkvs::Context) {
 /// A value that takes a part of the door's memory until it is sent.
 pub(crate) struct Value {
     rest: Bytes,
-    _room: Held<Arc<Gauge>>,
+    _capacity: Held<Arc<Gauge>>,
 }
 
 impl Value {
     /// Returns `None` if other values have taken all memory.
     pub(crate) fn new(value: Bytes, budget: &Arc<Gauge>) -> Option<Self> {
-        let room = Gauge::try_hold(budget.clone(), value.len())?;
-        Some(Self { rest: value, _room: room })
+        let capacity = Gauge::try_hold(budget.clone(), value.len())?;
+        Some(Self { rest: value, _capacity: capacity })
     }
 }
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
-use dkvs_net::{Gauge, Held};
+use dkvs_metrics::{Gauge, Held};
 use dkvs_tls::{Stream, Tls};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 pub const CONNECTIONS_MAX: usize = 1_024;
 
 /// The answer to a connection beyond that.
-const NO_ROOM: &[u8] =
+const NO_CAPACITY: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// The head of a request must arrive within this time, and the next request on an idle connection too.
@@ -93,7 +93,7 @@ pub(crate) async fn serve(
                 drop(tasks.spawn(connection(stream, caller, tls, router, place, stop)));
             }
             // The connection closes all the same if this cannot be sent.
-            None => drop(stream.try_write(NO_ROOM)),
+            None => drop(stream.try_write(NO_CAPACITY)),
         }
     }
     tasks.close();

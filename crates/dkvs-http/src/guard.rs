@@ -19,7 +19,7 @@ use dkvs::ServerList;
 use dkvs::servers::Host;
 
 use crate::answer::failed;
-use crate::{Door, access};
+use crate::{FrontEnd, access};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -93,11 +93,11 @@ impl Hosts<'_> {
 }
 
 /// Refuses requests from other web sites and without the necessary credential, and adds the headers of every answer.
-pub(crate) async fn guard(State(door): State<Arc<Door>>, request: Request, next: Next) -> Response {
-    let ring = door.client.ring();
-    let hosts = Hosts { servers: ring.servers(), others: &door.hosts };
+pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Request, next: Next) -> Response {
+    let ring = front_end.client.ring();
+    let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
-        Ok(()) => match access::check(&door.credentials, &request) {
+        Ok(()) => match access::check(&front_end.credentials, &request) {
             Ok(()) => next.run(request).await,
             Err(refusal) => *refusal,
         },

@@ -11,12 +11,12 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use dkvs::{HealthState, Liveness, ServerName, Status};
-use dkvs_net::metrics::Source;
+use dkvs_metrics::Source;
 use futures::future::join_all;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::Door;
+use crate::FrontEnd;
 use crate::answer::failed;
 
 /// A healthy server answers within this time.
@@ -26,13 +26,13 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// 200 unless a restart may help a server of this process. One that waits for its operator needs none.
-pub(crate) async fn health(State(door): State<Arc<Door>>) -> Response {
+pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
         let start = Instant::now();
         // An answer shows that the server's thread runs, and so that its state is current.
-        while let Err(error) = door.client.status(name).await {
+        while let Err(error) = front_end.client.status(name).await {
             // The door cannot ask a server that has left the cluster.
-            if door.client.ring().servers().position(name).is_none() || has_left(&**source) {
+            if front_end.client.ring().servers().position(name).is_none() || has_left(&**source) {
                 break;
             }
             if start.elapsed() >= PATIENCE {
@@ -42,21 +42,21 @@ pub(crate) async fn health(State(door): State<Arc<Door>>) -> Response {
         }
         require(name, &**source, |state| !state.needs_restart())
     };
-    answer(join_all(door.servers.iter().map(check)).await)
+    answer(join_all(front_end.servers.iter().map(check)).await)
 }
 
 /// 200 if all servers of this process should get traffic, and with `?quorum` also if enough servers are up for every
 /// key.
-pub(crate) async fn ready(State(door): State<Arc<Door>>, uri: Uri) -> Response {
+pub(crate) async fn ready(State(front_end): State<Arc<FrontEnd>>, uri: Uri) -> Response {
     let mut settings = uri.query().unwrap_or_default().split('&');
     let needs_quorum = settings.any(|setting| setting.split('=').next() == Some("quorum"));
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
-        let status = door.client.status(name).await;
+        let status = front_end.client.status(name).await;
         require(name, &**source, HealthState::is_ready)?;
         let status = status.map_err(|error| error.to_string())?;
-        if needs_quorum { has_quorum(&door, &status) } else { Ok(()) }
+        if needs_quorum { has_quorum(&front_end, &status) } else { Ok(()) }
     };
-    answer(join_all(door.servers.iter().map(check)).await)
+    answer(join_all(front_end.servers.iter().map(check)).await)
 }
 
 fn has_left(server: &dyn Source) -> bool {
@@ -70,13 +70,13 @@ fn require(name: &ServerName, server: &dyn Source, passes: fn(HealthState) -> bo
 }
 
 /// Whether each key has enough owners that are up, whichever servers are down.
-fn has_quorum(door: &Door, status: &Status) -> Result<(), String> {
-    let quorum = door.client.quorum(None, None, None).map_err(|error| error.to_string())?;
+fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
+    let quorum = front_end.client.quorum(None, None, None).map_err(|error| error.to_string())?;
     let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down).count();
     if down + quorum.r().max(quorum.w()) <= quorum.n() {
         return Ok(());
     }
-    let servers = door.client.ring().servers().len();
+    let servers = front_end.client.ring().servers().len();
     Err(format!("{down} of {servers} servers are down, so some keys have no quorum: start them"))
 }
 

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::answer::error;
 use crate::keys::key_in;
-use crate::{Door, json};
+use crate::{FrontEnd, json};
 
 /// A longer list of nodes is left out. Nobody could see them on a screen.
 const NODES_SHOWN_MAX: usize = 16_384;
@@ -43,9 +43,9 @@ fn ms(time: Duration) -> u64 {
 // ---------------------------------------------------------------------------------------------------- status
 
 /// Asks all servers at once, and waits a short time for those that are down.
-pub(crate) async fn status(State(door): State<Arc<Door>>) -> Json<Value> {
-    let (ring, reports) = door.client.health(STATUS_TIME_MAX).await;
-    let change = if ring.is_changing() { change(&door.client).await } else { Value::Null };
+pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value> {
+    let (ring, reports) = front_end.client.health(STATUS_TIME_MAX).await;
+    let change = if ring.is_changing() { change(&front_end.client).await } else { Value::Null };
     let servers = ring.servers().indices().zip(&reports);
     let servers: Vec<Value> = servers.map(|(server, report)| server_json(&ring, server, report)).collect();
     Json(json!({
@@ -158,14 +158,14 @@ fn peer_json(ring: &Ring, peer: &Peer) -> Option<Value> {
 
 // ------------------------------------------------------------------------------------------------------ ring
 
-pub(crate) async fn ring(State(door): State<Arc<Door>>) -> Response {
+pub(crate) async fn ring(State(front_end): State<Arc<FrontEnd>>) -> Response {
     // An idle door has not heard of a change. Without an answer, the ring that it knows will do.
-    let _ = timeout(STATUS_TIME_MAX, door.client.refresh()).await;
-    let id = door.client.ring().id();
-    let mut last = door.ring.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ = timeout(STATUS_TIME_MAX, front_end.client.refresh()).await;
+    let id = front_end.client.ring().id();
+    let mut last = front_end.ring.lock().unwrap_or_else(PoisonError::into_inner);
     let text = match last.take() {
         Some((of, text)) if of == id => text,
-        _ => ring_json(&door.client),
+        _ => ring_json(&front_end.client),
     };
     *last = Some((id, text.clone()));
     drop(last);
@@ -215,12 +215,12 @@ fn ring_json(client: &Client) -> String {
 // --------------------------------------------------------------------------------------------------- explain
 
 /// Shows the copy of each owner, and hints that other servers keep of the key. No copy is repaired.
-pub(crate) async fn explain(State(door): State<Arc<Door>>, uri: Uri) -> Response {
+pub(crate) async fn explain(State(front_end): State<Arc<FrontEnd>>, uri: Uri) -> Response {
     let key = match key_in(&uri, "/v1/explain/") {
         Ok(key) => key,
         Err(wrong) => return error(&wrong).1,
     };
-    let client = &door.client;
+    let client = &front_end.client;
     let ring = client.ring();
     let n = client.quorum(None, None, None).map_or(1, dkvs::Quorum::n);
     let ask = async |server: &ServerIndex| (*server, client.explain(*server, key.clone()).await);

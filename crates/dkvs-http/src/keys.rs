@@ -22,14 +22,14 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dkvs::{Context, Got, Operation, Put, check_key};
-use dkvs_net::Gauge;
-use dkvs_net::metrics::Outcome;
+use dkvs_metrics::Gauge;
+use dkvs_metrics::Outcome;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 use tokio::time::Instant;
 
-use crate::Door;
+use crate::FrontEnd;
 use crate::answer::{CONTEXT, Value, add_context, error, failed};
 
 /// The settings of a get. An unknown one is an error, because a setting without effect would go unnoticed.
@@ -80,33 +80,38 @@ fn settings<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Early> {
     query.map(|Query(settings)| settings).map_err(|rejection| usage(&rejection.body_text()))
 }
 
-fn answered(door: &Door, operation: Operation, start: Instant, done: Result<Early, Early>) -> Response {
+fn answered(
+    front_end: &FrontEnd,
+    operation: Operation,
+    start: Instant,
+    done: Result<Early, Early>,
+) -> Response {
     let (outcome, answer) = done.unwrap_or_else(|early| early);
-    door.requests.answered(operation, outcome, start.elapsed());
+    front_end.requests.answered(operation, outcome, start.elapsed());
     answer
 }
 
 // ------------------------------------------------------------------------------------------------------- get
 
 pub(crate) async fn get(
-    State(door): State<Arc<Door>>,
+    State(front_end): State<Arc<FrontEnd>>,
     uri: Uri,
     query: Result<Query<Reading>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     let start = Instant::now();
-    let done = try_get(&door, &uri, query, &headers).await;
-    answered(&door, Operation::Get, start, done)
+    let done = try_get(&front_end, &uri, query, &headers).await;
+    answered(&front_end, Operation::Get, start, done)
 }
 
 async fn try_get(
-    door: &Door,
+    front_end: &FrontEnd,
     uri: &Uri,
     query: Result<Query<Reading>, QueryRejection>,
     headers: &HeaderMap,
 ) -> Result<Early, Early> {
     let (key, settings) = (key(uri)?, settings(query)?);
-    let mut get = door.client.get(key);
+    let mut get = front_end.client.get(key);
     if let Some(n) = settings.n {
         get = get.n(n);
     }
@@ -128,7 +133,9 @@ async fn try_get(
             (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
         }
         Ok(Some(value)) => {
-            let Some(value) = Value::new(value.clone(), &door.value_bytes) else { return Err(no_room()) };
+            let Some(value) = Value::new(value.clone(), &front_end.value_bytes) else {
+                return Err(no_capacity());
+            };
             let kind = HeaderValue::from_static("application/octet-stream");
             (Outcome::Ok, ([(header::CONTENT_TYPE, kind)], Body::new(value)).into_response())
         }
@@ -164,7 +171,7 @@ fn siblings(got: &Got) -> Json_ {
     json!({ "ok": true, "siblings": values.len(), "values": values, "context": got.context().to_string() })
 }
 
-fn no_room() -> Early {
+fn no_capacity() -> Early {
     refused(
         StatusCode::SERVICE_UNAVAILABLE,
         "refused",
@@ -175,25 +182,25 @@ fn no_room() -> Early {
 // ----------------------------------------------------------------------------------------- put and delete
 
 pub(crate) async fn put(
-    State(door): State<Arc<Door>>,
+    State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Writing>, QueryRejection>,
     request: Request,
 ) -> Response {
     let start = Instant::now();
-    let done = try_put(&door, query, request).await;
-    answered(&door, Operation::Put, start, done)
+    let done = try_put(&front_end, query, request).await;
+    answered(&front_end, Operation::Put, start, done)
 }
 
 async fn try_put(
-    door: &Door,
+    front_end: &FrontEnd,
     query: Result<Query<Writing>, QueryRejection>,
     request: Request,
 ) -> Result<Early, Early> {
     let (head, body) = request.into_parts();
     let (key, settings) = (key(&head.uri)?, settings(query)?);
     check_unconditional(&head.headers)?;
-    let context = context(door, &key, &head.headers)?;
-    let len_max = door.value_len_max;
+    let context = context(front_end, &key, &head.headers)?;
+    let len_max = front_end.value_len_max;
     let announced = head.headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
     let too_long = || {
         let reason = format!("the value has over {len_max} bytes, the most that value_len_max allows");
@@ -203,13 +210,13 @@ async fn try_put(
     if len > len_max {
         return Err(too_long());
     }
-    let _room = Gauge::try_hold(&*door.value_bytes, len).ok_or_else(no_room)?;
+    let _capacity = Gauge::try_hold(&*front_end.value_bytes, len).ok_or_else(no_capacity)?;
     let value = match to_bytes(body, len_max).await {
         Ok(value) => value,
         // A client that has left gets no answer. So this is about the length.
         Err(_) => return Err(too_long()),
     };
-    let mut put = door.client.put(key, value);
+    let mut put = front_end.client.put(key, value);
     if let Some(ttl) = settings.ttl {
         let ttl = Duration::try_from_secs_f64(ttl);
         put = put.ttl(ttl.map_err(|_| usage("ttl must be a number of seconds, such as 60 or 0.5"))?);
@@ -218,18 +225,18 @@ async fn try_put(
 }
 
 pub(crate) async fn delete(
-    State(door): State<Arc<Door>>,
+    State(front_end): State<Arc<FrontEnd>>,
     uri: Uri,
     query: Result<Query<Writing>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     let start = Instant::now();
-    let done = try_delete(&door, &uri, query, &headers).await;
-    answered(&door, Operation::Delete, start, done)
+    let done = try_delete(&front_end, &uri, query, &headers).await;
+    answered(&front_end, Operation::Delete, start, done)
 }
 
 async fn try_delete(
-    door: &Door,
+    front_end: &FrontEnd,
     uri: &Uri,
     query: Result<Query<Writing>, QueryRejection>,
     headers: &HeaderMap,
@@ -239,8 +246,8 @@ async fn try_delete(
         return Err(usage("a deletion does not expire: leave out ttl"));
     }
     check_unconditional(headers)?;
-    let context = context(door, &key, headers)?;
-    write(door.client.delete(key), &settings, context).await
+    let context = context(front_end, &key, headers)?;
+    write(front_end.client.delete(key), &settings, context).await
 }
 
 async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Result<Early, Early> {
@@ -282,10 +289,10 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
 
 /// The context in the request. An empty one says that the client has seen no value; none at all, that the write
 /// replaces all values.
-fn context(door: &Door, key: &[u8], headers: &HeaderMap) -> Result<Option<Context>, Early> {
+fn context(front_end: &FrontEnd, key: &[u8], headers: &HeaderMap) -> Result<Option<Context>, Early> {
     let Some(header) = headers.get(CONTEXT) else { return Ok(None) };
     let context: Option<Context> = header.to_str().ok().and_then(|text| text.parse().ok());
-    let contexts = door.credentials.contexts();
+    let contexts = front_end.credentials.contexts();
     match context.filter(|context| contexts.decode(key, context.as_bytes()).is_ok()) {
         Some(context) => Ok(Some(context)),
         None => Err(usage(

@@ -15,7 +15,7 @@
 //! ends the process.
 //!
 //! The door is a client of the cluster like any other. It needs no server of its process, except for their
-//! [metrics](dkvs_net::metrics) and the probes.
+//! [metrics](dkvs_metrics) and the probes.
 
 mod connections;
 
@@ -45,8 +45,9 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dkvs::{Client, Operation, RingId, ServerName};
-use dkvs_net::metrics::{Requests, Source};
-use dkvs_net::{Gauge, Keys};
+use dkvs_auth::Keys;
+use dkvs_metrics::Gauge;
+use dkvs_metrics::{Requests, Source};
 use dkvs_tls::Tls;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -67,7 +68,7 @@ pub struct Config {
     /// The servers of this process, with their numbers. Probes and metrics are about them.
     pub servers: Vec<(ServerName, Arc<dyn Source>)>,
     /// The numbers of other doors.
-    pub doors: Vec<Arc<dyn Source>>,
+    pub front_ends: Vec<Arc<dyn Source>>,
     /// Names by which clients may call the door, such as that of a proxy. They may always use an IP address,
     /// `localhost` and the names of the cluster's servers.
     pub hosts: Vec<String>,
@@ -83,10 +84,10 @@ pub struct Config {
 
 /// The state that all requests share.
 #[derive(Debug)]
-struct Door {
+struct FrontEnd {
     client: Client,
     servers: Vec<(ServerName, Arc<dyn Source>)>,
-    doors: Vec<Arc<dyn Source>>,
+    front_ends: Vec<Arc<dyn Source>>,
     hosts: Vec<String>,
     value_len_max: usize,
     credentials: Keys,
@@ -100,10 +101,11 @@ struct Door {
 
 /// Serves HTTP clients on `listener` until `stop` is cancelled.
 pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
-    let Config { client, servers, doors, hosts, value_len_max, credentials, tls, connections_max } = config;
-    let door = Arc::new(Door {
+    let Config { client, servers, front_ends, hosts, value_len_max, credentials, tls, connections_max } =
+        config;
+    let front_end = Arc::new(FrontEnd {
         servers,
-        doors,
+        front_ends,
         hosts,
         value_len_max,
         credentials,
@@ -114,11 +116,11 @@ pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToke
         ring: Mutex::default(),
         client,
     });
-    let connections = door.connections.clone();
-    connections::serve(listener, tls, router(door), connections, stop).await;
+    let connections = front_end.connections.clone();
+    connections::serve(listener, tls, router(front_end), connections, stop).await;
 }
 
-fn router(door: Arc<Door>) -> Router {
+fn router(front_end: Arc<FrontEnd>) -> Router {
     let not_found = || async {
         failed(StatusCode::NOT_FOUND, "not_found", "there is no such page; /openapi.json lists all")
     };
@@ -141,8 +143,8 @@ fn router(door: Arc<Door>) -> Router {
         .route("/v1/keys/{*key}", get(keys::get).put(keys::put).delete(keys::delete))
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
-        .layer(from_fn_with_state(door.clone(), guard::guard))
-        .with_state(door)
+        .layer(from_fn_with_state(front_end.clone(), guard::guard))
+        .with_state(front_end)
 }
 
 /// An answer that is JSON already.

@@ -16,7 +16,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dkvs::{HealthState, Liveness, Peer, Status};
-use dkvs_net::metrics::{Metric, Source, Value, to_f64};
+use dkvs_metrics::{Metric, Source, Value, to_f64};
 use futures::future::join_all;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
@@ -25,16 +25,16 @@ use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Registry;
 
 use crate::answer::failed;
-use crate::{Door, process};
+use crate::{FrontEnd, process};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) async fn metrics(State(door): State<Arc<Door>>, headers: HeaderMap) -> Response {
+pub(crate) async fn metrics(State(front_end): State<Arc<FrontEnd>>, headers: HeaderMap) -> Response {
     let accepted = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let is_open = accepted.contains("application/openmetrics-text");
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Families::collect(&door).await));
+    registry.register_collector(Box::new(Families::collect(&front_end).await));
     let mut body = String::new();
     let (kind, encoded) = match is_open {
         true => (OPEN_METRICS, text::encode(&mut body, &registry)),
@@ -53,10 +53,10 @@ pub(crate) async fn metrics(State(door): State<Arc<Door>>, headers: HeaderMap) -
 struct Families(BTreeMap<String, Vec<Metric>>);
 
 impl Families {
-    async fn collect(door: &Door) -> Self {
+    async fn collect(front_end: &FrontEnd) -> Self {
         let mut families = Self::default();
-        let statuses = door.servers.iter().map(|(server, _)| door.client.status(server));
-        for ((server, source), status) in door.servers.iter().zip(join_all(statuses).await) {
+        let statuses = front_end.servers.iter().map(|(server, _)| front_end.client.status(server));
+        for ((server, source), status) in front_end.servers.iter().zip(join_all(statuses).await) {
             let name = server.to_string();
             let answers = Metric::new(
                 "server_answers",
@@ -66,13 +66,13 @@ impl Families {
             // The state of a server that does not answer may be stale. One that has left is not asked.
             let state = source.health().map(|health| health.state);
             let state = state.filter(|state| status.is_ok() || state.is_excluded());
-            let mut gauges = status.map(|status| gauges(door, &status)).unwrap_or_default();
+            let mut gauges = status.map(|status| gauges(front_end, &status)).unwrap_or_default();
             gauges.extend(state.into_iter().flat_map(health_gauges));
             for metric in source.metrics().into_iter().chain([answers]).chain(gauges) {
                 families.add(metric.label("server", &*name));
             }
         }
-        let connections = door.connections.level("connections").now;
+        let connections = front_end.connections.level("connections").now;
         families.add(
             Metric::new("connections", "Open connections of clients.", Value::Gauge(to_f64(connections)))
                 .label("door", "http"),
@@ -81,8 +81,8 @@ impl Families {
             Metric::new("build_info", "The version of this process.", Value::Gauge(1.0))
                 .label("version", env!("CARGO_PKG_VERSION")),
         );
-        let doors = door.doors.iter().flat_map(|source| source.metrics());
-        doors.chain(door.requests.metrics()).for_each(|metric| families.add(metric));
+        let front_ends = front_end.front_ends.iter().flat_map(|source| source.metrics());
+        front_ends.chain(front_end.requests.metrics()).for_each(|metric| families.add(metric));
         for metric in process::metrics() {
             families.0.insert(metric.name.into(), vec![metric]);
         }
@@ -133,7 +133,7 @@ fn health_gauges(present: HealthState) -> impl Iterator<Item = Metric> {
 }
 
 /// The numbers in a server's status.
-fn gauges(door: &Door, status: &Status) -> Vec<Metric> {
+fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(value));
     let counter = |name, help, value| Metric::new(name, help, Value::Counter(to_f64(value)));
     let mut metrics = vec![
@@ -176,7 +176,7 @@ fn gauges(door: &Door, status: &Status) -> Vec<Metric> {
         let help = "Longest time after the end of all faults until all servers hold the same records.";
         gauge("converges_seconds", help, time.as_secs_f64())
     }));
-    let ring = door.client.ring();
+    let ring = front_end.client.ring();
     // On another ring the same index means another server.
     for peer in status.peers.iter().filter(|_| status.ring == ring.id().to_string()) {
         let Some(entry) = ring.servers().get(peer.server) else { continue };

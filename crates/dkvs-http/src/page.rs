@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
 
-use crate::Door;
+use crate::FrontEnd;
 
 const HTML: &str = include_str!("page.html");
 
@@ -38,10 +38,10 @@ fn hash(element: &str) -> String {
     format!("sha256-{}", BASE64_STANDARD.encode(Sha256::digest(inside.unwrap_or_default())))
 }
 
-pub(crate) async fn page(State(door): State<Arc<Door>>) -> Response {
+pub(crate) async fn page(State(front_end): State<Arc<FrontEnd>>) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, &door.page.policy),
+        (header::CONTENT_SECURITY_POLICY, &front_end.page.policy),
     ];
     (headers, HTML).into_response()
 }

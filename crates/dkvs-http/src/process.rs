@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dkvs_net::metrics::{Metric, Value};
+use dkvs_metrics::{Metric, Value};
 
 /// Ticks of processor time in a second. Linux shows all times in this unit, whatever its own clock is.
 const TICKS_PER_S: f64 = 100.0;

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use dkvs_core::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -46,14 +46,14 @@ const FIRST_MAX: Duration = Duration::from_secs(2);
 /// The current addresses of a ring's servers, in the ring's order. Clones share them.
 #[derive(Clone)]
 pub struct Addresses {
-    places: Arc<[Place]>,
+    places: Arc<[AddressSlot]>,
     /// Finds servers that come later.
     resolver: Resolver,
 }
 
 /// Where one server is.
 #[derive(Clone)]
-enum Place {
+enum AddressSlot {
     Fixed(SocketAddr),
     Named(Arc<Named>),
 }
@@ -74,14 +74,14 @@ struct State {
 /// Addresses that never change, for servers whose names say nothing about where they are.
 impl From<Vec<SocketAddr>> for Addresses {
     fn from(addresses: Vec<SocketAddr>) -> Self {
-        let places = addresses.into_iter().map(Place::Fixed).collect();
+        let places = addresses.into_iter().map(AddressSlot::Fixed).collect();
         Self { places, resolver: Arc::new(system_resolver) }
     }
 }
 
 impl fmt::Debug for Addresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.places.iter().map(Place::current)).finish()
+        f.debug_list().entries(self.places.iter().map(AddressSlot::current)).finish()
     }
 }
 
@@ -95,9 +95,9 @@ impl Addresses {
     /// [`Addresses::look_up`] with another resolver.
     pub async fn look_up_with(servers: &ServerList, resolver: Resolver) -> Self {
         let now = Instant::now();
-        let places: Arc<[Place]> =
-            servers.iter().map(|ServerEntry { name, .. }| Place::new(name, &resolver)).collect();
-        let lookups: Vec<_> = places.iter().filter_map(Place::look_up).collect();
+        let places: Arc<[AddressSlot]> =
+            servers.iter().map(|ServerEntry { name, .. }| AddressSlot::new(name, &resolver)).collect();
+        let lookups: Vec<_> = places.iter().filter_map(AddressSlot::look_up).collect();
         for ended in lookups {
             // A lookup that takes longer goes on in the background.
             let _ = timeout_at(now + FIRST_MAX, ended).await;
@@ -113,7 +113,7 @@ impl Addresses {
             if let Some(known) = before.position(name) {
                 return self.places[known.as_usize()].clone();
             }
-            let place = Place::new(name, &self.resolver);
+            let place = AddressSlot::new(name, &self.resolver);
             drop(place.look_up());
             place
         };
@@ -142,7 +142,7 @@ impl Addresses {
     }
 }
 
-impl Place {
+impl AddressSlot {
     /// A host name has no address yet.
     fn new(name: &ServerName, resolver: &Resolver) -> Self {
         if let Some(ip) = name.ip() {
@@ -217,7 +217,7 @@ fn system_resolver(name: &ServerName) -> io::Result<SocketAddr> {
 mod tests {
     use std::sync::mpsc;
 
-    use dkvs_core::servers::parse;
+    use dkvs_core::ring::servers::parse;
 
     use super::*;
 

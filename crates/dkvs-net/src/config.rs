@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MIN};
 
-use crate::credential::Keys;
+use dkvs_auth::Keys;
 
 /// How an endpoint behaves. The defaults suit servers and clients in one data centre.
 #[derive(Clone, Debug)]

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::metrics::Histogram;
+use dkvs_metrics::Histogram;
 
 /// The buckets for the lengths of turns.
-const TURN_BOUNDS_US: [u64; 13] =
+const TICK_BOUNDS_US: [u64; 13] =
     [10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 100_000, 1_000_000, 10_000_000];
 
 /// Events on one port, counted since it started.
@@ -30,9 +30,9 @@ pub struct Counters {
     /// Requests that came too late to be begun.
     pub expired: AtomicU64,
     /// The longest turn, in microseconds.
-    pub longest_turn_us: AtomicU64,
+    pub longest_tick_us: AtomicU64,
     /// The length of each turn, in microseconds.
-    pub turns_us: Histogram,
+    pub ticks_us: Histogram,
 }
 
 impl Default for Counters {
@@ -47,8 +47,8 @@ impl Default for Counters {
             overloaded: AtomicU64::new(0),
             busy: AtomicU64::new(0),
             expired: AtomicU64::new(0),
-            longest_turn_us: AtomicU64::new(0),
-            turns_us: Histogram::new(&TURN_BOUNDS_US),
+            longest_tick_us: AtomicU64::new(0),
+            ticks_us: Histogram::new(&TICK_BOUNDS_US),
         }
     }
 }

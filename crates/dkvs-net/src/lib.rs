@@ -15,7 +15,7 @@
 //! Invariants:
 //! - an answer counts only if it comes from the address the request went to, with its id;
 //! - a put is executed at most once for each session and id, however often its datagrams are repeated;
-//! - no request is begun after its caller stopped counting on it ([`validity`]);
+//! - no request is begun after its caller stopped counting on it ([`lease`]);
 //! - only holders of a credential are answered ([`credential`]), and nobody else can read or change a datagram
 //!   (`seal`);
 //! - an address that has not proved to receive is sent fewer bytes than it sent;
@@ -23,9 +23,9 @@
 //!   for room until its deadline, or is a lost datagram;
 //! - sending never waits.
 //!
-//! Reading order: [`socket`] (the world), [`gauges`] and [`validity`] (how much, and how late), [`metrics`]
+//! Reading order: [`socket`] (the world), [`gauges`] and [`lease`] (how much, and how late), [`metrics`]
 //! (numbers for monitoring), [`credential`] and `seal` (the callers that are heard), `path_mtu`, `outbox`,
-//! `datagrams`, `turns`, [`endpoint`], [`calling`], [`serving`]; then [`port`] (real sockets), [`addresses`] (where
+//! `datagrams`, `ticks`, [`endpoint`], [`calling`], [`serving`]; then [`port`] (real sockets), [`addresses`] (where
 //! servers are), [`faults`] and [`scripted`] (bad networks and bad peers for tests).
 //!
 //! It leaves out congestion control for the network. A busy server asks its callers to slow down, but a narrow path
@@ -33,37 +33,21 @@
 
 pub mod config;
 
-pub mod gauges;
-
-pub mod metrics;
-
 pub mod socket;
 
-pub mod validity;
+pub mod rpc;
 
-mod watched;
+mod event_loop;
 
-pub mod credential;
+mod admission;
+
+mod udp;
+
+mod tcp;
 
 mod seal;
 
-mod path_mtu;
-
-mod outbox;
-
 mod counters;
-
-mod datagrams;
-
-mod turns;
-
-pub mod endpoint;
-
-mod framing;
-
-pub mod calling;
-
-pub mod serving;
 
 pub mod port;
 
@@ -74,17 +58,17 @@ pub mod faults;
 pub mod scripted;
 
 pub use addresses::Addresses;
-pub use calling::{Answered, CallError, Calling, Patience};
 pub use config::EndpointConfig;
 pub use counters::Counters;
-pub use credential::{Credential, Keys, Role, Secrets};
-pub use endpoint::Endpoint;
-pub use gauges::{Gauge, Held, Level};
+pub use dkvs_auth::{Credential, Keys, Role, Secrets};
+pub use dkvs_metrics::Level;
+pub use event_loop::others_first;
 pub use port::{Bound, Port, resolve};
-pub use serving::{Arrived, Reply, Server, Service};
+pub use rpc::client::{Answered, CallError, CallOptions, Calling};
+pub use rpc::endpoint::Endpoint;
+pub use rpc::lease::Lease;
+pub use rpc::server::{Arrived, Responder, Server, Service};
 pub use socket::Socket;
-pub use turns::others_first;
-pub use validity::Validity;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

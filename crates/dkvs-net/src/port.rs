@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::lock;
 use crate::socket::{EachDatagram, Socket};
-use crate::watched::Watched;
+use crate::udp::watched::Watched;
 
 /// Kernel buffer asked for in each direction, in bytes: room for a burst of some thousand datagrams. The
 /// kernel grants what its own limit allows.

@@ -14,10 +14,10 @@ use rand::rngs::StdRng;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
-use crate::credential::Keys;
+use crate::rpc::lease::ExpiryClock;
 use crate::seal::channels::{Arrival, Channels, Greeted};
 use crate::seal::stream::{self, SealedStream, read_hello};
-use crate::validity::ExpiryClock;
+use dkvs_auth::Keys;
 
 /// One process that sends and receives at one address.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Scripted {
 
     /// Takes a datagram that came from `from`.
     pub fn hears(&mut self, from: SocketAddr, datagram: &[u8]) -> Heard {
-        self.0.begin_turn();
+        self.0.begin_tick();
         match self.0.received(Instant::now(), from, &mut datagram.to_vec()) {
             Ok(Arrival::Hello(answer)) => Heard::Hello(answer),
             Ok(Arrival::Answer) => Heard::Answer,

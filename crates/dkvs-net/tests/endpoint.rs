@@ -15,15 +15,17 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::record::OpId;
+use dkvs_auth::{Keys, Role, Secrets};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Level;
 use dkvs_net::faults::{Faults, FaultySocket};
 use dkvs_net::scripted::{Heard, Message, Scripted};
 use dkvs_net::{
-    Answered, Arrived, CallError, Endpoint, EndpointConfig, Keys, Level, Patience, Port, Reply, Role,
-    Secrets, Server, Service, Socket, Validity,
+    Answered, Arrived, CallError, CallOptions, Endpoint, EndpointConfig, Lease, Port, Responder, Server,
+    Service, Socket,
 };
 use dkvs_proto::datagram::{DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
@@ -43,8 +45,8 @@ use tokio::time::{Instant, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn patience() -> Patience {
-    Patience::until(Instant::now() + PATIENCE)
+fn options() -> CallOptions {
+    CallOptions::until(Instant::now() + PATIENCE)
 }
 
 fn put(sequence: u64, value: impl Into<Bytes>) -> Request {
@@ -109,7 +111,7 @@ impl Counting {
         }
     }
 
-    fn answer(&self, request: Request, validity: &Validity) -> Answer {
+    fn answer(&self, request: Request, lease: &Lease) -> Answer {
         match request {
             Request::Client(ClientRequest::Put(put)) => {
                 self.executed.lock().unwrap().push(put.op.sequence);
@@ -122,7 +124,7 @@ impl Counting {
                 Answer::Admin(AdminAnswer::Page(ScanPage { entries: vec![entry], next: None }))
             }
             Request::Replica(_) => {
-                self.expiries.lock().unwrap().push(validity.until());
+                self.expiries.lock().unwrap().push(lease.until());
                 Answer::Replica(ReplicaAnswer::Same)
             }
             other @ (Request::Client(_) | Request::Admin(_)) => panic!("{other:?}"),
@@ -140,15 +142,15 @@ fn put_done(context: impl Into<Bytes>) -> Answer {
 struct Counter(Arc<Counting>);
 
 impl Service for Counter {
-    fn handle(self: &Rc<Self>, Arrived { request, validity, .. }: Arrived, reply: Reply) {
+    fn handle(self: &Rc<Self>, Arrived { request, lease, .. }: Arrived, reply: Responder) {
         let counting = self.0.clone();
         counting.started.fetch_add(1, Ordering::SeqCst);
         if let Ok(_permit) = counting.permits.try_acquire() {
-            return reply.send(&counting.answer(request, &validity));
+            return reply.send(&counting.answer(request, &lease));
         }
         spawn_local(async move {
             let _permit = counting.permits.acquire().await.unwrap();
-            reply.send(&counting.answer(request, &validity));
+            reply.send(&counting.answer(request, &lease));
         });
     }
 }
@@ -177,8 +179,8 @@ impl<S: Socket> Hosted<S> {
                     let _ = started.send(endpoint);
                     Rc::new(Counter(service))
                 });
-                let turns = server.clone();
-                spawn_local(async move { turns.run().await });
+                let ticks = server.clone();
+                spawn_local(async move { ticks.run().await });
                 while let Some(work) = to_do.recv().await {
                     spawn_local(work(server.clone()));
                 }
@@ -292,7 +294,7 @@ async fn every_call_gets_its_own_answer() {
     let calls: FuturesUnordered<_> = (0..1_000)
         .map(|i| {
             let caller = &caller;
-            async move { (i, caller.call(to, &put(i, format!("value {i}")), patience()).await) }
+            async move { (i, caller.call(to, &put(i, format!("value {i}")), options()).await) }
         })
         .collect();
     for (i, answer) in calls.collect::<Vec<_>>().await {
@@ -314,7 +316,7 @@ async fn under_loss_and_duplication_everything_is_executed_exactly_once() {
     let calls: FuturesUnordered<_> = (0..500)
         .map(|i| {
             let caller = &caller;
-            async move { caller.call(to, &put(i, "v"), patience()).await }
+            async move { caller.call(to, &put(i, "v"), options()).await }
         })
         .collect();
     let answers: Vec<_> = calls.collect().await;
@@ -329,13 +331,13 @@ async fn what_does_not_fit_a_datagram_takes_the_stream_both_ways_and_is_executed
     let (caller, to) = (caller().await, server.local_addr());
     for (sequence, len) in [(0, 1_000), (1, 1_300), (2, 70_000), (3, 5 << 20), (4, 20 << 20)] {
         let value = Bytes::from(vec![b'x'; len]);
-        let answer = caller.call(to, &put(sequence, value.clone()), patience()).await;
+        let answer = caller.call(to, &put(sequence, value.clone()), options()).await;
         assert!(answered_value(answer) == value, "{len} bytes");
     }
     assert_eq!(service.executed(), [0, 1, 2, 3, 4]);
     // A small request with a long answer: asked by datagram, told to use the stream.
     for len in [1_000, 1_300, 1 << 20] {
-        let Ok(Answer::Admin(AdminAnswer::Page(page))) = caller.call(to, &scan(len), patience()).await else {
+        let Ok(Answer::Admin(AdminAnswer::Page(page))) = caller.call(to, &scan(len), options()).await else {
             panic!("no page of {len} bytes")
         };
         assert_eq!(page.entries[0].value.len(), len as usize);
@@ -348,11 +350,11 @@ async fn a_peer_that_works_is_waited_for_and_one_that_is_gone_is_not() {
     let server = server(service.clone(), EndpointConfig::default()).await;
     let (caller, to) = (caller().await, server.local_addr());
     let silence = Some(Duration::from_millis(500));
-    let patience = Patience { silence, ..patience() };
+    let options = CallOptions { silence, ..options() };
     let call = tokio::spawn({
         let caller = caller.clone();
-        let patience = patience.clone();
-        async move { caller.call(to, &put(1, "slow"), patience).await }
+        let options = options.clone();
+        async move { caller.call(to, &put(1, "slow"), options).await }
     });
     // The caller has asked more than once, so it was told that its request is worked on.
     while caller.counters().retransmitted.load(Ordering::Relaxed) < 8 {
@@ -363,10 +365,10 @@ async fn a_peer_that_works_is_waited_for_and_one_that_is_gone_is_not() {
     assert_eq!(answered_value(call.await.unwrap()), "slow");
 
     let nobody = port().await.local_addr();
-    let absent = caller.call(nobody, &put(2, "v"), patience.clone()).await.unwrap_err();
+    let absent = caller.call(nobody, &put(2, "v"), options.clone()).await.unwrap_err();
     assert!(matches!(absent, CallError::Absent(_)) && absent.nothing_was_done(), "{absent:?}");
     server.endpoint.abort();
-    let gone = caller.call(to, &put(2, "v"), patience).await.unwrap_err();
+    let gone = caller.call(to, &put(2, "v"), options).await.unwrap_err();
     assert!(matches!(gone, CallError::Silent(_)) && !gone.nothing_was_done(), "{gone:?}");
 }
 
@@ -377,16 +379,16 @@ async fn a_server_with_too_much_to_do_says_so_and_does_nothing() {
     let (caller, to) = (caller_without_repetitions().await, server.local_addr());
     let first = tokio::spawn({
         let caller = caller.clone();
-        async move { caller.call(to, &put(1, "first"), patience()).await }
+        async move { caller.call(to, &put(1, "first"), options()).await }
     });
     service.has_started(1).await;
     for request in [put(2, "second"), put(3, vec![0; 100_000])] {
-        let refused = caller.call(to, &request, patience()).await;
+        let refused = caller.call(to, &request, options()).await;
         assert!(matches!(refused, Err(CallError::Overloaded { repeated: false, .. })), "{refused:?}");
     }
     service.permits.add_permits(1);
     assert_eq!(answered_value(first.await.unwrap()), "first");
-    assert_eq!(answered_value(caller.call(to, &put(2, "second"), patience()).await), "second");
+    assert_eq!(answered_value(caller.call(to, &put(2, "second"), options()).await), "second");
     assert_eq!(service.executed(), [1, 2]);
 }
 
@@ -397,7 +399,7 @@ async fn a_caller_by_stream_says_which_answers_it_has_had() {
     let server = server(service.clone(), EndpointConfig::default()).await;
     let (caller, to) = (caller().await, server.local_addr());
     for number in 0..3 {
-        caller.call_by_stream(to, &put(number, "v"), patience()).await.unwrap();
+        caller.call_by_stream(to, &put(number, "v"), options()).await.unwrap();
     }
     let answers = server.level("answers").await;
     assert!(answers.peak <= 2, "{answers:?}");
@@ -412,12 +414,12 @@ async fn connections_that_are_kept_give_way_to_new_ones() {
     let mut callers = Vec::new();
     for number in 0..4 {
         let caller = caller().await;
-        let answer = caller.call_by_stream(to, &put(number, "v"), patience()).await;
+        let answer = caller.call_by_stream(to, &put(number, "v"), options()).await;
         assert!(answer.is_ok(), "caller {number}: {answer:?}");
         callers.push(caller);
     }
     for (number, caller) in (4..).zip(&callers) {
-        let answer = caller.call_by_stream(to, &put(number, "v"), patience()).await;
+        let answer = caller.call_by_stream(to, &put(number, "v"), options()).await;
         assert!(answer.is_ok(), "caller {number}, whose connection may have been closed: {answer:?}");
     }
     assert_eq!(service.executed(), Vec::from_iter(0..8));
@@ -448,11 +450,11 @@ async fn requests_expire_on_the_stream_lane_too() {
     let service = Counting::new(100);
     let server = server(service.clone(), EndpointConfig::default()).await;
     let (caller, to) = (caller().await, server.local_addr());
-    let patience = patience();
+    let options = options();
     // Its caller has not heard of the server's clock before.
-    caller.call(to, &long_fetch(), patience.clone()).await.unwrap();
+    caller.call(to, &long_fetch(), options.clone()).await.unwrap();
     let expiry = service.expiries.lock().unwrap().last().copied().unwrap();
-    assert!(expiry.is_some_and(|expiry| expiry <= patience.deadline), "{expiry:?}");
+    assert!(expiry.is_some_and(|expiry| expiry <= options.deadline), "{expiry:?}");
 
     let started = service.started.load(Ordering::SeqCst);
     for request in [long_fetch(), put(1, vec![0; 100_000])] {
@@ -488,11 +490,11 @@ async fn free_again(address: SocketAddr) -> Port {
 async fn a_restarted_server_is_asked_for_its_new_clock() {
     let before = server(Counting::new(100), EndpointConfig::default()).await;
     let (caller, to) = (caller().await, before.local_addr());
-    caller.call(to, &long_fetch(), patience()).await.unwrap();
+    caller.call(to, &long_fetch(), options()).await.unwrap();
     drop(before);
     let service = Counting::new(100);
     let _after = Hosted::start(free_again(to), EndpointConfig::default(), service.clone()).await;
-    let answer = caller.call(to, &long_fetch(), patience()).await;
+    let answer = caller.call(to, &long_fetch(), options()).await;
     assert!(matches!(answer, Ok(Answer::Replica(ReplicaAnswer::Same))), "{answer:?}");
     let expiries = service.expiries.lock().unwrap().clone();
     assert!(expiries.iter().all(Option::is_some), "{expiries:?}");
@@ -549,7 +551,7 @@ async fn a_refusal_on_a_second_connection_speaks_for_the_second_process_alone() 
     let asking = async {
         let mut maybe_done_before = Vec::new();
         for number in 0..2 {
-            let answered = caller.ask(to, &put(number, long.clone()), patience()).await.unwrap();
+            let answered = caller.ask(to, &put(number, long.clone()), options()).await.unwrap();
             assert_eq!(answered.answer, refused);
             maybe_done_before.push(answered.maybe_done_before);
         }
@@ -618,7 +620,7 @@ impl Raw {
 }
 
 #[tokio::test]
-async fn what_was_refused_as_too_much_is_not_begun_when_there_is_room_again() {
+async fn what_was_refused_as_too_much_is_not_begun_when_there_is_capacity_again() {
     let service = Counting::new(0);
     let server = server(service.clone(), EndpointConfig { requests_max: 1, ..Default::default() }).await;
     let mut raw = Raw::connected(&server, [9]).await;
@@ -658,11 +660,11 @@ async fn a_caller_with_too_many_calls_is_refused_one_more() {
     let caller = Endpoint::start(port, config, 1);
     let to = server.local_addr();
     let request = put(1, "v");
-    let mut first = Box::pin(caller.call(to, &request, patience()));
+    let mut first = Box::pin(caller.call(to, &request, options()));
     assert!(futures::poll!(&mut first).is_pending());
-    assert!(matches!(caller.call(to, &put(2, "v"), patience()).await, Err(CallError::Full)));
+    assert!(matches!(caller.call(to, &put(2, "v"), options()).await, Err(CallError::Full)));
     drop(first);
-    let soon = Patience::until(Instant::now() + Duration::from_millis(50));
+    let soon = CallOptions::until(Instant::now() + Duration::from_millis(50));
     let answer = caller.call(to, &put(3, "v"), soon).await;
     assert!(matches!(answer, Err(CallError::TimedOut | CallError::Absent(_))), "there is room again");
 }
@@ -678,7 +680,7 @@ async fn a_stranger_hears_nothing() {
     let to = server.local_addr();
     let config = EndpointConfig { keys: client.clone(), ..Default::default() };
     let caller = Endpoint::start(Port::for_calls(&[to]).unwrap(), config, rand::random());
-    caller.call(to, &scan(1), patience()).await.unwrap();
+    caller.call(to, &scan(1), options()).await.unwrap();
 
     let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let other_secret = Keys::client(Secrets::new([2; 32]).credential(Role::Write, "shop"));
@@ -700,7 +702,7 @@ async fn a_stranger_hears_nothing() {
     while received() < datagrams.len() as u64 - 1 {
         tokio::task::yield_now().await;
     }
-    caller.call(to, &scan(1), patience()).await.unwrap();
+    caller.call(to, &scan(1), options()).await.unwrap();
     assert!(stranger.try_recv(&mut [0; 2_048]).is_err(), "the stranger was answered");
     assert!(service.executed().is_empty());
     // The whole recording is answered, but with no more bytes than it has.
@@ -776,8 +778,8 @@ async fn what_a_caller_gave_up_is_not_begun_any_more() {
     let (caller, to) = (caller().await, to_caller.local_addr().unwrap());
     let call = |number, silence: Option<Duration>| {
         let caller = caller.clone();
-        let patience = Patience { silence, ..patience() };
-        tokio::spawn(async move { caller.call(to, &put(number, "v"), patience).await })
+        let options = CallOptions { silence, ..options() };
+        tokio::spawn(async move { caller.call(to, &put(number, "v"), options).await })
     };
     let (mut forth, mut back) = (vec![0; 2_048], vec![0; 2_048]);
 
@@ -827,7 +829,7 @@ async fn a_restarted_server_gets_requests_under_new_ids() {
     let (caller, to) = (caller().await, server.address());
     let ask = |sequence| {
         let caller = caller.clone();
-        tokio::spawn(async move { caller.ask(to, &put(sequence, "v"), patience()).await })
+        tokio::spawn(async move { caller.ask(to, &put(sequence, "v"), options()).await })
     };
     let answer = |value: &'static str| put_done(value).encode();
     let (call, (asked, from)) = (ask(1), server.hears().await);
@@ -854,7 +856,7 @@ async fn a_restarted_server_gets_requests_under_new_ids() {
 async fn a_request_that_a_restarted_server_refuses_may_go_to_another_one() {
     let mut server = Faked::start(1).await;
     let (caller, to) = (caller().await, server.address());
-    let call = tokio::spawn(async move { caller.call(to, &put(1, "v"), patience()).await });
+    let call = tokio::spawn(async move { caller.call(to, &put(1, "v"), options()).await });
     server.hears().await;
     server.restart(2);
     let (asked, from) = server.hears().await;
@@ -871,7 +873,7 @@ async fn a_request_that_may_have_been_passed_on_is_not_made_anew() {
     let mut server = Faked::start(1).await;
     let (caller, to) = (caller().await, server.address());
     let mut call = tokio::spawn(async move {
-        caller.call(to, &put(1, "v"), Patience { passed_on: true, ..patience() }).await
+        caller.call(to, &put(1, "v"), CallOptions { passed_on: true, ..options() }).await
     });
     server.hears().await;
     server.restart(2);
@@ -890,7 +892,7 @@ async fn an_answer_from_a_stranger_is_not_believed() {
     let (caller, to) = (caller().await, real.address());
     let call = tokio::spawn({
         let caller = caller.clone();
-        async move { caller.call(to, &put(1, "v"), patience()).await }
+        async move { caller.call(to, &put(1, "v"), options()).await }
     });
     let (asked, from) = real.hears().await;
     let answer = |value: &'static str| put_done(value).encode();
@@ -917,8 +919,8 @@ async fn junk_is_counted_and_the_service_goes_on() {
         stream.write_all(&vec![0xA5; len]).await.unwrap();
     }
     let caller = caller().await;
-    caller.call(server.local_addr(), &put(1, "v"), patience()).await.unwrap();
-    caller.call(server.local_addr(), &put(2, vec![0; 100_000]), patience()).await.unwrap();
+    caller.call(server.local_addr(), &put(1, "v"), options()).await.unwrap();
+    caller.call(server.local_addr(), &put(2, vec![0; 100_000]), options()).await.unwrap();
     assert_eq!(
         server.endpoint.counters().junk.load(Ordering::Relaxed),
         7,
@@ -956,7 +958,7 @@ async fn a_closed_endpoint_ends_its_calls_and_lets_go_of_its_port() {
     let caller = caller().await;
     let call = tokio::spawn({
         let caller = caller.clone();
-        async move { caller.call(to, &put(1, "v"), patience()).await }
+        async move { caller.call(to, &put(1, "v"), options()).await }
     });
     while server.endpoint.counters().greeted.load(Ordering::Relaxed) == 0 {
         tokio::task::yield_now().await;
@@ -969,17 +971,17 @@ async fn a_closed_endpoint_ends_its_calls_and_lets_go_of_its_port() {
 
 /// Keeps its requests until a test answers them.
 #[derive(Default)]
-struct Keeping(RefCell<Vec<(Request, Reply)>>);
+struct Keeping(RefCell<Vec<(Request, Responder)>>);
 
 impl Service for Keeping {
-    fn handle(self: &Rc<Self>, Arrived { request, .. }: Arrived, reply: Reply) {
+    fn handle(self: &Rc<Self>, Arrived { request, .. }: Arrived, reply: Responder) {
         self.0.borrow_mut().push((request, reply));
     }
 }
 
 impl Keeping {
     /// Waits for so many requests, and takes them.
-    async fn take(&self, requests: usize) -> Vec<(Request, Reply)> {
+    async fn take(&self, requests: usize) -> Vec<(Request, Responder)> {
         while self.0.borrow().len() < requests {
             tokio::task::yield_now().await;
         }
@@ -988,7 +990,7 @@ impl Keeping {
 }
 
 /// Answers a put with its value.
-fn answer_put((request, reply): (Request, Reply)) {
+fn answer_put((request, reply): (Request, Responder)) {
     let Request::Client(ClientRequest::Put(Put { body: PutBody::Value(value), .. })) = request else {
         panic!("{request:?}")
     };
@@ -999,8 +1001,8 @@ fn answer_put((request, reply): (Request, Reply)) {
 async fn keeping() -> Server<Port, Keeping> {
     let config = EndpointConfig::default();
     let server = Server::new(port().await, config, rand::random(), |_| Rc::default());
-    let turns = server.clone();
-    spawn_local(async move { turns.run().await });
+    let ticks = server.clone();
+    spawn_local(async move { ticks.run().await });
     server
 }
 
@@ -1010,7 +1012,7 @@ async fn a_service_may_answer_later_and_in_any_order() {
         let (server, caller) = (keeping().await, caller().await);
         let calls = ["first", "second", "third"].map(|value| {
             let (caller, to) = (caller.clone(), server.local_addr());
-            spawn_local(async move { answered_value(caller.call(to, &put(1, value), patience()).await) })
+            spawn_local(async move { answered_value(caller.call(to, &put(1, value), options()).await) })
         });
         let mut asked = server.service().take(3).await;
         asked.reverse();
@@ -1026,7 +1028,7 @@ async fn a_request_that_the_service_drops_is_handed_to_it_again() {
     let test = async {
         let (server, caller) = (keeping().await, caller().await);
         let to = server.local_addr();
-        let call = spawn_local(async move { caller.call(to, &put(1, "again"), patience()).await });
+        let call = spawn_local(async move { caller.call(to, &put(1, "again"), options()).await });
         drop(server.service().take(1).await);
         server.service().take(1).await.into_iter().for_each(answer_put);
         assert_eq!(answered_value(call.await.unwrap()), "again");
@@ -1041,7 +1043,7 @@ async fn a_server_that_stops_answers_the_requests_it_has_and_refuses_others() {
         let to = server.local_addr();
         let ask = |value: Bytes| {
             let caller = caller.clone();
-            spawn_local(async move { caller.call(to, &put(1, value), patience()).await })
+            spawn_local(async move { caller.call(to, &put(1, value), options()).await })
         };
         // One by datagram, and one by stream that is longer than the buffer of a socket.
         let begun = [Bytes::from("short"), Bytes::from(vec![b'x'; 8 << 20])];
@@ -1071,7 +1073,7 @@ async fn answers_after_the_port_is_closed_are_dropped() {
         let to = server.local_addr();
         for value in [vec![0; 10], vec![0; 100_000]] {
             let caller = caller.clone();
-            spawn_local(async move { caller.call(to, &put(1, value), patience()).await });
+            spawn_local(async move { caller.call(to, &put(1, value), options()).await });
         }
         let asked = server.service().take(2).await;
         server.close();
@@ -1110,11 +1112,11 @@ fn a_call_works_on_a_thread_without_a_runtime() {
         .block_on(async { (server(Counting::new(9), EndpointConfig::default()).await, caller().await) });
     for len in [10, 100_000] {
         let value = Bytes::from(vec![b'x'; len]);
-        let answer = block_on(caller.call(server.local_addr(), &put(1, value.clone()), patience()));
+        let answer = block_on(caller.call(server.local_addr(), &put(1, value.clone()), options()));
         assert!(answered_value(answer) == value, "{len} bytes");
     }
     let nobody = runtime.block_on(port()).local_addr();
-    let soon = Patience::until(Instant::now() + Duration::from_millis(50));
+    let soon = CallOptions::until(Instant::now() + Duration::from_millis(50));
     let answer = block_on(caller.call(nobody, &put(1, "v"), soon));
     assert!(matches!(answer, Err(CallError::Absent(_))), "{answer:?}");
 }
@@ -1128,12 +1130,12 @@ fn calls_end_with_the_runtime_that_made_their_endpoint() {
     let to = server.local_addr();
     let calls = [10, 100_000].map(|len| {
         let caller = caller.clone();
-        thread::spawn(move || block_on(caller.call(to, &put(1, vec![0; len]), patience())))
+        thread::spawn(move || block_on(caller.call(to, &put(1, vec![0; len]), options())))
     });
     runtime.block_on(service.has_started(2));
     drop(runtime);
     let answers = calls.map(|call| call.join().unwrap());
-    let after = block_on(caller.call(to, &put(2, "v"), patience()));
+    let after = block_on(caller.call(to, &put(2, "v"), options()));
     for answer in answers.into_iter().chain([after]) {
         assert!(matches!(answer, Err(CallError::Closed)), "{answer:?}");
     }
@@ -1177,7 +1179,7 @@ async fn datagrams_that_the_socket_refuses_are_counted_and_repeated_later() {
     let to = server.local_addr();
     let socket = Sending { port: Port::for_calls(&[to]).unwrap(), sent: Arc::default(), refused: 2 };
     let caller = Endpoint::start(socket, EndpointConfig::default(), 1);
-    assert_eq!(answered_value(caller.call(to, &put(1, "v"), patience()).await), "v");
+    assert_eq!(answered_value(caller.call(to, &put(1, "v"), options()).await), "v");
     assert_eq!(caller.counters().unsent.load(Ordering::Relaxed), 2);
 }
 
@@ -1187,12 +1189,12 @@ async fn messages_ready_at_one_moment_share_datagrams() {
     let (sent, to) = (Arc::new(AtomicUsize::new(0)), server.local_addr());
     let socket = Sending { port: Port::for_calls(&[to]).unwrap(), sent: sent.clone(), refused: 0 };
     let caller = Endpoint::start(socket, without_repetitions(), 1);
-    caller.call(to, &put(0, "v"), patience()).await.unwrap();
+    caller.call(to, &put(0, "v"), options()).await.unwrap();
     let before = sent.load(Ordering::SeqCst);
     let calls: FuturesUnordered<_> = (1..=100)
         .map(|i| {
             let caller = &caller;
-            async move { caller.call(to, &put(i, "v"), patience()).await }
+            async move { caller.call(to, &put(i, "v"), options()).await }
         })
         .collect();
     assert!(calls.collect::<Vec<_>>().await.iter().all(Result::is_ok));
@@ -1227,7 +1229,7 @@ impl Socket for Flooded {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_ends_though_time_stands_still() {
+async fn a_tick_ends_though_time_stands_still() {
     let caller = Endpoint::start(Flooded(([127, 0, 0, 1], 1).into()), EndpointConfig::default(), 1);
     let received = || caller.counters().received.load(Ordering::Relaxed);
     while received() == 0 {
@@ -1242,7 +1244,7 @@ async fn a_turn_ends_though_time_stands_still() {
 async fn a_call_times_out_though_datagrams_never_stop_coming() {
     let to = "127.0.0.1:1".parse().unwrap();
     let caller = Endpoint::start(Flooded(to), EndpointConfig::default(), 1);
-    let soon = Patience::until(Instant::now() + Duration::from_millis(50));
+    let soon = CallOptions::until(Instant::now() + Duration::from_millis(50));
     let answer = timeout(PATIENCE, caller.call(to, &put(1, "v"), soon)).await.unwrap();
     assert!(matches!(answer, Err(CallError::Absent(_))), "{answer:?}");
 }
@@ -1253,11 +1255,11 @@ async fn a_long_request_is_not_sent_to_a_server_that_is_gone() {
     let to = server.local_addr();
     let long = vec![0; 100_000];
     let [used, fresh] = [caller().await, caller().await];
-    used.call(to, &put(1, long.clone()), patience()).await.unwrap();
+    used.call(to, &put(1, long.clone()), options()).await.unwrap();
     server.endpoint.abort();
     for caller in [used, fresh] {
-        let patience = Patience { silence: Some(Duration::from_millis(100)), ..patience() };
-        let error = caller.call(to, &put(2, long.clone()), patience).await.unwrap_err();
+        let options = CallOptions { silence: Some(Duration::from_millis(100)), ..options() };
+        let error = caller.call(to, &put(2, long.clone()), options).await.unwrap_err();
         assert!(matches!(error, CallError::Absent(_)) && error.nothing_was_done(), "{error}");
     }
 }
@@ -1276,9 +1278,10 @@ async fn frozen_after(
             break (udp, listener);
         }
     };
-    let patience = Patience { silence: Some(FAILOVER_SILENCE), ..Patience::until(Instant::now() + deadline) };
+    let options =
+        CallOptions { silence: Some(FAILOVER_SILENCE), ..CallOptions::until(Instant::now() + deadline) };
     let call = caller().await;
-    let call = call.ask(udp.address(), request, patience).with_failover(true);
+    let call = call.ask(udp.address(), request, options).with_failover(true);
     let server = async {
         let (message, from) = udp.hears().await;
         udp.says(from, notice, message.id, &[]).await;
@@ -1312,8 +1315,8 @@ async fn a_call_with_failover_leaves_a_frozen_server_unless_it_may_begin_a_put()
 async fn a_call_with_failover_waits_for_a_slow_server_on_a_stream() {
     let service = Counting::new(0);
     let server = server(service.clone(), EndpointConfig::default()).await;
-    let (caller, patience) = (caller().await, Patience { silence: Some(FAILOVER_SILENCE), ..patience() });
-    let mut call = caller.ask(server.local_addr(), &long_fetch(), patience).with_failover(true);
+    let (caller, options) = (caller().await, CallOptions { silence: Some(FAILOVER_SILENCE), ..options() });
+    let mut call = caller.ask(server.local_addr(), &long_fetch(), options).with_failover(true);
     assert!(timeout(2 * FAILOVER_SILENCE, &mut call).await.is_err(), "it has given up");
     service.permits.add_permits(1);
     call.await.unwrap();
@@ -1325,7 +1328,7 @@ async fn a_call_with_failover_waits_for_a_slow_server_on_a_stream() {
 async fn a_server_that_answers_by_datagram_only_is_named_with_its_port() {
     let (listener, to) = listener().await;
     drop(listener);
-    let error = caller().await.call(to, &put(1, vec![0; 100_000]), patience()).await.unwrap_err();
+    let error = caller().await.call(to, &put(1, vec![0; 100_000]), options()).await.unwrap_err();
     assert!(error.nothing_was_done() && !error.may_begin_later());
     let expected = format!("answers by UDP but not by TCP port {}: is a firewall in between?", to.port());
     assert_eq!(error.to_string(), expected);
@@ -1347,7 +1350,7 @@ async fn a_request_sent_on_a_connection_that_broke_may_have_been_executed() {
                 }
             }
         });
-        let error = caller().await.call(to, &put(3, long.clone()), patience()).await.unwrap_err();
+        let error = caller().await.call(to, &put(3, long.clone()), options()).await.unwrap_err();
         closing.abort();
         assert!(!error.nothing_was_done(), "{error}");
         assert!(error.to_string().starts_with("closed the connection"), "{error}");
@@ -1359,14 +1362,14 @@ async fn a_request_sent_on_a_connection_that_broke_may_have_been_executed() {
 async fn a_caller_tells_that_a_server_is_busy_and_repeats_its_requests_later() {
     let mut server = Faked::start(1).await;
     let (caller, to, request) = (caller().await, server.address(), put(1, "v"));
-    let call = tokio::spawn(caller.ask(to, &request, patience()));
+    let call = tokio::spawn(caller.ask(to, &request, options()));
     let (first, from) = server.hears().await;
     let ((kind, body), start) = (put_done("v").encode(), Instant::now());
     server.says(from, Kind::Busy, first.id, &[]).await;
     server.says(from, kind, first.id, &body).await;
     assert!(call.await.unwrap().unwrap().is_busy);
 
-    tokio::spawn(caller.ask(to, &request, patience()));
+    tokio::spawn(caller.ask(to, &request, options()));
     for _ in 0..2 {
         while server.hears().await.0.id == first.id {}
     }
@@ -1379,13 +1382,13 @@ async fn long_requests_share_a_few_connections_and_those_of_servers_do_not_wait_
     let server = server(service.clone(), EndpointConfig::default()).await;
     let (caller, to) = (caller().await, server.local_addr());
     let long_put = |number| put(number, vec![b'v'; 5_000]);
-    let ask = |request| tokio::spawn(caller.ask(to, &request, patience()));
+    let ask = |request| tokio::spawn(caller.ask(to, &request, options()));
     let mut calls: Vec<_> = (0..100).map(long_put).map(ask).collect();
     service.has_started(8).await;
     calls.push(ask(long_fetch()));
     timeout(PATIENCE, service.has_started(9)).await.unwrap();
 
-    let soon = Patience::until(Instant::now() + Duration::from_secs(1));
+    let soon = CallOptions::until(Instant::now() + Duration::from_secs(1));
     assert!(caller.call(to, &long_put(100), soon).await.is_err());
     service.permits.add_permits(100);
     let answers = futures::future::try_join_all(calls).await.unwrap();
@@ -1395,11 +1398,11 @@ async fn long_requests_share_a_few_connections_and_those_of_servers_do_not_wait_
 }
 
 #[tokio::test]
-async fn a_put_whose_long_answer_finds_no_room_is_not_said_to_have_no_effect() {
+async fn a_put_whose_long_answer_finds_no_capacity_is_not_said_to_have_no_effect() {
     let service = Counting::new(0);
     let config = EndpointConfig { datagram_len_max: 600, stream_bytes_max: 8, ..Default::default() };
     let (server, caller) = (server(service.clone(), config).await, caller_without_repetitions().await);
-    let ask = |request| tokio::spawn(caller.ask(server.local_addr(), &request, patience()));
+    let ask = |request| tokio::spawn(caller.ask(server.local_addr(), &request, options()));
     let short = ask(put(1, vec![b'v'; 900]));
     service.has_started(1).await;
     server.with(|_| async {}).await;

@@ -15,8 +15,8 @@ use std::fmt;
 use std::hash::Hasher;
 
 use bytes::Bytes;
+use dkvs_core::causal::version::VersionVector;
 use dkvs_core::limits::VERSION_VECTOR_LEN_MAX;
-use dkvs_core::version::VersionVector;
 use siphasher::sip::SipHasher24;
 
 use crate::read::Reader;

@@ -1,7 +1,7 @@
 //! Limits of the wire.
 
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
-use dkvs_core::servers::SERVERS_MAX;
+use dkvs_core::ring::servers::SERVERS_MAX;
 
 /// Longest datagram by default, in bytes. With its headers it fits an MTU of 1,280, the minimum of IPv6, so
 /// no path has to fragment it.

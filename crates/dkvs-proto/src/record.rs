@@ -15,10 +15,10 @@
 //! Integers are big-endian. There is exactly one encoding of a record: a decoder refuses any other order.
 
 use bytes::Bytes;
-use dkvs_core::hlc::Hlc;
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-use dkvs_core::record::{Body, OpId, Record, Sibling, Write};
-use dkvs_core::version::{Actor, Dot, VersionVector};
 use smallvec::SmallVec;
 
 use crate::read::Reader;

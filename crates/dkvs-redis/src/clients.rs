@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_net::{Credential, Keys};
+use dkvs_auth::{Credential, Keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

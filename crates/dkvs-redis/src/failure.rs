@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use dkvs::{Error, QuorumKind, QuorumReport};
-use dkvs_net::metrics::Outcome;
+use dkvs_metrics::Outcome;
 
 use crate::protocol::Reply;
 

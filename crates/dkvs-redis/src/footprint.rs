@@ -18,7 +18,7 @@ pub(crate) struct Footprint {
     access: Access,
     /// Hashes of the keys. A collision only makes a command wait.
     keys: SmallVec<[u64; 2]>,
-    /// The [generation](crate::gathered::Reads::generation) in which it begins. `None` for a command that takes
+    /// The [generation](crate::coalesce::Reads::generation) in which it begins. `None` for a command that takes
     /// several keys, because it reads them later.
     generation: Option<u64>,
 }

@@ -18,12 +18,12 @@ mod backpressure;
 mod budget;
 mod buffers;
 mod clients;
+mod coalesce;
 mod commands;
 mod connection;
-mod door;
 mod failure;
 mod footprint;
-mod gathered;
+mod front_end;
 mod glob;
 mod metrics;
 pub mod protocol;
@@ -33,7 +33,7 @@ mod spec;
 mod store;
 mod time;
 
-pub use door::Config;
+pub use front_end::Config;
 pub use metrics::Metrics;
 
 use std::io::{self, ErrorKind, Write};
@@ -49,11 +49,11 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::budget::Budget;
-use crate::door::Door;
+use crate::front_end::FrontEnd;
 use crate::session::Session;
 use crate::store::Cluster;
 
-/// Time between two looks at all connections. [`Door::tick`] also counts the commands of a second.
+/// Time between two looks at all connections. [`FrontEnd::tick`] also counts the commands of a second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause after a connection could not be accepted, for example because the process has too many open files.
@@ -76,14 +76,14 @@ pub async fn serve<S: Socket>(
     stop: CancellationToken,
 ) {
     let budget = Budget::new(config.reply_bytes_max, config.metrics.clone());
-    let door = Arc::new(Door::new(Arc::new(Cluster::new(client, budget.clone())), budget, config));
+    let front_end = Arc::new(FrontEnd::new(Arc::new(Cluster::new(client, budget.clone())), budget, config));
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
-    let mut key_changes = door.config.credentials.changes();
+    let mut key_changes = front_end.config.credentials.changes();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, address)) => match open(&door, &stream, address) {
+                Ok((stream, address)) => match open(&front_end, &stream, address) {
                     Ok(Some(session)) => {
                         connections.spawn(connection::serve(stream, session, stop.clone()));
                     }
@@ -98,8 +98,8 @@ pub async fn serve<S: Socket>(
                 }
             },
             Some(_) = connections.join_next() => {}
-            _ = tick.tick() => door.tick(),
-            () = key_changes.next() => door.clients.close_refused(&door.config.credentials),
+            _ = tick.tick() => front_end.tick(),
+            () = key_changes.next() => front_end.clients.close_refused(&front_end.config.credentials),
             () = stop.cancelled() => break,
         }
     }
@@ -109,11 +109,11 @@ pub async fn serve<S: Socket>(
 }
 
 /// Adds a connection. There is no session if there are too many.
-fn open(door: &Arc<Door>, stream: &TcpStream, address: SocketAddr) -> io::Result<Option<Session>> {
+fn open(front_end: &Arc<FrontEnd>, stream: &TcpStream, address: SocketAddr) -> io::Result<Option<Session>> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE)?;
-    let client = door.clients.add(address, stream.local_addr()?, door.config.connections_max);
-    Ok(client.map(|client| Session::new(client, door.clone())))
+    let client = front_end.clients.add(address, stream.local_addr()?, front_end.config.connections_max);
+    Ok(client.map(|client| Session::new(client, front_end.clone())))
 }
 
 /// Tells the client why, and closes the connection before the next one is accepted: it counts against no limit.

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs::Operation;
-use dkvs_net::metrics::{Metric, Outcome, Requests, Source, Value, to_f64};
-use dkvs_net::{Gauge, Held};
+use dkvs_metrics::{Gauge, Held};
+use dkvs_metrics::{Metric, Outcome, Requests, Source, Value, to_f64};
 
 /// The name of this door in labels.
-const DOOR: &str = "redis";
+const FRONT_END: &str = "redis";
 
 /// Counts the connections, and the commands that read or write keys. Other threads may read the numbers at any
 /// time.
@@ -25,7 +25,7 @@ impl Default for Metrics {
         let operations = &[Operation::Get, Operation::Put, Operation::Delete, Operation::List];
         // The door itself limits its connections and its memory.
         Self {
-            requests: Requests::new(DOOR, operations),
+            requests: Requests::new(FRONT_END, operations),
             connections: Gauge::new(usize::MAX),
             reply_bytes: Gauge::new(usize::MAX),
             evicted: AtomicU64::new(0),
@@ -59,7 +59,7 @@ impl Source for Metrics {
         let connections = Value::Gauge(to_f64(self.connections.level("connections").now));
         let connections = Metric::new("connections", "Open connections of clients.", connections);
         let mut metrics = self.requests.metrics();
-        metrics.push(connections.label("door", DOOR));
+        metrics.push(connections.label("door", FRONT_END));
         let reply_bytes = Value::Gauge(to_f64(self.reply_bytes.level("replies").now));
         metrics.push(Metric::new(
             "redis_reply_bytes",

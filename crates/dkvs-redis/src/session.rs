@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use dkvs::{Context, Got, Version as Found};
-use dkvs_net::Role;
+use dkvs_auth::Role;
 use futures::future::{BoxFuture, Either};
 
 use crate::clients::Client;
-use crate::door::Door;
+use crate::coalesce::{Edit, Fetched, Updated};
 use crate::failure::Failure;
-use crate::gathered::{Edit, Fetched, Updated};
+use crate::front_end::FrontEnd;
 use crate::protocol::Version;
 use crate::store::{Change, Numbers};
 
@@ -43,7 +43,7 @@ pub(crate) enum Replies {
 /// Reads and writes keys for one connection.
 #[derive(Clone)]
 pub(crate) struct Keys {
-    pub(crate) door: Arc<Door>,
+    pub(crate) front_end: Arc<FrontEnd>,
     pub(crate) numbers: Numbers,
     pub(crate) unsettled: Arc<Unsettled>,
     /// Whether `EXEC` runs the commands. There `WAIT` does not wait.
@@ -63,21 +63,22 @@ pub(crate) struct Writes {
 }
 
 impl Session {
-    pub(crate) fn new(client: Arc<Client>, door: Arc<Door>) -> Self {
-        let keys = Keys { door, numbers: Numbers::default(), unsettled: Arc::default(), is_batch: false };
+    pub(crate) fn new(client: Arc<Client>, front_end: Arc<FrontEnd>) -> Self {
+        let keys =
+            Keys { front_end, numbers: Numbers::default(), unsettled: Arc::default(), is_batch: false };
         Self { client, version: Version::Two, keys, replies: Replies::On, role: None, is_ending: false }
     }
 
     /// Whether the client has to show a credential first.
     pub(crate) fn is_strangers(&self) -> bool {
-        self.role.is_none() && !self.keys.door.config.credentials.is_open()
+        self.role.is_none() && !self.keys.front_end.config.credentials.is_open()
     }
 }
 
 impl Keys {
     /// Reads a key. The read is under way when this returns.
     pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
-        self.door.reads.get(key, self.numbers)
+        self.front_end.reads.get(key, self.numbers)
     }
 
     /// Writes a key, and returns a context that covers the write. Without a context in the change, the write is
@@ -86,11 +87,11 @@ impl Keys {
         let key = change.key.clone();
         // A value that is too long must get its error, even if a later write would replace it.
         let is_valid =
-            change.value.as_ref().is_none_or(|value| value.len() <= self.door.store.value_len_max());
+            change.value.as_ref().is_none_or(|value| value.len() <= self.front_end.store.value_len_max());
         let putting = if change.context.is_none() && is_valid {
-            Either::Left(self.door.writes.put(change, self.numbers))
+            Either::Left(self.front_end.writes.put(change, self.numbers))
         } else {
-            let putting = self.door.store.put(change, self.numbers);
+            let putting = self.front_end.store.put(change, self.numbers);
             Either::Right(async { Ok(Arc::new(putting.await?)) })
         };
         let unsettled = self.unsettled.clone();
@@ -108,7 +109,7 @@ impl Keys {
         key: Bytes,
         edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
     ) -> BoxFuture<'static, Result<Arc<Updated>, Failure>> {
-        let updating = self.door.writes.update(key.clone(), self.numbers, Box::new(edit));
+        let updating = self.front_end.writes.update(key.clone(), self.numbers, Box::new(edit));
         let unsettled = self.unsettled.clone();
         Box::pin(async move {
             let updated = updating.await?;

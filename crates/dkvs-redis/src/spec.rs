@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use dkvs::Operation;
-use dkvs_net::Role;
+use dkvs_auth::Role;
 use futures::future::BoxFuture;
 
-use crate::door::Door;
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 use crate::protocol::Reply;
 use crate::session::{Keys, Session};
 
@@ -44,7 +44,7 @@ pub(crate) enum Run {
     /// Reads or writes keys.
     Keys(Access, fn(&Keys, &[Bytes]) -> Result<Running, Failure>),
     /// Needs no keys.
-    Session(fn(&mut Session, &Door, &[Bytes]) -> Answer),
+    Session(fn(&mut Session, &FrontEnd, &[Bytes]) -> Answer),
     /// Describes commands.
     Commands(fn(&'static [Spec], &[Bytes]) -> Answer),
     Multi,

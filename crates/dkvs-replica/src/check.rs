@@ -7,14 +7,15 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dkvs_core::position::Partition;
+use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::entry::Stored;
 use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::pages::{self, Damaged, or_damaged};
 use crate::disk::{key_at, place_of};
-use crate::replica::ledgers::{damage, identity};
+use crate::replica::corruption;
+use crate::replica::metadata::identity;
 
 /// Entries read in one go.
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
@@ -280,7 +281,7 @@ fn check_entry(place: &Bytes, bytes: &Bytes, summary: &mut Summary, found: &mut 
 fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Result<(), StoreError> {
     read_all(contents, Keyspace::Meta, |read| match read {
         Read::Entry(place, _) => {
-            let Some(place) = damage::place_on_list(&place) else { return };
+            let Some(place) = corruption::place_on_list(&place) else { return };
             let key = key_at(&place).unwrap_or_default();
             if contents.get(Keyspace::Records, &place_of(&key)).is_ok_and(|entry| entry.is_none()) {
                 let reason = "it was found damaged, and its entry is gone".into();
@@ -319,17 +320,17 @@ fn partition_of(place: &Bytes) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::entry::Entry;
-    use dkvs_core::hash_tree::EntryHash;
-    use dkvs_core::record::Record;
-    use dkvs_core::servers::ServerName;
+    use dkvs_core::causal::entry::Entry;
+    use dkvs_core::causal::record::Record;
+    use dkvs_core::merkle::EntryHash;
+    use dkvs_core::ring::servers::ServerName;
     use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, MemoryStore, Start, Store};
     use rand::SeedableRng;
     use rand::rngs::StdRng;
 
     use super::*;
     use crate::disk::hint::{self, Hint, Target};
-    use crate::replica::ledgers::identity::Identity;
+    use crate::replica::metadata::identity::Identity;
 
     async fn put(store: &MemoryStore, keyspace: Keyspace, place: Bytes, bytes: Vec<u8>) {
         let mut batch = Batch::new();

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dkvs_core::hlc::{Hlc, HybridClock, WallMs};
-use dkvs_core::record::Record;
-use dkvs_net::{Gauge, Level};
+use dkvs_core::causal::hlc::{Hlc, HybridClock, WallMs};
+use dkvs_core::causal::record::Record;
+use dkvs_metrics::{Gauge, Level};
 
 /// Where wall time comes from: milliseconds since 1970.
 pub type WallClock = Arc<dyn Fn() -> WallMs + Send + Sync>;
@@ -100,8 +100,8 @@ impl Clock {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use dkvs_core::record::{Body, OpId, Write};
-    use dkvs_core::version::{Actor, Dot, VersionVector};
+    use dkvs_core::causal::record::{Body, OpId, Write};
+    use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dkvs_net::metrics::{DURATION_BOUNDS_US, Histogram, Metric, US, Value};
+use dkvs_metrics::{DURATION_BOUNDS_US, Histogram, Metric, US, Value};
 use tokio::time::Instant;
 
 /// The buckets for the number of changed records in a commit.

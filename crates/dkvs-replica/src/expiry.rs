@@ -10,7 +10,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::future::try_join_all;
 use tokio::time::sleep;

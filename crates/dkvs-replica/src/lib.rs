@@ -19,34 +19,32 @@
 //!
 //! This crate never speaks to another server. It keeps records for other servers, but does not deliver them.
 
+mod replica;
+
 mod disk;
 
-pub mod check;
+pub mod anti_entropy;
 
-pub mod compared;
-
-pub mod expiry;
-
-pub mod migration;
-
-pub mod pace;
-
-pub mod read_tree;
+pub mod merkle_rebuild;
 
 pub mod scrub;
 
-pub mod shown;
+pub mod expiry;
 
-pub mod tidy;
+pub mod membership;
 
-pub mod views;
+pub mod cleanup;
+
+pub mod client_view;
+
+pub mod throttle;
+
+pub mod check;
+
+pub mod migration;
 
 mod clock;
-
 mod commit_times;
-
-mod replica;
-
 mod siblings;
 
 pub use clock::{Clock, WallClock};
@@ -54,10 +52,10 @@ pub use commit_times::CommitTimes;
 pub use disk::entry::{Stored, StoredRecord, decode_entry};
 pub use disk::hint::{Hint, Kept, Target, decode_kept};
 pub use disk::{key_at, partition_at, place_of, start_of};
-pub use replica::changes::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, Terms};
-pub use replica::ledgers::hints::Tally;
-pub use replica::ledgers::in_use::{InUse, UnderWay};
-pub use replica::ledgers::totals::Totals;
-pub use replica::many::{HashPage, KeyPage, RECORDS_MAX};
+pub use replica::batch_read::{HashPage, KeyPage, RECORDS_MAX};
+pub use replica::hints::Tally;
+pub use replica::metadata::in_use::{InUse, UnderWay};
+pub use replica::metadata::totals::Totals;
+pub use replica::write::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, Terms};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;

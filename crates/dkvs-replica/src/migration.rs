@@ -10,8 +10,8 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::entry::Entry;
-use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::causal::entry::Entry;
+use dkvs_core::merkle::EntryHash;
 use dkvs_storage::{Batch, Durability, Keyspace, LegacyLayout, LegacyStore, Start, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -20,9 +20,10 @@ use tokio::time::Instant;
 use crate::disk::entry::Stored;
 use crate::disk::hint::Hint;
 use crate::disk::{expiry, key_at, legacy};
-use crate::replica::ledgers::identity::Identity;
-use crate::replica::ledgers::totals::Totals;
-use crate::replica::ledgers::{damage, hash_tree};
+use crate::replica::corruption;
+use crate::replica::merkle;
+use crate::replica::metadata::identity::Identity;
+use crate::replica::metadata::totals::Totals;
 
 const BATCH_LEN: usize = 1 << 20;
 
@@ -62,7 +63,7 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
     }
     if old.first.is_some() {
         // Neither knows the records of the first layout.
-        copy.batch.delete(Keyspace::Meta, Bytes::from_static(hash_tree::KEY));
+        copy.batch.delete(Keyspace::Meta, Bytes::from_static(merkle::KEY));
         Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
     }
 
@@ -135,7 +136,7 @@ fn stage_record(batch: &mut Batch, Pair { place, first, second }: Pair, odd: Ent
     }
     if stored.is_incomplete() {
         // The server repairs it from the other owners.
-        batch.put(Keyspace::Meta, damage::list_place(&place), first.or(second).unwrap_or_default());
+        batch.put(Keyspace::Meta, corruption::list_place(&place), first.or(second).unwrap_or_default());
     }
     if stored.is_deleted() {
         batch.put(Keyspace::Tombstones, place.clone(), Bytes::new());

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::sleep;
 
@@ -24,8 +24,8 @@ use crate::clock::Clock;
 use crate::disk::entry::Stored;
 use crate::disk::pages::{self, Damaged, beyond, or_damaged};
 use crate::disk::{key_at, partition_at};
-use crate::pace::Pace;
 use crate::replica::Replica;
+use crate::throttle::Pace;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use dkvs::{Client, ClientConfig, Context, Error, ServerName, StandIn};
-use dkvs_core::record::OpId;
-use dkvs_core::version::VersionVector;
+use dkvs_core::causal::record::OpId;
+use dkvs_core::causal::version::VersionVector;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
 
@@ -47,8 +47,8 @@ pub(crate) struct Recorded {
 impl Recorded {
     /// Starts a client on this machine, the first or a later one.
     pub(crate) async fn start(shared: Arc<Shared>, host: Host, number: u64) -> Result<Arc<Self>, Error> {
-        let (weather, trace) = (shared.weather.clone(), shared.trace.clone());
-        let socket = SimSocket::for_calls(shared.ips[host], weather, trace).await?;
+        let (network_faults, trace) = (shared.network_faults.clone(), shared.trace.clone());
+        let socket = SimSocket::for_calls(shared.ips[host], network_faults, trace).await?;
         let config = ClientConfig {
             timeout: shared.plan.timeout,
             silence_max: shared.plan.silence_max(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_replica::WallClock;
 
 use crate::history::{ClockState, Micros};

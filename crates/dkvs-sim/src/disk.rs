@@ -24,17 +24,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_replica::{Kept, StoredRecord};
 use dkvs_storage::{Batch, Keyspace, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::history::{DiskCensus, Micros};
+use crate::network_faults::flip;
 use crate::plan::{DISK_FREE_BYTES_MIN, KEY_PREFIX};
 use crate::recorder::Recorder;
 use crate::trace::{Trace, micros, now};
-use crate::weather::flip;
 
 type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::host::Host;
-use crate::weather::Conditions;
+use crate::network_faults::Conditions;
 
 /// A fault of any kind.
 #[derive(Clone, Debug)]

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkvs_core::hlc::WallMs;
-use dkvs_core::record::{OpId, Record};
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::{Dot, VersionVector};
-use dkvs_net::Level;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::{OpId, Record};
+use dkvs_core::causal::version::{Dot, VersionVector};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Level;
 use dkvs_replica::Target;
 
 /// Simulated time since the run began, in microseconds.

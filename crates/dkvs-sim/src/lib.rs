@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Reading order: [`run`] (one seed, start to end), [`plan`], [`workload`] and [`client`](crate) (the
-//! requests), `mad`, [`faults`], [`nemesis`] and [`world`] (the faults), [`socket`], [`weather`], [`disk`]
+//! requests), `byzantine`, [`faults`], [`nemesis`] and [`world`] (the faults), [`socket`], [`network_faults`], [`disk`]
 //! and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. docs/testing.md
 //! explains the use.
 //!
@@ -31,7 +31,7 @@ mod client;
 
 mod server;
 
-mod mad;
+mod byzantine;
 
 mod operator;
 
@@ -45,7 +45,7 @@ pub mod world;
 
 pub mod socket;
 
-pub mod weather;
+pub mod network_faults;
 
 pub mod disk;
 

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use dkvs::Error;
 use dkvs::cluster::MemberState;
+use dkvs_core::membership::view::{DiskId, Layout, View};
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerEntry, ServerList, ServerName, ServersError};
-use dkvs_core::view::{DiskId, Layout, View};
+use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, ServersError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;

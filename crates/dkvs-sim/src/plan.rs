@@ -200,7 +200,7 @@ pub struct Plan {
     /// Whether disks may be damaged. Then every write needs at least two acknowledgements.
     pub damage: bool,
     /// Whether one host looks like a valid peer and sends nonsense.
-    pub mad: bool,
+    pub byzantine: bool,
     /// Whether some requests and answers arrive late. Then clients prefer puts without a context: if such a
     /// put takes effect twice, it replaces values that must stay.
     pub late: bool,
@@ -305,7 +305,7 @@ impl Plan {
             latency: (latency_min, latency_max),
             tick,
             damage,
-            mad: seed::random(seed, "has mad peer", 0).random_bool(0.25),
+            byzantine: seed::random(seed, "has mad peer", 0).random_bool(0.25),
             late: seed::random(seed, "has late messages", 0).random_bool(0.4),
             is_crowded: false,
             is_flushed_late: false,
@@ -358,7 +358,7 @@ impl Plan {
     /// lost at once. There are always enough servers for each request.
     fn let_servers_change(&mut self, random: &mut StdRng) {
         self.servers = self.servers.max(COPIES + 1);
-        (self.damage, self.mad, self.is_flushed_late) = (false, false, false);
+        (self.damage, self.byzantine, self.is_flushed_late) = (false, false, false);
         self.given.clear();
         // A request that meets a change learns the new servers first, and then asks the owners of two layouts.
         self.timeout = self.timeout.max(self.latency.1 * 30);

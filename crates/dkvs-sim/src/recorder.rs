@@ -3,9 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dkvs_core::record::{OpId, Record};
-use dkvs_core::servers::ServerIndex;
-use dkvs_net::Level;
+use dkvs_core::causal::record::{OpId, Record};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Level;
 
 use crate::history::{Counted, Damage, History, Life, Micros, Operation, Outcome, Reaped, Stored, ValueId};
 use crate::plan::KEY_PREFIX;

@@ -16,10 +16,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, SystemTime};
 
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
 use dkvs_replica::Target;
 use dkvs_storage::Durability;
 use tokio::sync::Notify;
@@ -31,13 +31,13 @@ use crate::history::{Action, History, Outcome, Violation};
 use crate::host::PORT;
 use crate::invariants;
 use crate::nemesis::{self, Nemesis};
+use crate::network_faults::NetworkFaults;
 use crate::plan::{BACKGROUND_BYTES_PLENTY, COPIES, HINT_BYTES_PLENTY, NODES, Plan, Scarcity, Wishes};
 use crate::recorder::Recorder;
 use crate::seed;
 use crate::shared::{ServerParts, Shared};
 use crate::swaps::Swaps;
 use crate::trace::{Trace, micros};
-use crate::weather::Weather;
 use crate::world::World;
 use crate::{server, workload};
 
@@ -471,7 +471,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
     let shared = Shared {
         servers: (0..servers).map(part).collect(),
         renewals: ips.iter().map(|_| AtomicU64::default()).collect(),
-        weather: Arc::new(Weather::new(seed::random(plan.seed, "weather", 0))),
+        network_faults: Arc::new(NetworkFaults::new(seed::random(plan.seed, "weather", 0))),
         ring,
         known: Mutex::new(first.clone()),
         first,

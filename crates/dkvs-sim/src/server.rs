@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_cluster::{Server, ServerConfig};
+use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerIndex, ServerList, ServersError};
-use dkvs_core::version::{Actor, Dot};
+use dkvs_core::ring::servers::{ServerIndex, ServerList, ServersError};
 use tokio::time::{sleep, timeout};
 
 use crate::client::value;
@@ -112,7 +112,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             config.background_bytes_max = scarcity.background_bytes_max;
         }
         let ip = shared.ips[me.as_usize()];
-        let socket = SimSocket::listen(ip, PORT, shared.weather.clone(), shared.trace.clone()).await?;
+        let socket = SimSocket::listen(ip, PORT, shared.network_faults.clone(), shared.trace.clone()).await?;
         let (store, start) = SimStore::open(&parts.disk);
         shared.trace.note(now(), format_args!("server {me} starts: {start:?}"));
         let server = match Server::start(socket, store, start, given(&shared, me), config).await {

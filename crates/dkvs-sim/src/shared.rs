@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerEntry, ServerIndex};
-use dkvs_core::view::View;
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex};
 use tokio::sync::Notify;
 
 use crate::clock::SkewedClock;
 use crate::disk::Disk;
 use crate::host::Host;
+use crate::network_faults::NetworkFaults;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::trace::Trace;
-use crate::weather::Weather;
 
 /// The parts of a server that outlive its process.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub struct Shared {
     /// The address of each machine.
     pub ips: Vec<IpAddr>,
     /// The network's conditions.
-    pub weather: Arc<Weather>,
+    pub network_faults: Arc<NetworkFaults>,
     /// The events of the run.
     pub trace: Arc<Trace>,
     /// The history.

@@ -10,8 +10,8 @@ use dkvs_net::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
+use crate::network_faults::{Inbox, NetworkFaults};
 use crate::trace::{Trace, now};
-use crate::weather::{Inbox, Weather};
 
 /// The longest datagram that UDP allows.
 const DATAGRAM_LEN_MAX: usize = 65_535;
@@ -27,7 +27,7 @@ pub struct SimSocket {
     /// The listener of a server. Clients have none.
     tcp: Option<TcpListener>,
     local: SocketAddr,
-    weather: Arc<Weather>,
+    network_faults: Arc<NetworkFaults>,
     trace: Arc<Trace>,
     buffer: Mutex<Vec<u8>>,
 }
@@ -43,35 +43,44 @@ impl SimSocket {
     ///
     /// # Errors
     /// Fails if the port is taken.
-    pub async fn listen(ip: IpAddr, port: u16, weather: Arc<Weather>, trace: Arc<Trace>) -> io::Result<Self> {
+    pub async fn listen(
+        ip: IpAddr,
+        port: u16,
+        network_faults: Arc<NetworkFaults>,
+        trace: Arc<Trace>,
+    ) -> io::Result<Self> {
         let udp = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         let tcp = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-        Self::new(ip, udp, Some(tcp), weather, trace)
+        Self::new(ip, udp, Some(tcp), network_faults, trace)
     }
 
     /// Binds a port for outgoing calls.
     ///
     /// # Errors
     /// Fails if no port is free.
-    pub async fn for_calls(ip: IpAddr, weather: Arc<Weather>, trace: Arc<Trace>) -> io::Result<Self> {
+    pub async fn for_calls(
+        ip: IpAddr,
+        network_faults: Arc<NetworkFaults>,
+        trace: Arc<Trace>,
+    ) -> io::Result<Self> {
         let udp = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-        Self::new(ip, udp, None, weather, trace)
+        Self::new(ip, udp, None, network_faults, trace)
     }
 
     fn new(
         ip: IpAddr,
         udp: UdpSocket,
         tcp: Option<TcpListener>,
-        weather: Arc<Weather>,
+        network_faults: Arc<NetworkFaults>,
         trace: Arc<Trace>,
     ) -> io::Result<Self> {
         let local = SocketAddr::new(ip, udp.local_addr()?.port());
         let buffer = Mutex::new(vec![0; DATAGRAM_LEN_MAX]);
-        Ok(Self { udp, inbox: weather.listen(local), tcp, local, weather, trace, buffer })
+        Ok(Self { udp, inbox: network_faults.listen(local), tcp, local, network_faults, trace, buffer })
     }
 
     fn stream(&self, inner: TcpStream, from: IpAddr) -> SimStream {
-        SimStream { inner, weather: self.weather.clone(), from, to: self.local.ip() }
+        SimStream { inner, network_faults: self.network_faults.clone(), from, to: self.local.ip() }
     }
 }
 
@@ -84,11 +93,11 @@ impl Socket for SimSocket {
 
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()> {
         for datagram in bytes.chunks(segment_len.max(1)) {
-            for flight in self.weather.fate(now(), self.local.ip(), to.ip(), datagram) {
+            for flight in self.network_faults.fate(now(), self.local.ip(), to.ip(), datagram) {
                 if flight.delay.is_zero() {
                     self.udp.try_send_to(&flight.bytes, to)?;
                 } else {
-                    self.weather.delay(flight.delay, self.local, to, flight.bytes);
+                    self.network_faults.delay(flight.delay, self.local, to, flight.bytes);
                 }
             }
         }
@@ -135,7 +144,7 @@ impl Socket for SimSocket {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<SimStream> {
-        self.weather.breaks(self.local.ip(), to.ip())?;
+        self.network_faults.breaks(self.local.ip(), to.ip())?;
         let stream = TcpStream::connect(to).await?;
         Ok(self.stream(stream, to.ip()))
     }
@@ -155,7 +164,7 @@ impl Socket for SimSocket {
 #[derive(Debug)]
 pub struct SimStream {
     inner: TcpStream,
-    weather: Arc<Weather>,
+    network_faults: Arc<NetworkFaults>,
     from: IpAddr,
     to: IpAddr,
 }
@@ -168,7 +177,7 @@ impl AsyncRead for SimStream {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
-        self.weather.wear(self.from, self.to, &mut buf.filled_mut()[before..]);
+        self.network_faults.wear(self.from, self.to, &mut buf.filled_mut()[before..]);
         Poll::Ready(Ok(()))
     }
 }
@@ -180,7 +189,7 @@ impl AsyncWrite for SimStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_flush(cx))?;
-        Poll::Ready(self.weather.breaks(self.to, self.from))
+        Poll::Ready(self.network_faults.breaks(self.to, self.from))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dkvs_core::view::View;
+use dkvs_core::membership::view::View;
 use rand::RngExt;
 use rand::rngs::StdRng;
 

@@ -8,13 +8,14 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
+use crate::byzantine;
 use crate::client::{Machine, NewValue, Recorded, Worker};
 use crate::host::Host;
+use crate::operator;
 use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan};
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
-use crate::{mad, operator};
 
 /// Mean pause of a worker once the faults have ended.
 const CALM_THINK: Duration = Duration::from_millis(400);
@@ -124,9 +125,9 @@ fn value_len(mix: &Mix, random: &mut StdRng) -> Option<usize> {
 /// Runs the auditor. When asked to, it reads every key with R = N, and repeats each read until it succeeds.
 pub(crate) async fn audit(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     let mut worker = Worker::new(Recorded::start(shared.clone(), host, 0).await?);
-    if shared.plan.mad {
+    if shared.plan.byzantine {
         shared.recorder.with(|history| history.has_mad_peer = true);
-        tokio::spawn(mad::run(shared.clone(), host));
+        tokio::spawn(byzantine::run(shared.clone(), host));
     }
     if shared.plan.members.is_some() {
         tokio::task::spawn_local(operator::run(shared.clone(), host));

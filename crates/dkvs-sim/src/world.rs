@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_storage::Durability;
 use turmoil::Sim;
 
@@ -105,7 +105,7 @@ impl World {
                 flapping.next = now + flapping.period;
                 flapping.is_cut = !flapping.is_cut;
                 let (pairs, is_cut) = (flapping.pairs.clone(), flapping.is_cut);
-                let change = if is_cut { Self::cut } else { Self::mend };
+                let change = if is_cut { Self::cut } else { Self::repair };
                 pairs.into_iter().for_each(|(from, to)| change(self, from, to));
             }
         }
@@ -154,7 +154,7 @@ impl World {
     }
 
     /// Undoes one cut.
-    pub(crate) fn mend(&mut self, from: Host, to: Host) {
+    pub(crate) fn repair(&mut self, from: Host, to: Host) {
         let count = self.cuts.entry((from, to)).or_default();
         *count = count.saturating_sub(1);
         self.settle(from, to);
@@ -172,7 +172,7 @@ impl World {
         if let Some(i) = self.flapping.iter().position(|flapping| flapping.pairs == pairs) {
             let Flapping { pairs, is_cut, .. } = self.flapping.remove(i);
             if is_cut {
-                pairs.into_iter().for_each(|(from, to)| self.mend(from, to));
+                pairs.into_iter().for_each(|(from, to)| self.repair(from, to));
             }
         }
     }
@@ -181,30 +181,30 @@ impl World {
     /// way are not delayed.
     pub(crate) fn late(&mut self, from: Host, to: Host, lasts: Duration) {
         let until = self.now() + micros(lasts);
-        self.shared.weather.late_until(self.shared.ips[from], self.shared.ips[to], until);
+        self.shared.network_faults.late_until(self.shared.ips[from], self.shared.ips[to], until);
     }
 
     /// For a while, messages from one machine to another arrive at once, and a copy of each at the end.
     pub(crate) fn echo(&mut self, from: Host, to: Host, lasts: Duration) {
         let until = self.now() + micros(lasts);
-        self.shared.weather.echo_until(self.shared.ips[from], self.shared.ips[to], until);
+        self.shared.network_faults.echo_until(self.shared.ips[from], self.shared.ips[to], until);
     }
 
     /// The same as [`World::late`], but it begins with the next datagram in the other direction.
     pub(crate) fn late_once_spoken_to(&mut self, from: Host, to: Host, lasts: Duration) {
         let until = self.now() + micros(lasts);
-        self.shared.weather.late_once_spoken_to(self.shared.ips[from], self.shared.ips[to], until);
+        self.shared.network_faults.late_once_spoken_to(self.shared.ips[from], self.shared.ips[to], until);
     }
 
     /// Breaks streams from one machine to another after something was sent on them. The data still arrives at
     /// the end.
     pub(crate) fn break_streams(&mut self, from: Host, to: Host) {
         self.hold(from, to);
-        self.shared.weather.begin_breaking(self.shared.ips[from], self.shared.ips[to]);
+        self.shared.network_faults.begin_breaking(self.shared.ips[from], self.shared.ips[to]);
     }
 
     pub(crate) fn stop_breaking_streams(&mut self, from: Host, to: Host) {
-        self.shared.weather.end_breaking(self.shared.ips[from], self.shared.ips[to]);
+        self.shared.network_faults.end_breaking(self.shared.ips[from], self.shared.ips[to]);
         self.release(from, to);
     }
 
@@ -229,9 +229,9 @@ impl World {
     /// acknowledgement.
     fn settle(&mut self, a: Host, b: Host) {
         let [ip_a, ip_b] = [a, b].map(|host| self.shared.ips[host]);
-        let weather = &self.shared.weather;
-        weather.set_cut(ip_a, ip_b, self.is_cut(a, b));
-        weather.set_cut(ip_b, ip_a, self.is_cut(b, a));
+        let network_faults = &self.shared.network_faults;
+        network_faults.set_cut(ip_a, ip_b, self.is_cut(a, b));
+        network_faults.set_cut(ip_b, ip_a, self.is_cut(b, a));
         if self.is_cut(a, b) || self.is_cut(b, a) || self.is_held(a, b) {
             self.sim.hold(ip_a, ip_b);
         } else {
@@ -299,7 +299,7 @@ impl World {
         let others = self.others(server);
         others.iter().for_each(|&other| self.cut(server, other));
         self.sim.crash(self.shared.ips[server]);
-        others.iter().for_each(|&other| self.mend(server, other));
+        others.iter().for_each(|&other| self.repair(server, other));
     }
 
     /// Notes the end of a server in the history. Its hints may be lost from the time `latest` on, or earlier
@@ -377,7 +377,7 @@ impl World {
             others.retain(|&other| !self.is_held(server, other));
             others.iter().for_each(|&other| self.cut(server, other));
             self.sim.bounce(self.shared.ips[server]);
-            others.iter().for_each(|&other| self.mend(server, other));
+            others.iter().for_each(|&other| self.repair(server, other));
         }
         if let Some(damaged) = &mut self.damaged
             && damaged.server == server

@@ -27,7 +27,7 @@ use crate::{
         manifest::{self, Manifest},
     },
     files,
-    flush::{Flusher, Full},
+    flush::Flusher,
     reader::{self, Reading, Step},
     throttle::Throttle,
     wal::{
@@ -211,7 +211,7 @@ impl Background {
             contents.full.push_back(Arc::clone(&memtable));
             condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
             condition.backpressure.segment_is_full();
-            let _ = flushes.send(Full { segment, memtable, flushed: readings.clone() });
+            let _ = flushes.send(reader::Full { segment, memtable, flushed: readings.clone() });
         }
         measure(engine, condition);
 

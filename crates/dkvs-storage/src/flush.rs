@@ -14,14 +14,13 @@ use crate::{
         manifest::Manifest,
     },
     memtable::Memtable,
-    reader::Step,
+    reader::{Full, Step},
     wal::{Segment, mark::SyncMark},
 };
 use rustix::io::Errno;
 use std::{
     fs,
     sync::{
-        Arc,
         atomic::Ordering,
         mpsc::{self, RecvTimeoutError},
     },
@@ -35,14 +34,6 @@ const STEPS_PER_FLUSH: u64 = 3;
 
 /// How often the thread looks whether syncs or compactions have caught up.
 const POLL: Duration = Duration::from_millis(2);
-
-/// A segment that takes no more commits.
-pub(crate) struct Full {
-    pub(crate) segment: Arc<Segment>,
-    pub(crate) memtable: Arc<Memtable>,
-    /// Tells the read thread of the flush.
-    pub(crate) flushed: mpsc::Sender<Vec<Step>>,
-}
 
 pub(crate) struct Flusher<'a> {
     pub(crate) engine: &'a Engine,

@@ -7,7 +7,7 @@ use crate::{
     StoreError,
     condition::Condition,
     contents::DiskContents,
-    flush::Full,
+    memtable::Memtable,
     wal::{EMPTY_LEN, Segment},
 };
 use std::sync::{Arc, mpsc};
@@ -27,6 +27,14 @@ pub(crate) enum Step {
     /// The engine has the writes of the oldest full segment.
     Flushed,
     Read(Reading),
+}
+
+/// A segment that takes no more commits.
+pub(crate) struct Full {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) memtable: Arc<Memtable>,
+    /// Tells the read thread of the flush.
+    pub(crate) flushed: mpsc::Sender<Vec<Step>>,
 }
 
 /// Takes steps until the store closes. `contents` have all of `segment` up to byte `at`.

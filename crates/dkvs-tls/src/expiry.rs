@@ -1,6 +1,6 @@
 //! Finds the end of a certificate's validity (RFC 5280, §4.1). rustls does not tell it to a server.
 
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::utc;
 
 const INTEGER: u8 = 0x02;

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use dkvs_core::causal::record::OpId;
 use dkvs_core::quorum::Quorum;
-use dkvs_core::record::OpId;
+use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::ring::Ring;
-use dkvs_core::route::{End, Reply, Route};
-use dkvs_core::servers::{ServerIndex, ServerName};
-use dkvs_net::{Addresses, CallError, Endpoint, Level, Patience, Port, Socket};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_metrics::Level;
+use dkvs_net::{Addresses, CallError, CallOptions, Endpoint, Port, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -300,7 +301,7 @@ impl<S: Socket> Client<S> {
         let last = candidates.last().copied();
         let mut route = Route::new(candidates, is_write);
         if attempts.maybe_done {
-            route.heard(Reply::Unanswered { maybe_done: true, may_begin: false }, false);
+            route.heard(RouteReply::Unanswered { maybe_done: true, may_begin: false }, false);
         }
         while let Some(server) = route.next_server() {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -309,11 +310,11 @@ impl<S: Socket> Client<S> {
             }
             let request = Request::Client(request(snapshot.terms(chosen, is_sloppy, left)?));
             let passed_on = is_write && !snapshot.coordinates(server, key, n);
-            let patience =
-                Patience { deadline, silence: Some(silence), within: None, passed_on, is_short_only };
+            let options =
+                CallOptions { deadline, silence: Some(silence), within: None, passed_on, is_short_only };
             let answered = match snapshot.address_of(server) {
                 Ok(to) => {
-                    self.inner.endpoint.ask(to, &request, patience).with_failover(Some(server) != last).await
+                    self.inner.endpoint.ask(to, &request, options).with_failover(Some(server) != last).await
                 }
                 Err(error) => Err(CallError::NoAddress(error)),
             };
@@ -326,7 +327,7 @@ impl<S: Socket> Client<S> {
                     // An earlier process of the server may have done a write. It has passed none on, or the call would
                     // have failed. So it is like a silent server, and others may be asked.
                     if maybe_done_before {
-                        route.heard(Reply::Unanswered { maybe_done: true, may_begin: false }, false);
+                        route.heard(RouteReply::Unanswered { maybe_done: true, may_begin: false }, false);
                     }
                     if is_in_other_view {
                         attempts.in_vain(snapshot.name(server), OwnerReport::Failed(error.to_string()));
@@ -346,7 +347,7 @@ impl<S: Socket> Client<S> {
                         }
                         Answer::Replica(_) | Answer::Admin(_) => None,
                     };
-                    let reply = if done.is_some() { Reply::Coordinated } else { Reply::Nonsense };
+                    let reply = if done.is_some() { RouteReply::Coordinated } else { RouteReply::Nonsense };
                     route.heard(reply, maybe_done_before);
                     if let Some(done) = done {
                         attempts.maybe_done = route.maybe_done();
@@ -361,7 +362,7 @@ impl<S: Socket> Client<S> {
                         snapshot.suspect(server);
                     }
                     let (maybe_done, may_begin) = (!error.nothing_was_done(), error.may_begin_later());
-                    route.heard(Reply::Unanswered { maybe_done, may_begin }, maybe_done_before);
+                    route.heard(RouteReply::Unanswered { maybe_done, may_begin }, maybe_done_before);
                     silent(&error)
                 }
             };
@@ -390,12 +391,12 @@ impl<S: Socket> Client<S> {
             failed(reason)
         };
         let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
-        let patience = Patience::until(Instant::now() + self.inner.config.timeout);
+        let options = CallOptions::until(Instant::now() + self.inner.config.timeout);
         let request = Request::Admin(request);
         let answer = if by_stream {
-            self.inner.endpoint.call_by_stream(to, &request, patience).await
+            self.inner.endpoint.call_by_stream(to, &request, options).await
         } else {
-            self.inner.endpoint.call(to, &request, patience).await
+            self.inner.endpoint.call(to, &request, options).await
         };
         match answer.map_err(|error| no_answer(error.to_string()))? {
             Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {

@@ -21,12 +21,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dkvs_core::position::{PARTITIONS, Partition};
+pub use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::Ring;
-pub use dkvs_core::servers::{ServerEntry, Zone};
-use dkvs_core::servers::{ServerIndex, ServerList, ServerName};
-pub use dkvs_core::view::{ChangeError, Layout, View};
-use dkvs_net::{CallError, Patience, Socket};
+use dkvs_core::ring::position::{PARTITIONS, Partition};
+pub use dkvs_core::ring::servers::{ServerEntry, Zone};
+use dkvs_core::ring::servers::{ServerIndex, ServerList, ServerName};
+use dkvs_net::{CallError, CallOptions, Socket};
 pub use dkvs_proto::message::admin::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterReport};
 use dkvs_proto::message::view::{LayoutReport, NameReport};
@@ -273,8 +273,8 @@ impl<S: Socket> Client<S> {
     ) -> Result<Answer, CallError> {
         let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
         let ask = async |request, silence| {
-            let patience = Patience { silence: Some(silence), ..Patience::until(deadline) };
-            self.endpoint().call(to, &Request::Admin(request), patience).await
+            let options = CallOptions { silence: Some(silence), ..CallOptions::until(deadline) };
+            self.endpoint().call(to, &Request::Admin(request), options).await
         };
         let silence_max = self.config().silence_max;
         let answer = if let AdminRequest::Change(_) | AdminRequest::Recover { .. } = request {
@@ -439,7 +439,7 @@ pub fn moving(view: &View) -> Result<Moving, Error> {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::servers::parse;
+    use dkvs_core::ring::servers::parse;
 
     use super::*;
 

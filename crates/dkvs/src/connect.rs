@@ -6,10 +6,10 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerList, ServerName};
-use dkvs_core::view::View;
-use dkvs_net::{Addresses, Patience, Port, resolve};
+use dkvs_core::ring::servers::{ServerList, ServerName};
+use dkvs_net::{Addresses, CallOptions, Port, resolve};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::admin::{AdminRequest, RingReport};
 use tokio::time::Instant;
@@ -101,5 +101,5 @@ async fn ask(
     let to = resolve(&server.host().to_string(), server.port()).await.map_err(|error| failed(&error))?;
     let port = Port::for_calls(&[to]).map_err(|error| failed(&error))?;
     let (endpoint, _) = endpoint(port, config).map_err(|error| failed(&error))?;
-    ring_in(endpoint.call(to, &Request::Admin(AdminRequest::Ring), Patience::until(deadline)).await)
+    ring_in(endpoint.call(to, &Request::Admin(AdminRequest::Ring), CallOptions::until(deadline)).await)
 }

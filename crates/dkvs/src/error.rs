@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::quorum::QuorumError;
-use dkvs_core::servers::{NameError, ServerName, ServersError};
+use dkvs_core::ring::servers::{NameError, ServerName, ServersError};
 use dkvs_net::config::ConfigError;
 use dkvs_proto::message::Refusal;
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Follows the cluster while its servers change.
 //!
 //! A server refuses a request that was made for another ring, and does nothing. Then the client asks it for its
-//! view of the cluster ([`dkvs_core::view`]):
+//! view of the cluster ([`dkvs_core::membership::view`]):
 //!
 //! ```text
 //!   the server's view is newer   the client takes it, and repeats the operation
@@ -18,10 +18,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::view::View;
-use dkvs_net::{Patience, Socket};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, RingReport};
 use dkvs_proto::message::{Answer, Request};
 use futures::StreamExt;
@@ -79,8 +79,8 @@ impl<S: Socket> Client<S> {
     /// Asks for the cluster's quorum if the client does not know it. Without an answer, majorities count.
     pub(crate) async fn learn_defaults(&self, deadline: Instant) {
         let now = Instant::now();
-        let patience = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
-        let _ = timeout(patience, async {
+        let options = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
+        let _ = timeout(options, async {
             let _asked = self.asked().lock().await;
             let snapshot = self.snapshot();
             if snapshot.lacks_defaults()
@@ -186,7 +186,7 @@ impl<S: Socket> Client<S> {
     ) -> Result<RingReport, OwnerReport> {
         let to = snapshot.address_of(server).map_err(|error| OwnerReport::Failed(error.to_string()))?;
         let request = Request::Admin(AdminRequest::Ring);
-        ring_in(self.endpoint().call(to, &request, Patience::until(deadline)).await)
+        ring_in(self.endpoint().call(to, &request, CallOptions::until(deadline)).await)
     }
 
     /// Asks `first` for the ring, and then others, until one has answered.

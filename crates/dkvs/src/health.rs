@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::liveness::Reason;
+use dkvs_core::membership::failure_detector::Reason;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::ServerIndex;
-use dkvs_net::{Patience, Socket};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -35,11 +35,11 @@ pub struct ServerHealth {
 
 impl<S: Socket> Client<S> {
     /// As [`Client::statuses`], with the health of each server.
-    pub async fn health(&self, patience: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
+    pub async fn health(&self, options: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
             let snapshot = self.snapshot();
-            let servers = self.health_on(&snapshot, patience).await;
+            let servers = self.health_on(&snapshot, options).await;
             let is_elsewhere = |server: &ServerHealth| {
                 server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
             };
@@ -47,15 +47,15 @@ impl<S: Socket> Client<S> {
                 return (snapshot.ring.clone(), servers);
             };
             sleep(pause).await;
-            self.newer_than(&snapshot, patience).await;
+            self.newer_than(&snapshot, options).await;
         }
     }
 
-    async fn health_on(&self, snapshot: &Snapshot, patience: Duration) -> Vec<ServerHealth> {
-        let deadline = Instant::now() + patience.min(self.config().timeout);
+    async fn health_on(&self, snapshot: &Snapshot, options: Duration) -> Vec<ServerHealth> {
+        let deadline = Instant::now() + options.min(self.config().timeout);
         let ask = |server| self.ask_for_health(snapshot, server, deadline);
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
-        let (answers, statuses) = join(answers, self.statuses_on(snapshot, patience)).await;
+        let (answers, statuses) = join(answers, self.statuses_on(snapshot, options)).await;
         let server =
             |(answer, status)| ServerHealth { health: judge(&snapshot.ring, answer, &status), status };
         answers.into_iter().zip(statuses).map(server).collect()
@@ -70,7 +70,7 @@ impl<S: Socket> Client<S> {
         let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
         let to = snapshot.address_of(server).map_err(|error| failed(error.to_string()))?;
         let request = Request::Admin(AdminRequest::health(snapshot.ring.id()));
-        match self.endpoint().call(to, &request, Patience::until(deadline)).await {
+        match self.endpoint().call(to, &request, CallOptions::until(deadline)).await {
             Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(Ok(health)),
             Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Ok(Err(refusal)),
             Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => Err(failed(NONSENSE.into())),
@@ -122,7 +122,7 @@ fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::servers::parse;
+    use dkvs_core::ring::servers::parse;
 
     use super::*;
 

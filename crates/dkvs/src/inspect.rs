@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, PeerReport, ScanPage, StatusReport};
 pub use dkvs_proto::message::admin::{
@@ -171,35 +171,35 @@ impl<S: Socket> Client<S> {
     }
 
     /// Asks all servers for their status at the same time. The answers are in the order of the ring that is
-    /// returned with them. A server that takes longer than `patience` counts as down. If a server is on a newer
+    /// returned with them. A server that takes longer than `options` counts as down. If a server is on a newer
     /// ring, the client takes that ring, and asks again.
-    pub async fn statuses(&self, patience: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
+    pub async fn statuses(&self, options: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
         let snapshot = self.snapshot();
-        let statuses = self.statuses_on(&snapshot, patience).await;
+        let statuses = self.statuses_on(&snapshot, options).await;
         let id = snapshot.ring.id().to_string();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
         if statuses.iter().any(is_elsewhere)
-            && let Some(newer) = self.newer_than(&snapshot, patience).await
+            && let Some(newer) = self.newer_than(&snapshot, options).await
         {
-            return (newer.ring.clone(), self.statuses_on(&newer, patience).await);
+            return (newer.ring.clone(), self.statuses_on(&newer, options).await);
         }
         (snapshot.ring.clone(), statuses)
     }
 
     /// The latest ring, if the servers tell one in time that differs from this one.
-    pub(crate) async fn newer_than(&self, snapshot: &Snapshot, patience: Duration) -> Option<Arc<Snapshot>> {
-        timeout(patience, self.refresh()).await.ok()?.ok()?;
+    pub(crate) async fn newer_than(&self, snapshot: &Snapshot, options: Duration) -> Option<Arc<Snapshot>> {
+        timeout(options, self.refresh()).await.ok()?.ok()?;
         Some(self.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
     }
 
     pub(crate) async fn statuses_on(
         &self,
         snapshot: &Snapshot,
-        patience: Duration,
+        options: Duration,
     ) -> Vec<Result<Status, Error>> {
         let ask = |server| async move {
-            timeout(patience, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
-                let reason = format!("it did not answer in {} ms", patience.as_millis());
+            timeout(options, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
+                let reason = format!("it did not answer in {} ms", options.as_millis());
                 Err(Error::Connect { server: snapshot.name(server).to_string(), reason })
             })
         };

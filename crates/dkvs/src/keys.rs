@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::position::Partition;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::ServerIndex;
-use dkvs_net::{CallError, Patience, Socket};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallError, CallOptions, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use dkvs_proto::message::{Answer, Request};
 use futures::stream::{self, FuturesUnordered};
@@ -40,14 +40,14 @@ pub struct KeyPage {
 }
 
 /// The place of a key in a list.
-type Place = (Partition, Bytes);
+type ListCursor = (Partition, Bytes);
 
 /// The owners' lists of a range of partitions, merged.
 struct Merged {
     /// The fingerprints of each key, one for each owner that has it.
-    keys: BTreeMap<Place, Vec<EntryHash>>,
+    keys: BTreeMap<ListCursor, Vec<EntryHash>>,
     /// Up to where all lists go; `None` if they have the whole range.
-    reached: Option<Place>,
+    reached: Option<ListCursor>,
 }
 
 impl<S: Socket> Client<S> {
@@ -188,10 +188,10 @@ impl<S: Socket> Client<S> {
     ) -> (ServerIndex, Result<Result<Listed, OwnerReport>, Error>) {
         let share = deadline.saturating_duration_since(Instant::now()) / SILENCE_SHARE;
         let silence = Some(share.min(self.config().silence_max));
-        let patience = Patience { silence, ..Patience::until(deadline) };
+        let options = CallOptions { silence, ..CallOptions::until(deadline) };
         let request = Request::Client(ClientRequest::List(request));
         let answered = match snapshot.address_of(owner) {
-            Ok(to) => self.endpoint().ask(to, &request, patience).with_failover(has_alternative).await,
+            Ok(to) => self.endpoint().ask(to, &request, options).with_failover(has_alternative).await,
             Err(error) => Err(CallError::NoAddress(error)),
         };
         let listed = match answered.map(|answered| answered.answer) {
@@ -215,12 +215,12 @@ impl<S: Socket> Client<S> {
     /// The keys that have a value. Reads those on which the owners differ.
     async fn existing(
         &self,
-        found: BTreeMap<Place, Vec<EntryHash>>,
+        found: BTreeMap<ListCursor, Vec<EntryHash>>,
         r: usize,
         exists: impl Fn(&Got) -> bool,
     ) -> Result<Vec<Bytes>, Error> {
         let exists = &exists;
-        let key_if_exists = |((_, key), fingerprints): (Place, Vec<EntryHash>)| async move {
+        let key_if_exists = |((_, key), fingerprints): (ListCursor, Vec<EntryHash>)| async move {
             let is_settled = fingerprints.len() == r
                 && fingerprints.iter().all(|hash| *hash == fingerprints[0] && *hash != EntryHash::ZERO);
             if is_settled || exists(&self.get(key.clone()).await?) {

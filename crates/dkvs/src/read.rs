@@ -18,10 +18,10 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::route::Reply;
-use dkvs_core::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, Patience, Socket};
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::route::RouteReply;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Answered, CallError, CallOptions, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Failure, GetDone, OwnCopy};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::FutureExt;
@@ -187,9 +187,9 @@ impl<S: Socket> Client<S> {
                 let read = wire::Read { ring: snapshot.ring.id(), owner, key: key.clone(), with_values };
                 let share = deadline.saturating_duration_since(now) / SILENCE_SHARE;
                 let silence = Some(share.min(self.config().silence_max));
-                let patience = Patience { silence, is_short_only, ..Patience::until(deadline) };
+                let options = CallOptions { silence, is_short_only, ..CallOptions::until(deadline) };
                 let request = Request::Client(ClientRequest::Read(read));
-                Either::Left(self.endpoint().ask(to, &request, patience).with_failover(has_alternative))
+                Either::Left(self.endpoint().ask(to, &request, options).with_failover(has_alternative))
             }
             Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
         };
@@ -208,7 +208,7 @@ fn heard(
         Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
             let is_overloaded = failure == Failure::Refused(Refusal::Overloaded);
             match snapshot.failed(owner, QuorumKind::Read, failure) {
-                (Reply::Refused, error) => Err(error),
+                (RouteReply::Refused, error) => Err(error),
                 (_, error) => in_vain(OwnerReport::Failed(error.reason()), is_overloaded),
             }
         }

@@ -10,8 +10,8 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use dkvs_core::servers::ServerIndex;
-use dkvs_net::{Patience, Socket};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::limits::{COPIES_LEN_MAX, DATAGRAM_LEN_DEFAULT};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, OwnCopy};
 use dkvs_proto::message::{Answer, Request};
@@ -68,15 +68,17 @@ impl<S: Socket> Client<S> {
         let now = Instant::now();
         let deadline = now + self.config().timeout;
         let share = self.config().timeout / SILENCE_SHARE;
-        let patience =
-            Patience { silence: Some(share.min(self.config().silence_max)), ..Patience::until(deadline) };
+        let options = CallOptions {
+            silence: Some(share.min(self.config().silence_max)),
+            ..CallOptions::until(deadline)
+        };
         let asked = self.parts(snapshot, keys, n, r).into_iter().filter_map(|part| {
             let Part { owner, with_values, places, keys, .. } = part;
             let to = snapshot.address_of(owner).ok()?;
             let (ring, count) = (snapshot.ring.id(), keys.len());
             let request =
                 Request::Client(ClientRequest::ReadMany(wire::ReadMany { ring, owner, keys, with_values }));
-            let calling = self.endpoint().ask(to, &request, patience.clone()).with_failover(n > r);
+            let calling = self.endpoint().ask(to, &request, options.clone()).with_failover(n > r);
             Some(async move {
                 let answered = calling.await;
                 if answered.is_err() {

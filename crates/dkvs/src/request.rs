@@ -4,11 +4,11 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::hlc::{Hlc, WallMs};
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::{EXPIRES_MAX, KEY_LEN_MAX, TTL_MS_MAX};
-use dkvs_core::record::OpId;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerName;
+use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Port, Socket};
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{

@@ -10,14 +10,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dkvs_core::placement;
-use dkvs_core::position::Partition;
+use dkvs_core::quorum::route::RouteReply;
+use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Quorum, QuorumError};
+use dkvs_core::ring::placement;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Placed, Ring, RingId};
-use dkvs_core::route::Reply;
-use dkvs_core::servers::{ServerIndex, ServerName};
-use dkvs_core::slots::Slots;
-use dkvs_net::{Addresses, Gauge, Level};
+use dkvs_metrics::{Gauge, Level};
+use dkvs_net::Addresses;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::RingReport;
 use dkvs_proto::message::client::{self as wire, Failure, OwnerAnswer, QuorumMissed};
@@ -313,9 +314,14 @@ impl Snapshot {
 
     /// Translates a coordinator's failure: its meaning for the operation, and the error to return if no other
     /// server succeeds.
-    pub(crate) fn failed(&self, server: ServerIndex, kind: QuorumKind, failure: Failure) -> (Reply, Error) {
+    pub(crate) fn failed(
+        &self,
+        server: ServerIndex,
+        kind: QuorumKind,
+        failure: Failure,
+    ) -> (RouteReply, Error) {
         let refusal = match failure {
-            Failure::Quorum(missed) => return (Reply::Coordinated, self.missed(kind, missed)),
+            Failure::Quorum(missed) => return (RouteReply::Coordinated, self.missed(kind, missed)),
             Failure::Refused(refusal) => refusal,
         };
         let refused = |refusal| Error::Refused { server: self.name(server), reason: in_words(refusal) };
@@ -329,17 +335,17 @@ impl Snapshot {
             | Refusal::AnotherServer
             | Refusal::Storage(_)
             | Refusal::DiskFull { .. }
-            | Refusal::Damaged => (Reply::Unable, refused(&refusal)),
+            | Refusal::Damaged => (RouteReply::Unable, refused(&refusal)),
             Refusal::BadContext | Refusal::TooLong { .. } | Refusal::Invalid(_) => {
-                (Reply::Refused, refused(&refusal))
+                (RouteReply::Refused, refused(&refusal))
             }
             Refusal::WrongRing { ring } => {
                 let (theirs, ours) = (ring.to_string(), self.ring.id().to_string());
-                (Reply::Refused, Error::WrongRing { server: self.name(server), theirs, ours })
+                (RouteReply::Refused, Error::WrongRing { server: self.name(server), theirs, ours })
             }
             Refusal::TooManySiblings { siblings, siblings_max, context } => {
                 let (server, context) = (self.name(server), Context(context.0));
-                (Reply::Refused, Error::TooManySiblings { server, siblings, siblings_max, context })
+                (RouteReply::Refused, Error::TooManySiblings { server, siblings, siblings_max, context })
             }
         }
     }

@@ -56,7 +56,7 @@ pub(crate) struct Window {
 }
 
 /// The right to be at the servers, until it is dropped.
-pub(crate) struct Place(Option<Arc<Window>>);
+pub(crate) struct WindowPermit(Option<Arc<Window>>);
 
 struct State {
     size: f64,
@@ -78,12 +78,12 @@ struct Waiting {
     until: Instant,
     /// The length of the line when it came, with itself.
     number: u32,
-    admit: oneshot::Sender<Place>,
+    admit: oneshot::Sender<WindowPermit>,
 }
 
 enum Entered {
-    Window(Place),
-    Line(oneshot::Receiver<Place>),
+    Window(WindowPermit),
+    Line(oneshot::Receiver<WindowPermit>),
     Refused,
 }
 
@@ -107,7 +107,11 @@ impl Window {
     }
 
     /// Takes a place for an operation that begins now.
-    pub(crate) async fn enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Result<Place, Error> {
+    pub(crate) async fn enter(
+        self: &Arc<Self>,
+        now: Instant,
+        timeout: Duration,
+    ) -> Result<WindowPermit, Error> {
         let place = match self.try_enter(now, timeout) {
             Entered::Window(place) => Some(place),
             Entered::Line(admitted) => admitted.await.ok(),
@@ -133,10 +137,10 @@ impl Window {
     fn try_enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Entered {
         let mut state = self.state();
         state.forget_busy(now);
-        if state.line.is_empty() && state.has_room() {
+        if state.line.is_empty() && state.has_capacity() {
             state.taken += 1;
             state.is_overloaded = false;
-            return Entered::Window(Place(Some(self.clone())));
+            return Entered::Window(WindowPermit(Some(self.clone())));
         }
         let ahead = u32::try_from(state.line.len()).unwrap_or(u32::MAX);
         if state.is_overloaded && state.pace.saturating_mul(ahead) > timeout / OVERLOADED_WAIT_SHARE {
@@ -164,7 +168,7 @@ impl Window {
         while let Some(next) = state.next() {
             // The woken operation may need the lock.
             drop(state);
-            let unwanted = next.admit.send(Place(Some(self.clone()))).err();
+            let unwanted = next.admit.send(WindowPermit(Some(self.clone()))).err();
             state = self.state();
             // The caller has given up. Dropping its place would nest a call for each such operation.
             if let Some(mut place) = unwanted {
@@ -197,14 +201,14 @@ impl Window {
     }
 }
 
-impl Drop for Place {
+impl Drop for WindowPermit {
     fn drop(&mut self) {
         self.0.iter().for_each(Window::leave);
     }
 }
 
 impl State {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         f64::from(self.taken) + 1.0 <= self.size
     }
 
@@ -232,7 +236,7 @@ impl State {
 
     /// Gives a place to the first operation in the line, if there is room.
     fn next(&mut self) -> Option<Waiting> {
-        let next = if self.has_room() { self.line.pop_front()? } else { return None };
+        let next = if self.has_capacity() { self.line.pop_front()? } else { return None };
         self.taken += 1;
         self.pace = next.since.elapsed() / next.number;
         Some(next)
@@ -255,7 +259,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(1);
 
-    fn take_all(window: &Arc<Window>) -> Vec<Place> {
+    fn take_all(window: &Arc<Window>) -> Vec<WindowPermit> {
         let next = || match window.try_enter(Instant::now(), TIMEOUT) {
             Entered::Window(place) => Some(place),
             Entered::Line(_) | Entered::Refused => None,

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use dkvs::cluster::{self, Layout, MemberState, View};
 use dkvs::{Bytes, Client, ClientConfig, Error, Ring, ServerName, Socket, servers};
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_net::{Arrived, EndpointConfig, Port, Reply, Server, Service};
+use dkvs_core::merkle::EntryHash;
+use dkvs_net::{Arrived, EndpointConfig, Port, Responder, Server, Service};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, ClusterReport, RingReport};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, GetDone, OwnCopy, Put, PutDone, Read, Token,
@@ -42,7 +42,7 @@ struct Fake {
 }
 
 impl Service for Fake {
-    fn handle(self: &Rc<Self>, Arrived { request, .. }: Arrived, reply: Reply) {
+    fn handle(self: &Rc<Self>, Arrived { request, .. }: Arrived, reply: Responder) {
         if let Some(answer) = self.world.borrow_mut().answer(self.port, request) {
             reply.send(&answer);
         }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dkvs::{ServerList, ServerName};
-use dkvs_core::servers::ServerEntry;
+use dkvs_core::ring::servers::ServerEntry;
 
 use super::network::{Place, SERVERS, namespace};
 use super::plan::{NoSandbox, Plan, command};

@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Ring, ServerIndex};
-use dkvs_core::record::OpId;
+use dkvs_core::causal::record::OpId;
+use dkvs_core::causal::version::VersionVector;
 use dkvs_core::ring::RingId;
-use dkvs_core::version::VersionVector;
-use dkvs_net::{Endpoint, EndpointConfig, Patience};
+use dkvs_net::{CallOptions, Endpoint, EndpointConfig};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Get, GetDone, Put, PutBody, PutDone};
 use dkvs_proto::message::{Answer, Durability, Request};
 use dkvs_sim::history::{Action, History, Micros, Operation, Outcome, ValueId};
@@ -78,7 +78,7 @@ impl Reader {
 
     async fn ask(&self, coordinator: usize, request: ClientRequest) -> Option<ClientAnswer> {
         let to = SocketAddr::new(Place::Server(coordinator).ip(), PORT);
-        let patience = Patience::until(Instant::now() + TIMEOUT);
+        let patience = CallOptions::until(Instant::now() + TIMEOUT);
         match self.endpoint.call(to, &Request::Client(request), patience).await {
             Ok(Answer::Client(answer)) => Some(answer),
             Ok(Answer::Replica(_) | Answer::Admin(_)) | Err(_) => None,

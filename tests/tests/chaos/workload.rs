@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Context, Error, Ring, Written};
-use dkvs_core::version::VersionVector;
+use dkvs_core::causal::version::VersionVector;
 use dkvs_net::{Port, Socket};
 use dkvs_sim::history::{Action, Outcome, ValueId};
 use rand::rngs::StdRng;
@@ -109,7 +109,7 @@ impl Socket for AddressedSocket {
 /// A client at an address of the sandbox.
 pub(crate) async fn client(ip: IpAddr) -> Client<AddressedSocket> {
     let servers = Servers::list();
-    let address = |entry: &dkvs_core::servers::ServerEntry| {
+    let address = |entry: &dkvs_core::ring::servers::ServerEntry| {
         SocketAddr::new(entry.name.host().to_string().parse().expect("an address"), PORT)
     };
     let addresses: Vec<_> = servers.into_iter().map(address).collect();

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use dkvs::{Bytes, Ring, ServerList, ServerName};
 use dkvs_cluster::{Hosted, ServerConfig};
-use dkvs_core::servers::ServerEntry;
+use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::{Bound, Port};
 use dkvs_storage::{MemoryStore, Start};
 use tempfile::TempDir;

@@ -92,7 +92,7 @@ fn a_key_file_is_private_and_its_secrets_can_be_replaced() {
 }
 
 #[test]
-fn a_door_that_other_machines_reach_needs_a_key_and_encryption() {
+fn a_front_end_that_other_machines_reach_needs_a_key_and_encryption() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     make_key(path);
@@ -114,8 +114,8 @@ fn a_door_that_other_machines_reach_needs_a_key_and_encryption() {
 
     let flags = "--memory --servers 1 --base-port 0 --http off --cluster-key cluster.key --tls off --redis";
     let (server, _) = up_on_free_port(path, |port| {
-        let door = format!("0.0.0.0:{port}");
-        flags.split(' ').map(str::to_owned).chain([door]).collect()
+        let front_end = format!("0.0.0.0:{port}");
+        flags.split(' ').map(str::to_owned).chain([front_end]).collect()
     });
     server.wait_for_log("this door has no encryption");
     for hint in [" -a CREDENTIAL\n", "clients need a credential: dkvs-server keygen "] {

@@ -2,7 +2,7 @@
 //!
 //! Every answer shows that a server is up, and every request without an answer in time speaks against it. A
 //! silent server is sent a ping, so that an idle server does not count as down, and a returning one is
-//! noticed. [`dkvs_core::liveness`] has the rules.
+//! noticed. [`dkvs_core::membership::failure_detector`] has the rules.
 //!
 //! Each server has its own view of the others. The view decides the order in which servers are asked, and
 //! delays work for servers that are down. It never changes the owners of a key, and an answer of a server
@@ -19,10 +19,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::liveness::{CallEnd, FailureDetector, News, Reason, View};
+use dkvs_core::membership::failure_detector::{CallEnd, FailureDetector, News, Reason, View};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Ring, RingId};
-use dkvs_core::servers::{ServerIndex, ServerName};
-use dkvs_net::{Addresses, CallError, Endpoint, Patience, Socket};
+use dkvs_net::{Addresses, CallError, CallOptions, Endpoint, Socket};
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -37,7 +37,7 @@ use crate::exclusion::Exclusion;
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     /// The server is up again, or there is a hint for it.
-    pub(crate) hand_off: Notify,
+    pub(crate) hinted_handoff: Notify,
     /// The server is up again, or is known to lack something.
     pub(crate) compare: Notify,
 }
@@ -198,7 +198,7 @@ impl<S: Socket> Peers<S> {
         let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let answer = match self.addresses.current(to) {
-            Ok(address) => self.endpoint.call(address, &request, Patience::until(deadline)).await,
+            Ok(address) => self.endpoint.call(address, &request, CallOptions::until(deadline)).await,
             // A server without an address counts as a silent one.
             Err(_) => {
                 sleep_until(deadline).await;
@@ -256,7 +256,7 @@ impl<S: Socket> Peers<S> {
         let news = self.detector.borrow_mut().learn(server, began, end, self.now());
         match news {
             Some(News::Up { away }) => {
-                self.work(server).hand_off.notify_one();
+                self.work(server).hinted_handoff.notify_one();
                 self.work(server).compare.notify_one();
                 if let Some(away) = away {
                     let (server, away_s) = (self.name(server), away.as_secs());

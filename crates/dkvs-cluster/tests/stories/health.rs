@@ -1,7 +1,7 @@
 //! A server enters each health state for its cause, and leaves it with the cure.
 
 use dkvs::{Health, HealthState};
-use dkvs_net::metrics::Source;
+use dkvs_metrics::Source;
 use tokio::time::sleep;
 
 use crate::network::Link;

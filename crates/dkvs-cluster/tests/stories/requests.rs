@@ -66,7 +66,7 @@ fn a_stop_keeps_hints_for_owners_that_have_not_answered() {
 }
 
 #[test]
-fn a_put_without_room_for_background_work_keeps_its_hints_before_the_answer() {
+fn a_put_without_capacity_for_background_work_keeps_its_hints_before_the_answer() {
     play_with(
         layout(2, "AB"),
         |config| config.background_bytes_max = 0,

@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig};
 use dkvs_cluster::{Server, ServerConfig};
+use dkvs_core::causal::record::{OpId, Record};
+use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::quorum::Quorum;
-use dkvs_core::record::{OpId, Record};
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
-use dkvs_core::view::{Layout, View};
-use dkvs_net::{Endpoint, EndpointConfig, Patience};
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
+use dkvs_net::{CallOptions, Endpoint, EndpointConfig};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, Put, PutBody};
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
@@ -224,7 +224,7 @@ impl Stage {
     }
 
     async fn call(&self, at: char, request: Request) -> Option<Answer> {
-        self.caller.call(address(at), &request, Patience::until(Instant::now() + LONG)).await.ok()
+        self.caller.call(address(at), &request, CallOptions::until(Instant::now() + LONG)).await.ok()
     }
 
     fn number(&self) -> u64 {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use crate::position::{PARTITIONS, Partition};
-use crate::servers::{ServerIndex, ServerList};
+use crate::ring::position::{PARTITIONS, Partition};
+use crate::ring::servers::{ServerIndex, ServerList};
 
 /// The preference list of every partition. Partitions whose walks start at one node share a row.
 #[derive(Clone)]

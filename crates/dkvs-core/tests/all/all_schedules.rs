@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::quorum::Progress;
-use dkvs_core::read::{Read, ReadStep};
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::slots::Slots;
-use dkvs_core::version::{Actor, Dot};
-use dkvs_core::write::{Write, WriteStep};
+use dkvs_core::quorum::read::{Read, ReadStep};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_core::quorum::write::{Write, WriteStep};
+use dkvs_core::ring::servers::ServerIndex;
 
 use crate::story::server;
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::entry::{Entry, Event, Refused, Wanted};
-use dkvs_core::hlc::{Hlc, WallMs};
+use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::{Body, OpId, Record, Write};
+use dkvs_core::causal::version::{Actor, Dot, Dots, VersionVector};
 use dkvs_core::limits::{RECORD_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-use dkvs_core::record::{Body, OpId, Record, Write};
-use dkvs_core::version::{Actor, Dot, Dots, VersionVector};
 
 use crate::story::{play, server};
 
@@ -171,7 +171,7 @@ impl Key {
                 self.shown()
             }
             [other, "mends"] => {
-                self.entry.mend(&self.others[*other]).expect("a record that fits");
+                self.entry.repair(&self.others[*other]).expect("a record that fits");
                 self.shown()
             }
             _ => panic!("{event:?} is no event"),
@@ -325,7 +325,7 @@ fn an_entry_never_exceeds_its_layout() {
     let second = entry.supersede(&first, &full, |_, _| dot(VERSION_VECTOR_LEN_MAX + 1));
     assert_eq!(second.unwrap_err(), Refused::TooManyVersions);
     assert_eq!(entry.merge(&record(&full)), Err(Refused::TooManyVersions));
-    assert_eq!(entry.mend(&record(&full)), Err(Refused::TooManyVersions));
+    assert_eq!(entry.repair(&record(&full)), Err(Refused::TooManyVersions));
     assert_eq!(entry, held, "it is still incomplete");
 
     let mut entry = Entry::default();

@@ -3,8 +3,8 @@
 
 mod all_schedules;
 mod entry_stories;
-mod forgetting_stories;
-mod liveness_stories;
+mod failure_detector_stories;
+mod paxos;
 mod placement;
 mod quorum_tables;
 mod read_stories;
@@ -14,6 +14,6 @@ mod ring;
 mod route_stories;
 mod slots_tables;
 mod story;
+mod tombstone_gc_stories;
 mod views;
-mod votes;
 mod write_stories;

@@ -1,9 +1,9 @@
 //! The partitions that servers share, compared with the preference lists.
 
-use dkvs_core::placement::{other_holders, shared_partitions};
-use dkvs_core::position::{Partition, Position};
+use dkvs_core::ring::placement::{other_holders, shared_partitions};
+use dkvs_core::ring::position::{Partition, Position};
+use dkvs_core::ring::servers;
 use dkvs_core::ring::{Node, Ring};
-use dkvs_core::servers;
 
 use crate::story::{names, server};
 

@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use dkvs_core::hlc::Hlc;
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{self, Body, OpId, Record};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::quorum::read::{Read, ReadStep};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_core::quorum::write::{Write, WriteStep};
 use dkvs_core::quorum::{Answer, Progress, Quorum, QuorumError};
-use dkvs_core::read::{Read, ReadStep};
-use dkvs_core::record::{self, Body, OpId, Record};
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::slots::Slots;
-use dkvs_core::version::{Actor, Dot, VersionVector};
-use dkvs_core::write::{Write, WriteStep};
+use dkvs_core::ring::servers::ServerIndex;
 
 const RENAMED_FROM: usize = 4;
 const OWNERS_MAX: usize = 5;

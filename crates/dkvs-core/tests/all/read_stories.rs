@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs_core::hlc::Hlc;
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Write};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::quorum::read::{Read, ReadStep};
+use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Answer, Progress};
-use dkvs_core::read::{Read, ReadStep};
-use dkvs_core::record::{Body, OpId, Record, Write};
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::slots::Slots;
-use dkvs_core::version::{Actor, Dot, VersionVector};
+use dkvs_core::ring::servers::ServerIndex;
 
 use crate::story::{name, names, number, play, server};
 

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::Hlc;
-use dkvs_core::record::{Body, OpId, Record, Sibling, Write};
-use dkvs_core::version::{Actor, Dot, Dots, VersionVector};
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::version::{Actor, Dot, Dots, VersionVector};
+use dkvs_core::merkle::EntryHash;
 use proptest::prelude::*;
 use proptest::sample::Index;
 

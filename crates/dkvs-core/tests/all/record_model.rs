@@ -78,14 +78,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use dkvs_core::hlc::Hlc;
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Write};
+use dkvs_core::causal::version::{Dot, Dots, VersionVector};
 use dkvs_core::quorum::Progress;
-use dkvs_core::read::{Read, ReadStep};
-use dkvs_core::record::{Body, OpId, Record, Write};
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::slots::Slots;
-use dkvs_core::version::{Dot, Dots, VersionVector};
-use dkvs_core::write::{self, WriteStep};
+use dkvs_core::quorum::read::{Read, ReadStep};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_core::quorum::write::{self, WriteStep};
+use dkvs_core::ring::servers::ServerIndex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

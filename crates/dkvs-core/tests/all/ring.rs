@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dkvs_core::position::{PARTITIONS, Partition, Position};
+use dkvs_core::ring::position::{PARTITIONS, Partition, Position};
+use dkvs_core::ring::servers::{self, ServerEntry, ServerIndex, ServerList, ServerName, Zone};
 use dkvs_core::ring::{Node, Ring};
-use dkvs_core::servers::{self, ServerEntry, ServerIndex, ServerList, ServerName, Zone};
 use proptest::prelude::*;
 
 fn ring(servers_txt: &str) -> Ring {

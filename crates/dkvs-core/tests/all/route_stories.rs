@@ -1,6 +1,6 @@
 //! Which server an operation goes to next. After the last server stands how the operation has ended.
 
-use dkvs_core::route::{End, Reply, Route};
+use dkvs_core::quorum::route::{End, Route, RouteReply};
 
 use crate::story::{name, play, server};
 
@@ -139,13 +139,13 @@ fn operations_go_from_server_to_server_as_their_stories_say() {
     }
 }
 
-fn reply(words: &[&str]) -> Reply {
-    let unanswered = |maybe_done, may_begin| Reply::Unanswered { maybe_done, may_begin };
+fn reply(words: &[&str]) -> RouteReply {
+    let unanswered = |maybe_done, may_begin| RouteReply::Unanswered { maybe_done, may_begin };
     match words {
-        ["coordinates", "it"] => Reply::Coordinated,
-        ["refuses", "it"] => Reply::Refused,
-        ["is", "overloaded"] => Reply::Unable,
-        ["talks", "nonsense"] => Reply::Nonsense,
+        ["coordinates", "it"] => RouteReply::Coordinated,
+        ["refuses", "it"] => RouteReply::Refused,
+        ["is", "overloaded"] => RouteReply::Unable,
+        ["talks", "nonsense"] => RouteReply::Nonsense,
         ["is", "not", "there"] => unanswered(false, false),
         ["is", "silent"] => unanswered(true, false),
         ["breaks", "the", "connection"] => unanswered(true, true),

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Answer, Progress};
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::slots::Slots;
+use dkvs_core::ring::servers::ServerIndex;
 
 fn servers(numbers: &[u16]) -> Vec<ServerIndex> {
     numbers.iter().copied().map(ServerIndex::new).collect()

@@ -9,7 +9,7 @@
 
 use std::str::FromStr;
 
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::servers::ServerIndex;
 
 /// Tells `act` each line's event, and compares the steps that it returns.
 pub(crate) fn play(title: &str, story: &str, mut act: impl FnMut(&[&str]) -> Vec<String>) {

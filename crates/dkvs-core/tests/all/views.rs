@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkvs_core::placement::{other_holders, quorums, shared_partitions};
-use dkvs_core::position::Partition;
+use dkvs_core::membership::view::{DiskId, Layout, View};
+use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::{Answer, Progress};
 use dkvs_core::ring::Ring;
-use dkvs_core::servers::{self, ServerIndex, ServerList, ServerName};
-use dkvs_core::slots::{Needed, Slots};
-use dkvs_core::view::{DiskId, Layout, View};
+use dkvs_core::ring::placement::{other_holders, quorums, shared_partitions};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::{self, ServerIndex, ServerList, ServerName};
 use proptest::prelude::*;
 
 /// The servers with these letters.

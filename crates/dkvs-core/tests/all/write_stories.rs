@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use dkvs_core::causal::version::{Actor, Dot};
+use dkvs_core::quorum::slots::Slots;
+use dkvs_core::quorum::write::{Write, WriteStep};
 use dkvs_core::quorum::{Answer, Progress};
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::slots::Slots;
-use dkvs_core::version::{Actor, Dot};
-use dkvs_core::write::{Write, WriteStep};
+use dkvs_core::ring::servers::ServerIndex;
 
 use crate::story::{name, names, number, play, server};
 

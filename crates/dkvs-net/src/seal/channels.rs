@@ -24,9 +24,9 @@ use zeroize::Zeroizing;
 pub(crate) use super::direction::{CHANNEL_LIFE, Sealer, Sender};
 use super::direction::{Incoming, Outgoing, directions};
 use super::handshake::{ANSWER_LEN, ChannelKeys, Claim, Ephemeral, Hello, Introduction, TrustedHello};
-use crate::credential::{Changes, Credential, KEY_LEN, Keys};
-use crate::gauges::Gauge;
-use crate::validity::{ExpiryClock, KnownClock};
+use crate::rpc::lease::{ExpiryClock, KnownClock};
+use dkvs_auth::{Changes, Credential, KEY_LEN, Keys};
+use dkvs_metrics::Gauge;
 
 /// A caller replaces a channel at this age, or after so many datagrams.
 const RENEWED_AFTER: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ const RENEWED_AFTER_DATAGRAMS: u64 = 1 << 22;
 const HELLO_LIFE: Duration = Duration::from_secs(5);
 
 /// A server has one thread, and an answer to a hello takes 0.1 ms of it.
-const HELLOS_PER_TURN_MAX: u32 = 8;
+const HELLOS_PER_TICK_MAX: u32 = 8;
 const HELLOS_PER_SECOND_MAX: u32 = 1_000;
 
 /// The part of them that is kept for addresses with a channel.
@@ -127,7 +127,7 @@ struct Budget {
     second: Instant,
     in_second: u32,
     needless: u32,
-    in_turn: u32,
+    in_tick: u32,
 }
 
 /// How much a caller needs the channel that it asks for.
@@ -147,13 +147,13 @@ impl Budget {
             (self.second, self.in_second, self.needless) = (now, 0, 0);
         }
         let kept = if need == Need::First { HELLOS_PER_SECOND_KEPT } else { 0 };
-        let has_room = self.in_turn < HELLOS_PER_TURN_MAX
+        let has_capacity = self.in_tick < HELLOS_PER_TICK_MAX
             && self.in_second < HELLOS_PER_SECOND_MAX - kept
             && (need != Need::None || self.needless < NEEDLESS_HELLOS_PER_SECOND_MAX);
-        self.in_turn += u32::from(has_room);
-        self.in_second += u32::from(has_room);
-        self.needless += u32::from(has_room && need == Need::None);
-        has_room
+        self.in_tick += u32::from(has_capacity);
+        self.in_second += u32::from(has_capacity);
+        self.needless += u32::from(has_capacity && need == Need::None);
+        has_capacity
     }
 }
 
@@ -199,7 +199,7 @@ impl Channels {
             outgoing: BTreeMap::new(),
             asked: BTreeMap::new(),
             half_open: VecDeque::new(),
-            budget: Budget { second: now, in_second: 0, needless: 0, in_turn: 0 },
+            budget: Budget { second: now, in_second: 0, needless: 0, in_tick: 0 },
             swept: now,
             channels_gauge: Gauge::new(CHANNELS_MAX),
             half_open_gauge: Gauge::new(HALF_OPEN_MAX),
@@ -212,8 +212,8 @@ impl Channels {
     }
 
     /// A turn begins, in which some hellos may be answered.
-    pub(crate) fn begin_turn(&mut self) {
-        self.budget.in_turn = 0;
+    pub(crate) fn begin_tick(&mut self) {
+        self.budget.in_tick = 0;
         if self.key_changes.has_come() {
             self.end_refused();
         }

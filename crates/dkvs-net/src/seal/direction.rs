@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::handshake::{ChannelKeys, Introduction};
 use super::key::SealKey;
 use super::window::Window;
-use crate::credential::{Credential, Role};
-use crate::validity::KnownClock;
+use crate::rpc::lease::KnownClock;
+use dkvs_auth::{Credential, Role};
 
 /// After this long, no datagram of a channel is taken.
 pub(crate) const CHANNEL_LIFE: Duration = Duration::from_secs(60);

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use super::key::SealKey;
 use super::simulated::NoCurve;
-use crate::credential::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
+use dkvs_auth::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 

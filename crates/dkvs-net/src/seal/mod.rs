@@ -9,7 +9,7 @@
 //! ```
 //! A **channel** is what one [`handshake`] makes: two [keys](key), one for each direction. The first datagram
 //! that the server can open proves that the caller has received the answer, and so the caller's address. The
-//! hello also tells the caller's session, and both sides their clocks ([`crate::validity`]).
+//! hello also tells the caller's session, and both sides their clocks ([`crate::rpc::lease`]).
 //!
 //! Channels live for a minute at most. A caller replaces a channel after half of that, and the old one works on
 //! meanwhile. So a datagram that the network held back for longer is never taken.

@@ -7,7 +7,7 @@
 
 use snow::types::{Dh, Random};
 
-use crate::credential::KEY_LEN;
+use dkvs_auth::KEY_LEN;
 
 /// The public key is the private one, and the shared secret is the XOR of both sides' keys.
 #[derive(Default)]

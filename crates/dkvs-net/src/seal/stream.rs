@@ -16,7 +16,7 @@ use dkvs_proto::datagram::TAG_LEN;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::handshake::{ANSWER_LEN, CLAIM_END, ChannelKeys, Claim, Hello};
-use crate::framing::malformed;
+use crate::tcp::framing::malformed;
 
 /// Bytes of a chunk's length.
 const LENGTH_LEN: usize = 2;
@@ -175,9 +175,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for SealedStream<T> {
             if chunk.is_empty() {
                 chunk.resize(LENGTH_LEN, 0);
             }
-            let room = LENGTH_LEN + TEXT_LEN_MAX - chunk.len();
-            if room > 0 || text.is_empty() {
-                let taken = room.min(text.len());
+            let capacity = LENGTH_LEN + TEXT_LEN_MAX - chunk.len();
+            if capacity > 0 || text.is_empty() {
+                let taken = capacity.min(text.len());
                 chunk.extend_from_slice(&text[..taken]);
                 return Poll::Ready(Ok(taken));
             }

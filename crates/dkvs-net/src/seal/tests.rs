@@ -14,8 +14,8 @@ use zeroize::Zeroizing;
 use super::channels::{Arrival, CHANNEL_LIFE, Channels, Greeted, Junk, Sender};
 use super::handshake::{ANSWER_LEN, Claim, Ephemeral, HELLO_LEN_MIN, Hello, Introduction, TrustedHello};
 use super::stream::{self, SealedStream, read_hello};
-use crate::credential::{Credential, KEY_LEN, Keys, Role, Secrets};
-use crate::validity::ExpiryClock;
+use crate::rpc::lease::ExpiryClock;
+use dkvs_auth::{Credential, KEY_LEN, Keys, Role, Secrets};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -265,7 +265,7 @@ async fn the_channels_of_a_credential_end_when_it_is_no_longer_accepted() {
     old.connect(&mut server);
     server.connect(&mut peer);
     let takes = |server: &mut Port, client: &mut Port| {
-        server.channels.begin_turn();
+        server.channels.begin_tick();
         let request = client.seal(server, b"request");
         let has_way_back = server.channels.sealer(client.address, 1, Instant::now()).is_some();
         assert_eq!(server.open(client, &request).is_ok(), has_way_back);
@@ -323,7 +323,7 @@ async fn repeated_hellos_cost_little_and_push_out_no_open_channel() {
     let mut answers = 0;
     for port in 10..10_000 {
         tokio::time::advance(SECOND / 2_000).await;
-        server.channels.begin_turn();
+        server.channels.begin_tick();
         answers += usize::from(server.answer(address(port), &hello).is_ok());
     }
     assert!((3_500..=4_500).contains(&answers), "{answers} in five seconds");
@@ -335,12 +335,12 @@ async fn repeated_hellos_cost_little_and_push_out_no_open_channel() {
     let mut next = Port::client(1, 10);
     let hello = next.hello(&server);
     assert!(server.answer(client.address, &hello).is_ok());
-    server.channels.begin_turn();
-    let in_one_turn = (0..20).filter(|&port| {
+    server.channels.begin_tick();
+    let in_one_tick = (0..20).filter(|&port| {
         let hello = Port::client(port, 100 + u64::from(port)).hello(&server);
         server.answer(client.address, &hello).is_ok()
     });
-    assert_eq!(in_one_turn.count(), 8);
+    assert_eq!(in_one_tick.count(), 8);
 }
 
 #[tokio::test(start_paused = true)]
@@ -487,7 +487,7 @@ fn a_simulated_port_opens_no_channel_with_a_real_one() {
 async fn callers_that_have_a_channel_get_few_handshakes_and_keep_no_other_out() {
     let mut server = Port::server(1, 1);
     let mut is_answered = |client: &mut Port| {
-        server.channels.begin_turn();
+        server.channels.begin_tick();
         let hello = client.hello(&server);
         let Ok(answer) = server.answer(client.address, &hello) else { return false };
         client.hear_answer(&server, &answer).unwrap();

@@ -1,13 +1,13 @@
 //! Questions to a server about itself. Long answers come in pages.
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::{Hlc, WallMs};
-pub use dkvs_core::liveness::Liveness;
-use dkvs_core::record::{Body, OpId, Sibling};
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::{Body, OpId, Sibling};
+use dkvs_core::causal::version::Dot;
+pub use dkvs_core::membership::failure_detector::Liveness;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::Dot;
+use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;

@@ -1,12 +1,12 @@
 //! A client and the server that coordinates for it.
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::{Hlc, WallMs};
-use dkvs_core::position::Partition;
-use dkvs_core::record::OpId;
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::{Durability, Refusal};

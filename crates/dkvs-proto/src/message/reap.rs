@@ -8,8 +8,8 @@
 //! the earlier ones at every server.
 
 use bytes::Bytes;
-pub use dkvs_core::forgetting::ForgetStep;
-use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::merkle::EntryHash;
+pub use dkvs_core::tombstone_gc::ForgetStep;
 use serde::{Deserialize, Serialize};
 
 use crate::wire;

@@ -9,8 +9,8 @@
 //! ```
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::position::Partition;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::position::Partition;
 use serde::{Deserialize, Serialize};
 
 use crate::wire;

@@ -2,12 +2,12 @@
 //! idempotent: to merge a record twice is the same as to merge it once.
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::membership::paxos::Ballot;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::Dot;
-use dkvs_core::view::DiskId;
-use dkvs_core::vote::Ballot;
+use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::reap::{ForgetStep, ReapKey};
@@ -163,7 +163,7 @@ pub enum Cause {
     /// A client puts a value. An owner with too little space on its disk refuses.
     Put,
     /// A client deletes, or servers make their copies equal. The last space on a disk is reserved for this.
-    Upkeep,
+    Background,
 }
 
 /// The answer of a server.
@@ -172,7 +172,7 @@ pub enum ReplicaAnswer {
     /// The record is merged and durable, in the server's own record or in a hint.
     Merged {
         /// The events that the server knew and the sent record did not, if there were values among them: see
-        /// [`Record::missed_by`](dkvs_core::record::Record::missed_by). Those of all records together, if there
+        /// [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by). Those of all records together, if there
         /// were several.
         #[serde(with = "wire::list")]
         missed: Vec<Dot>,

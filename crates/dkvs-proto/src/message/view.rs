@@ -1,8 +1,8 @@
-//! Views: which servers there are, and which come and go ([`dkvs_core::view`]).
+//! Views: which servers there are, and which come and go ([`dkvs_core::membership::view`]).
 
-use dkvs_core::servers::{ServerEntry, ServerList, ServerName, Zone};
-use dkvs_core::view::{DiskId, Layout, View};
-use dkvs_core::vote::Ballot;
+use dkvs_core::membership::paxos::Ballot;
+use dkvs_core::membership::view::{DiskId, Layout, View};
+use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, Zone};
 use serde::{Deserialize, Serialize};
 
 use crate::wire;
@@ -158,5 +158,5 @@ impl TryFrom<&LayoutReport> for Layout {
 }
 
 fn name(text: &str) -> Result<ServerName, String> {
-    text.parse().map_err(|error: dkvs_core::servers::NameError| error.to_string())
+    text.parse().map_err(|error: dkvs_core::ring::servers::NameError| error.to_string())
 }

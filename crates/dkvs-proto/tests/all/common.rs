@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::Hlc;
-use dkvs_core::position::Partition;
-use dkvs_core::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::membership::paxos::Ballot;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::{Actor, Dot, VersionVector};
-use dkvs_core::view::DiskId;
-use dkvs_core::vote::Ballot;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, Change, ClusterReport, HintReport, KeyReport, Liveness, MemberState,
     Operation, PeerReport, RequestsReport, RingReport, ScanEntry, ScanPage, SiblingReport, SiblingState,
@@ -258,7 +258,7 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
 }
 
 fn ask() -> impl Strategy<Value = Ask> {
-    let cause = || prop_oneof![Just(Cause::Put), Just(Cause::Upkeep)];
+    let cause = || prop_oneof![Just(Cause::Put), Just(Cause::Background)];
     prop_oneof![
         (bytes(), record_bytes(), durability(), cause())
             .prop_map(|(key, record, durability, cause)| Ask::Merge { key, record, durability, cause }),

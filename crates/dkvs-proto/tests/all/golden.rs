@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::Hlc;
-use dkvs_core::position::Partition;
-use dkvs_core::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::membership::paxos::Ballot;
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::{self as servers_txt, ServerIndex};
 use dkvs_core::ring::{Ring, RingId};
-use dkvs_core::servers::{self as servers_txt, ServerIndex};
-use dkvs_core::version::{Actor, Dot, VersionVector};
-use dkvs_core::view::{DiskId, View};
-use dkvs_core::vote::Ballot;
 use dkvs_proto::context::{ContextError, ContextKeys};
 use dkvs_proto::datagram::{DatagramKind, Header};
 use dkvs_proto::frame::{Frame, Kind};
@@ -374,7 +374,7 @@ fn messages() -> Vec<Golden> {
                 record: record::to_vec(&Record::new()).into(),
                 owner: ServerIndex::new(300),
                 durability: Durability::Fsync,
-                cause: Cause::Upkeep,
+                cause: Cause::Background,
             },
         ),
         replica_request("replica_request/fetch_hints", Ask::FetchHints { key: text("key") }),
@@ -405,7 +405,7 @@ fn messages() -> Vec<Golden> {
             Ask::MergeMany {
                 entries: vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
                 durability: Durability::Memory,
-                cause: Cause::Upkeep,
+                cause: Cause::Background,
             },
         ),
         replica_request("replica_request/fetch_many", Ask::FetchMany(vec![text("key"), text("k")])),
@@ -424,7 +424,7 @@ fn messages() -> Vec<Golden> {
             Ask::MergeExtra {
                 entries: vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
                 durability: Durability::Memory,
-                cause: Cause::Upkeep,
+                cause: Cause::Background,
                 copies: 5,
             },
         ),

@@ -8,10 +8,10 @@
 
 use super::common::{answer, cases, record, request};
 use bytes::Bytes;
-use dkvs_core::hlc::Hlc;
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
-use dkvs_core::record::Record;
-use dkvs_core::version::{Actor, Dot, VersionVector};
 use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::datagram::{Header, read_contents};
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind};

@@ -1,12 +1,12 @@
 //! Commands about the connection itself.
 
 use bytes::Bytes;
-use dkvs_net::Credential;
+use dkvs_auth::Credential;
 
 use super::options::is;
 use crate::clients::{Client, DEFAULT_USER};
-use crate::door::Door;
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 use crate::protocol::{Reply, Version, integer};
 use crate::session::{Replies, Session};
 use crate::spec::Answer;
@@ -16,7 +16,7 @@ use crate::store::Numbers;
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 /// `PING [message]`
-pub(super) fn ping(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn ping(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match arguments {
         [_] => Ok(Reply::Status("PONG".into())),
         [_, message] => Ok(Reply::Bulk(message.clone())),
@@ -25,18 +25,18 @@ pub(super) fn ping(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
 }
 
 /// `ECHO message`
-pub(super) fn echo(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn echo(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     Ok(Reply::Bulk(arguments[1].clone()))
 }
 
 /// `QUIT`
-pub(super) fn quit(session: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn quit(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     session.is_ending = true;
     Ok(Reply::OK)
 }
 
 /// `RESET`: the state of a new connection. The names of the client library stay.
-pub(super) fn reset(session: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn reset(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     (session.version, session.replies, session.role) = (Version::Two, Replies::On, None);
     session.keys.numbers = Numbers::default();
     let mut about = session.client.about();
@@ -45,7 +45,7 @@ pub(super) fn reset(session: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
 }
 
 /// `SELECT database`
-pub(super) fn select(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn select(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match integer(&arguments[1]) {
         Some(0) => Ok(Reply::OK),
         Some(1) => Err(Failure::fixed(
@@ -63,22 +63,29 @@ pub(super) fn select(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
 }
 
 /// `AUTH [user] password`: the password is a credential, and the user its name, or `default`.
-pub(super) fn auth(session: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn auth(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match arguments {
-        [_, _] if !door.config.credentials.has_secrets() => Err(Failure::fixed(
+        [_, _] if !front_end.config.credentials.has_secrets() => Err(Failure::fixed(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         )),
-        [_, password] => authenticate(session, door, DEFAULT_USER.as_bytes(), password).map(|()| Reply::OK),
-        [_, user, password] => authenticate(session, door, user, password).map(|()| Reply::OK),
+        [_, password] => {
+            authenticate(session, front_end, DEFAULT_USER.as_bytes(), password).map(|()| Reply::OK)
+        }
+        [_, user, password] => authenticate(session, front_end, user, password).map(|()| Reply::OK),
         _ => Err(Failure::SYNTAX),
     }
 }
 
 /// Checks a credential, and goes on in its role. Without a key there is one user, who may have any password, like in
 /// a new Redis.
-fn authenticate(session: &mut Session, door: &Door, user: &[u8], password: &[u8]) -> Result<(), Failure> {
-    let (credentials, is_default) = (&door.config.credentials, user == DEFAULT_USER.as_bytes());
+fn authenticate(
+    session: &mut Session,
+    front_end: &FrontEnd,
+    user: &[u8],
+    password: &[u8],
+) -> Result<(), Failure> {
+    let (credentials, is_default) = (&front_end.config.credentials, user == DEFAULT_USER.as_bytes());
     if !credentials.has_secrets() {
         return if is_default { Ok(()) } else { Err(Failure::WRONG_CREDENTIAL) };
     }
@@ -93,12 +100,12 @@ fn authenticate(session: &mut Session, door: &Door, user: &[u8], password: &[u8]
 }
 
 /// `ACL WHOAMI`
-pub(super) fn whoami(session: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn whoami(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::text(session.client.about().user()))
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`
-pub(super) fn hello(session: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn hello(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     let version = match arguments.get(1).map(|version| integer(version)) {
         None => session.version,
         Some(Some(2)) => Version::Two,
@@ -111,7 +118,7 @@ pub(super) fn hello(session: &mut Session, door: &Door, arguments: &[Bytes]) -> 
     while let [option, after @ ..] = rest {
         rest = match after {
             [user, password, after @ ..] if is(option, "AUTH") => {
-                authenticate(session, door, user, password)?;
+                authenticate(session, front_end, user, password)?;
                 after
             }
             [given, after @ ..] if is(option, "SETNAME") => {
@@ -162,25 +169,25 @@ fn check_name(name: &[u8]) -> Result<(), Failure> {
 }
 
 /// `CLIENT ID`
-pub(super) fn id(session: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn id(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(i64::try_from(session.client.id).unwrap_or(i64::MAX)))
 }
 
 /// `CLIENT GETNAME`
-pub(super) fn getname(session: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn getname(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     let name = session.client.about().name.clone();
     Ok(if name.is_empty() { Reply::Null } else { Reply::Bulk(name) })
 }
 
 /// `CLIENT SETNAME name`
-pub(super) fn setname(session: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn setname(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     check_name(&arguments[2])?;
     session.client.about().name = Bytes::copy_from_slice(&arguments[2]);
     Ok(Reply::OK)
 }
 
 /// `CLIENT SETINFO (LIB-NAME | LIB-VER) value`
-pub(super) fn setinfo(session: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn setinfo(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     let (option, value) = (&arguments[2], &arguments[3]);
     let shown = String::from_utf8_lossy(option);
     let mut about = session.client.about();
@@ -206,15 +213,15 @@ fn request_len(arguments: &[Bytes]) -> usize {
 }
 
 /// `CLIENT INFO`
-pub(super) fn info(session: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn info(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     session.client.about().request_len = request_len(arguments);
     Ok(Reply::Verbatim(session.client.describe() + "\n"))
 }
 
 /// `CLIENT LIST [TYPE type] [ID id [id …]]`
-pub(super) fn list(session: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn list(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     session.client.about().request_len = request_len(arguments);
-    let mut clients = door.clients.all();
+    let mut clients = front_end.clients.all();
     match &arguments[2..] {
         [] => {}
         [option, kind] if is(option, "TYPE") => {
@@ -247,16 +254,16 @@ fn is_normal(kind: &[u8]) -> Result<bool, Failure> {
 }
 
 /// `CLIENT KILL address`, or `CLIENT KILL` with `ID`, `ADDR`, `LADDR`, `TYPE`, `USER` and `SKIPME`
-pub(super) fn kill(session: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn kill(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     let address_is = |address: std::net::SocketAddr, text: &[u8]| address.to_string().as_bytes() == text;
     if let [address] = &arguments[2..] {
-        let all = door.clients.all();
+        let all = front_end.clients.all();
         let found = all.iter().find(|client| address_is(client.address, address));
         let found = found.ok_or(Failure::fixed("ERR No such client"))?;
         close(session, found);
         return Ok(Reply::OK);
     }
-    let (mut chosen, mut skips_me) = (door.clients.all(), true);
+    let (mut chosen, mut skips_me) = (front_end.clients.all(), true);
     for option in arguments[2..].chunks(2) {
         let [name, value] = option else { return Err(Failure::SYNTAX) };
         match () {
@@ -273,7 +280,7 @@ pub(super) fn kill(session: &mut Session, door: &Door, arguments: &[Bytes]) -> A
             }
             () if is(name, "USER") => {
                 // With a key, any name may belong to a client.
-                if !door.config.credentials.has_secrets() && value != DEFAULT_USER {
+                if !front_end.config.credentials.has_secrets() && value != DEFAULT_USER {
                     let user = String::from_utf8_lossy(value);
                     return Err(Failure::other(format_args!("No such user '{user}'")));
                 }
@@ -299,7 +306,7 @@ fn close(session: &mut Session, client: &Client) {
 }
 
 /// `CLIENT REPLY (ON | OFF | SKIP)`
-pub(super) fn reply(session: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn reply(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     session.replies = match &arguments[2] {
         mode if is(mode, "ON") => Replies::On,
         mode if is(mode, "OFF") => Replies::Off,
@@ -311,12 +318,12 @@ pub(super) fn reply(session: &mut Session, _: &Door, arguments: &[Bytes]) -> Ans
 }
 
 /// `CLIENT NO-EVICT (ON | OFF)` and `CLIENT NO-TOUCH (ON | OFF)`: nothing is evicted here.
-pub(super) fn switch(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn switch(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     if is(&arguments[2], "ON") || is(&arguments[2], "OFF") { Ok(Reply::OK) } else { Err(Failure::SYNTAX) }
 }
 
 /// `CLIENT TRACKING (ON | OFF)`
-pub(super) fn tracking(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn tracking(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match &arguments[2] {
         mode if is(mode, "OFF") => Ok(Reply::OK),
         mode if is(mode, "ON") => Err(Failure::fixed("ERR DKVS does not tell clients about changed keys")),
@@ -325,7 +332,7 @@ pub(super) fn tracking(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer
 }
 
 /// `CLIENT TRACKINGINFO`: tracking is off.
-pub(super) fn trackinginfo(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn trackinginfo(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Map(vec![
         (Reply::text("flags"), Reply::Set(vec![Reply::text("off")])),
         (Reply::text("redirect"), Reply::Integer(-1)),
@@ -334,11 +341,11 @@ pub(super) fn trackinginfo(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
 }
 
 /// `CLIENT GETREDIR`: tracking is off.
-pub(super) fn getredir(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn getredir(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(-1))
 }
 
 /// `UNWATCH`: no key is watched.
-pub(super) fn unwatch(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn unwatch(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use dkvs::EXPIRES_MAX;
 
 use super::options::{End, Options, Unit, is};
+use crate::coalesce::Edit;
 use crate::failure::Failure;
-use crate::gathered::Edit;
 use crate::protocol::{Reply, integer};
 use crate::session::{Keys, expires, shown};
 use crate::spec::Running;

@@ -63,7 +63,7 @@ pub(super) fn scan(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
         let (mut found, mut records) = (Vec::new(), count);
         for _ in 0..PAGES_MAX {
             let Some(from) = next else { break };
-            let page = keys.door.store.keys(from, records).await?;
+            let page = keys.front_end.store.keys(from, records).await?;
             next = page.next;
             found.extend(page.keys);
             if found.len() >= count {
@@ -89,7 +89,7 @@ pub(super) fn keys(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
         let mut found = Vec::new();
         let mut next = Some(Partition::new(0));
         while let Some(from) = next {
-            let page = keys.door.store.keys(from, PAGE).await?;
+            let page = keys.front_end.store.keys(from, PAGE).await?;
             next = page.next;
             found.extend(page.keys.into_iter().filter(|key| glob::matches(&pattern, key)).map(Reply::Bulk));
             if found.len() > KEYS_MAX {
@@ -112,7 +112,7 @@ pub(super) fn dbsize(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
                 let estimate = counted as u64 * (1 << 16) / u64::from(from.number()).max(1);
                 return Ok(Reply::Integer(i64::try_from(estimate).unwrap_or(i64::MAX)));
             }
-            let page = keys.door.store.keys(from, PAGE).await?;
+            let page = keys.front_end.store.keys(from, PAGE).await?;
             (counted, next) = (counted + page.keys.len(), page.next);
         }
         Ok(Reply::count(counted))
@@ -126,7 +126,7 @@ pub(super) fn randomkey(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
         let start = Partition::new(rand::random());
         let (mut from, mut has_wrapped) = (start, false);
         loop {
-            let KeyPage { keys: found, next } = keys.door.store.keys(from, COUNT_DEFAULT).await?;
+            let KeyPage { keys: found, next } = keys.front_end.store.keys(from, COUNT_DEFAULT).await?;
             if !found.is_empty() {
                 let chosen = rand::random_range(0..found.len());
                 return Ok(Reply::Bulk(found[chosen].clone()));
@@ -150,7 +150,7 @@ pub(super) fn flush(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure
         [option] if is(option, "ASYNC") || is(option, "SYNC") => {}
         _ => return Err(Failure::SYNTAX),
     }
-    if !keys.door.config.flush {
+    if !keys.front_end.config.flush {
         return Err(Failure::fixed(
             "ERR deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
         ));
@@ -159,7 +159,7 @@ pub(super) fn flush(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure
     start(async move {
         let mut next = Some(Partition::new(0));
         while let Some(from) = next {
-            let page = keys.door.store.keys_with_siblings(from, PAGE).await?;
+            let page = keys.front_end.store.keys_with_siblings(from, PAGE).await?;
             next = page.next;
             all_written(each(page.keys, |key| keys.put(Change::delete(key))).await)?;
         }

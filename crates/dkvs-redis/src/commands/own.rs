@@ -5,8 +5,8 @@ use dkvs::{Context, KeyReport, Partition, ServerName};
 
 use super::options::{End, Options};
 use super::start;
-use crate::door::Door;
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 use crate::protocol::{Reply, integer};
 use crate::session::{Keys, Session};
 use crate::spec::{Answer, Running};
@@ -55,7 +55,7 @@ fn replace(keys: &Keys, change: Change, context: &[u8]) -> Result<Running, Failu
 
 /// `DKVS.QUORUM [n r w]`: the numbers of copies for the commands of this connection. 0 stands for the cluster's
 /// number. Returns the numbers in force.
-pub(super) fn quorum(session: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn quorum(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match &arguments[1..] {
         [] => {}
         [n, r, w] => {
@@ -64,12 +64,12 @@ pub(super) fn quorum(session: &mut Session, door: &Door, arguments: &[Bytes]) ->
                 number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
             };
             let numbers = Numbers { n: number(n)?, r: number(r)?, w: number(w)? };
-            door.store.quorum(numbers)?;
+            front_end.store.quorum(numbers)?;
             session.keys.numbers = numbers;
         }
         _ => return Err(Failure::arity("dkvs.quorum")),
     }
-    let quorum = door.store.quorum(session.keys.numbers)?;
+    let quorum = front_end.store.quorum(session.keys.numbers)?;
     let pairs = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())];
     Ok(Reply::Map(pairs.map(|(name, number)| (Reply::text(name), Reply::count(number))).to_vec()))
 }
@@ -79,9 +79,9 @@ pub(super) fn explain(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failu
     let (keys, key) = (keys.clone(), arguments[1].clone());
     start(async move {
         dkvs::check_key(&key)?;
-        let n = keys.door.store.quorum(keys.numbers)?.n();
+        let n = keys.front_end.store.quorum(keys.numbers)?.n();
         let partition = Partition::of_key(&key);
-        let copies = keys.door.store.copies(key, n).await;
+        let copies = keys.front_end.store.copies(key, n).await;
         let copies = copies.into_iter().map(|(server, report)| copy(&server, report)).collect();
         Ok(pairs(vec![("partition", Reply::text(partition.to_string())), ("owners", Reply::Array(copies))]))
     })

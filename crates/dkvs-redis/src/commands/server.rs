@@ -10,8 +10,8 @@ use dkvs::Quorum;
 use super::connection::REDIS_VERSION;
 use super::options::is;
 use super::start;
-use crate::door::Door;
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 use crate::glob;
 use crate::protocol::{BULK_LEN_MAX, Reply, integer};
 use crate::session::{Keys, Session};
@@ -22,19 +22,19 @@ use crate::time;
 const COUNTING_MAX: Duration = Duration::from_millis(100);
 
 /// `TIME`
-pub(super) fn now(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn now(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     let now = time::since_1970();
     let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
     Ok(Reply::Array(parts.map(Reply::text).to_vec()))
 }
 
 /// `ROLE`: a primary without replicas, because each server takes writes.
-pub(super) fn role(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn role(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
 }
 
 /// `FUNCTION FLUSH [ASYNC | SYNC]`: no functions can be loaded, so there are none to delete.
-pub(super) fn function_flush(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn function_flush(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match &arguments[2..] {
         [] => Ok(Reply::OK),
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => Ok(Reply::OK),
@@ -52,7 +52,7 @@ fn too_many(command: &str, subcommand: &[u8]) -> Failure {
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
-pub(super) fn function_list(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn function_list(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     let (mut has_pattern, mut has_code) = (false, false);
     let mut rest = &arguments[2..];
     while let [option, after @ ..] = rest {
@@ -79,17 +79,17 @@ pub(super) fn function_list(_: &mut Session, _: &Door, arguments: &[Bytes]) -> A
 
 /// `MODULE LIST`, `LATENCY LATEST` and `LATENCY HISTORY event`: there are no modules, and the parameter
 /// `latency-monitor-threshold` says that times are not recorded.
-pub(super) fn nothing(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn nothing(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(Vec::new()))
 }
 
 /// `LATENCY RESET [event …]`
-pub(super) fn latency_reset(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn latency_reset(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(0))
 }
 
 /// `SLOWLOG GET [count]`: the parameter `slowlog-log-slower-than` says that there is no such log.
-pub(super) fn slowlog_get(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn slowlog_get(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match &arguments[2..] {
         [] => Ok(Reply::Array(Vec::new())),
         [count] if integer(count).is_some_and(|count| count >= -1) => Ok(Reply::Array(Vec::new())),
@@ -99,17 +99,17 @@ pub(super) fn slowlog_get(_: &mut Session, _: &Door, arguments: &[Bytes]) -> Ans
 }
 
 /// `SLOWLOG LEN`
-pub(super) fn slowlog_len(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn slowlog_len(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(0))
 }
 
 /// `SLOWLOG RESET`
-pub(super) fn slowlog_reset(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn slowlog_reset(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
 /// `CLUSTER …`
-pub(super) fn cluster(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn cluster(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Err(Failure::fixed("ERR This instance has cluster support disabled"))
 }
 
@@ -123,7 +123,7 @@ pub(super) fn info(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
             wanted.is_empty() || wanted.iter().any(is_wanted)
         };
         let mut info = String::new();
-        for (section, lines) in sections(&keys.door) {
+        for (section, lines) in sections(&keys.front_end) {
             if wants(section) {
                 add(&mut info, section, &lines);
             }
@@ -149,9 +149,10 @@ fn add(info: &mut String, section: &str, lines: &str) {
 }
 
 /// All sections but the last. Each is a list of fields with spaces in between.
-fn sections(door: &Door) -> [(&'static str, String); 9] {
-    let uptime = door.started.elapsed().as_secs();
-    let (memory, clients, clients_max) = (resident(), door.clients.len(), door.config.connections_max);
+fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
+    let uptime = front_end.started.elapsed().as_secs();
+    let (memory, clients, clients_max) =
+        (resident(), front_end.clients.len(), front_end.config.connections_max);
     [
         (
             "Server",
@@ -175,9 +176,9 @@ fn sections(door: &Door) -> [(&'static str, String); 9] {
             "Stats",
             format!(
                 "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{}",
-                door.clients.accepted(),
-                door.commands(),
-                door.commands_per_s()
+                front_end.clients.accepted(),
+                front_end.commands(),
+                front_end.commands_per_s()
             ),
         ),
         ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),
@@ -208,7 +209,7 @@ fn processor_times() -> String {
 
 /// The number of keys, about. Each server counts its own copies, and those that do not answer count as average.
 async fn count(keys: &Keys) -> u64 {
-    let store = &keys.door.store;
+    let store = &keys.front_end.store;
     let copies = store.quorum(keys.numbers).map_or(1, Quorum::n) as u64;
     let counts = store.key_counts(COUNTING_MAX).await;
     let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
@@ -216,15 +217,15 @@ async fn count(keys: &Keys) -> u64 {
 }
 
 /// The parameters of Redis that have a meaning here, or that clients ask for.
-fn parameters(door: &Door) -> Vec<(&'static str, String)> {
-    let idle = door.config.idle_max.map_or(0, |idle| idle.as_secs());
+fn parameters(front_end: &FrontEnd) -> Vec<(&'static str, String)> {
+    let idle = front_end.config.idle_max.map_or(0, |idle| idle.as_secs());
     vec![
         ("appendonly", "no".into()),
         ("cluster-enabled", "no".into()),
         ("daemonize", "no".into()),
         ("databases", "1".into()),
         ("latency-monitor-threshold", "0".into()),
-        ("maxclients", door.config.connections_max.to_string()),
+        ("maxclients", front_end.config.connections_max.to_string()),
         ("maxmemory", "0".into()),
         ("maxmemory-policy", "noeviction".into()),
         ("notify-keyspace-events", String::new()),
@@ -236,24 +237,24 @@ fn parameters(door: &Door) -> Vec<(&'static str, String)> {
 }
 
 /// `CONFIG GET pattern [pattern …]`: as in Redis, a name without wildcards comes back in the client's letters.
-pub(super) fn config_get(_: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn config_get(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     let shown = |name: &'static str| {
         let patterns = &arguments[2..];
         let typed = patterns.iter().find(|pattern| is(pattern, name)).cloned().map(Reply::Bulk);
         let matches = |pattern: &Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
         typed.or_else(|| patterns.iter().any(matches).then(|| Reply::text(name)))
     };
-    let found = parameters(door).into_iter();
+    let found = parameters(front_end).into_iter();
     Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))
 }
 
 /// `CONFIG SET parameter value [parameter value …]`: the settings of the server are in its own file. A program may
 /// set a parameter to the value that it has.
-pub(super) fn config_set(_: &mut Session, door: &Door, arguments: &[Bytes]) -> Answer {
+pub(super) fn config_set(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
-    let (known, pairs) = (parameters(door), arguments[2..].chunks_exact(2));
+    let (known, pairs) = (parameters(front_end), arguments[2..].chunks_exact(2));
     let failed = |name: &[u8], reason| {
         let name = String::from_utf8_lossy(name);
         let text = format_args!("CONFIG SET failed (possibly related to argument '{name}') - {reason}");
@@ -277,12 +278,12 @@ pub(super) fn config_set(_: &mut Session, door: &Door, arguments: &[Bytes]) -> A
 }
 
 /// `CONFIG RESETSTAT`: the counters go on, because monitors compute rates from them.
-pub(super) fn config_resetstat(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn config_resetstat(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
 /// `CONFIG REWRITE`
-pub(super) fn config_rewrite(_: &mut Session, _: &Door, _: &[Bytes]) -> Answer {
+pub(super) fn config_rewrite(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Err(Failure::fixed("ERR The server is running without a config file"))
 }
 

@@ -9,8 +9,8 @@ use futures::{StreamExt, stream};
 use super::options::{End, Options, Unit, end, is};
 use super::{all_written, each, start, start_holding};
 use crate::buffers::COPY_LEN_MAX;
+use crate::coalesce::Edit;
 use crate::failure::Failure;
-use crate::gathered::Edit;
 use crate::protocol::{BULK_LEN_MAX, Reply, integer};
 use crate::session::{Keys, shown};
 use crate::spec::{Answer, Running};
@@ -143,9 +143,9 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
             }
             if len - charged >= CHARGE_LEN {
                 if short_len >= SHORT_VALUES_LEN {
-                    keys.door.budget.admit().await?;
+                    keys.front_end.budget.admit().await?;
                 }
-                charges.push(keys.door.budget.charge(len - charged));
+                charges.push(keys.front_end.budget.charge(len - charged));
                 charged = len;
             }
         }

@@ -36,7 +36,7 @@ pub(super) fn wait(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     let keys = keys.clone();
     // The command has no task of its own, so it ends when the client leaves.
     Ok(Box::pin(async move {
-        let copies = keys.door.store.quorum(keys.numbers)?.n();
+        let copies = keys.front_end.store.quorum(keys.numbers)?.n();
         let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;
         let Writes { keys: written, fewest_before } = std::mem::take(&mut *keys.unsettled.lock());
         let confirmed = each(written, |(key, acked)| {
@@ -61,7 +61,7 @@ pub(super) fn wait(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
 async fn confirm(keys: &Keys, key: &Bytes, wanted: usize, deadline: Option<Instant>) -> Option<usize> {
     let numbers = Numbers { r: Some(wanted), ..keys.numbers };
     let read = async {
-        while keys.door.store.get(key.clone(), numbers).await.is_err() {
+        while keys.front_end.store.get(key.clone(), numbers).await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
     };

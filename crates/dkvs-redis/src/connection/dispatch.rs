@@ -88,8 +88,8 @@ impl Connection {
             }
             Run::Session(run) => {
                 self.settle().await?;
-                let door = self.session.keys.door.clone();
-                let answer = run(&mut self.session, &door, &arguments);
+                let front_end = self.session.keys.front_end.clone();
+                let answer = run(&mut self.session, &front_end, &arguments);
                 self.answer(answer).await
             }
             Run::Commands(run) => self.answer(run(COMMANDS, &arguments)).await,

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Connection, End};
 use crate::budget::STALL_MAX;
 use crate::clients::State;
-use crate::door::ROOM_UNIT;
+use crate::front_end::CAPACITY_UNIT;
 use crate::protocol::ProtocolError;
 use crate::session::Session;
 
@@ -52,7 +52,7 @@ impl Connection {
         self.output.shrink(KEPT_LEN);
         let has_begun = self.decoder.has_begun() || !self.input.is_empty();
         self.session.client.enter(if has_begun { State::Stalled } else { State::Idle });
-        let len = self.take_room()?;
+        let len = self.take_capacity()?;
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);
             self.session.client.enter(State::Busy);
@@ -78,22 +78,22 @@ impl Connection {
     }
 
     /// Takes room for the request that is arriving, or gives it back. Returns the number of bytes to read.
-    fn take_room(&mut self) -> Result<usize, End> {
+    fn take_capacity(&mut self) -> Result<usize, End> {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
         let needed = self.decoder.needed() + queued;
         if needed <= SHORT_LEN {
-            self.room = None;
+            self.capacity = None;
             return Ok(READ_LEN);
         }
-        let needed = needed.div_ceil(ROOM_UNIT);
-        let held = self.room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let needed = needed.div_ceil(CAPACITY_UNIT);
+        let held = self.capacity.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         if needed > held {
             let more = u32::try_from(needed - held).unwrap_or(u32::MAX);
-            let more = self.session.keys.door.room.clone().try_acquire_many_owned(more);
+            let more = self.session.keys.front_end.capacity.clone().try_acquire_many_owned(more);
             let more = more.map_err(|_| End::Protocol(ProtocolError::TooBig("requests at the same time")))?;
-            match &mut self.room {
-                Some(room) => room.merge(more),
-                None => self.room = Some(more),
+            match &mut self.capacity {
+                Some(capacity) => capacity.merge(more),
+                None => self.capacity = Some(more),
             }
         }
         Ok(self.decoder.needed().clamp(READ_LEN, READ_LEN_LONG))
@@ -114,7 +114,7 @@ impl Connection {
     async fn write_and_read_ahead(&mut self) -> std::io::Result<()> {
         let mut is_reading = !self.session.is_strangers();
         let Self { stream, output, backlog, session: Session { client, keys, .. }, .. } = self;
-        let budget = &keys.door.budget;
+        let budget = &keys.front_end.budget;
         let _charge = budget.charge(output.len());
         client.enter(State::Stalled);
         let mut moved_at = Instant::now();
@@ -147,7 +147,7 @@ impl Connection {
                 progress = progress => progress?,
                 () = budget.available(), if wants_more && is_exhausted => continue,
                 () = evicted => {
-                    keys.door.config.metrics.evicted();
+                    keys.front_end.config.metrics.evicted();
                     tracing::warn!(
                         client = %client.address,
                         "a Redis client does not read its replies, so its connection is closed: others need the memory"

@@ -25,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 use self::pipeline::UnderWay;
 use crate::buffers::{Backlog, Output};
 use crate::clients::State;
-use crate::door::Door;
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 use crate::protocol::{Decoder, ProtocolError};
 use crate::queue::Queue;
 use crate::session::Session;
@@ -47,7 +47,7 @@ pub(crate) struct Connection {
     /// The longest reply of late.
     value_len: usize,
     /// Room for a long request, and for commands that wait for `EXEC`.
-    room: Option<OwnedSemaphorePermit>,
+    capacity: Option<OwnedSemaphorePermit>,
 }
 
 /// The end of a connection.
@@ -78,7 +78,7 @@ impl Connection {
             queue: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
-            room: None,
+            capacity: None,
         }
     }
 
@@ -129,7 +129,7 @@ impl Connection {
                 return Err(End::Asked);
             }
         }
-        self.session.keys.door.count_commands(commands);
+        self.session.keys.front_end.count_commands(commands);
         self.finish().await?;
         Ok(())
     }
@@ -137,11 +137,11 @@ impl Connection {
 
 /// Serves a client, and closes the connection at once if somebody asks for it.
 pub(crate) async fn serve(stream: TcpStream, session: Session, stop: CancellationToken) {
-    let (client, door): (_, Arc<Door>) = (session.client.clone(), session.keys.door.clone());
-    let _open = door.config.metrics.connected();
+    let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.keys.front_end.clone());
+    let _open = front_end.config.metrics.connected();
     let serving = async {
         client.enter(State::Stalled);
-        match Stream::open(stream, door.config.tls.as_ref()).await {
+        match Stream::open(stream, front_end.config.tls.as_ref()).await {
             Ok(stream) => Connection::new(stream, session).run(stop).await,
             Err(error) => {
                 tracing::debug!(client = %client.address, %error, "no encryption with a Redis client");
@@ -149,7 +149,7 @@ pub(crate) async fn serve(stream: TcpStream, session: Session, stop: Cancellatio
         }
     };
     let _ = client.closed.run_until_cancelled(serving).await;
-    door.clients.remove(client.id);
+    front_end.clients.remove(client.id);
 }
 
 #[cfg(test)]

@@ -18,11 +18,11 @@
 //! of this server.
 
 use bytes::Bytes;
-use dkvs_core::entry::Entry;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::WallMs;
-use dkvs_core::record::Record;
-use dkvs_core::version::{Actor, Dot};
+use dkvs_core::causal::entry::Entry;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Actor, Dot};
+use dkvs_core::merkle::EntryHash;
 use dkvs_proto::record::{self, RecordError};
 
 const LAYOUT_VERSION: u8 = 3;
@@ -226,7 +226,7 @@ pub fn decode_entry(place: &Bytes, value: &Bytes) -> Option<StoredRecord> {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::position::Partition;
+    use dkvs_core::ring::position::Partition;
 
     use super::*;
     use crate::disk::{key_at, place_of};
@@ -261,7 +261,7 @@ mod tests {
         let with = |value: Vec<u8>| {
             let mut sibling = entry().record.siblings()[0].clone();
             (sibling.write.body, sibling.write.expires) =
-                (dkvs_core::record::Body::Value(value.into()), Some(77));
+                (dkvs_core::causal::record::Body::Value(value.into()), Some(77));
             Entry { record: Record::from_parts(entry().record.vv().clone(), [sibling]).unwrap(), ..entry() }
         };
         let whole = Stored::new(b"k", &with(vec![1; 5_000]), ODD);

@@ -6,7 +6,7 @@
 //! It changes in the same commits as the records. The length lets readers pace themselves by bytes.
 
 use bytes::Bytes;
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_storage::{Batch, Keyspace};
 
 use super::entry::Stored;

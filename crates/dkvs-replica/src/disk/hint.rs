@@ -13,10 +13,10 @@
 //! change with the list.
 
 use bytes::Bytes;
-use dkvs_core::position::{Partition, Position};
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerName;
-use dkvs_core::version::Dot;
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::ring::position::{Partition, Position};
+use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Durability;
 use dkvs_proto::record::{self, RecordError};
 
@@ -139,7 +139,7 @@ pub fn decode_kept(place: &Bytes, value: &Bytes) -> Option<Kept> {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::version::Actor;
+    use dkvs_core::causal::version::Actor;
 
     use super::*;
 

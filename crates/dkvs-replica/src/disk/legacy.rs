@@ -9,8 +9,8 @@
 //! `own` is the dot of the server's last event. It is left out: after a migration the server has a new incarnation.
 
 use bytes::Bytes;
-use dkvs_core::entry::Entry;
-use dkvs_core::record::Record;
+use dkvs_core::causal::entry::Entry;
+use dkvs_core::causal::record::Record;
 use dkvs_proto::message::Durability;
 use dkvs_proto::record;
 

@@ -27,7 +27,7 @@ pub(crate) mod note;
 pub(crate) mod pages;
 
 use bytes::Bytes;
-use dkvs_core::position::Partition;
+use dkvs_core::ring::position::Partition;
 
 /// Bytes of the partition before a key.
 pub(crate) const PARTITION_LEN: usize = 2;

@@ -5,7 +5,7 @@
 //! answer at the moment.
 
 use bytes::Bytes;
-use dkvs_core::position::Partition;
+use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
 use super::entry::outline;

@@ -6,10 +6,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_core::hash_tree::EntryHash;
-use dkvs_core::hlc::WallMs;
-use dkvs_core::position::Partition;
-use dkvs_core::record::{Body, Record, Sibling};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::{Body, Record, Sibling};
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, ListedKey, Token};
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};

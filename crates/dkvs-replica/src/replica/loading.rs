@@ -7,13 +7,13 @@ use dkvs_storage::{Contents, Keyspace, StoreError};
 use tokio::sync::oneshot;
 
 use super::ReplicaError;
-use super::ledgers::damage::Remains;
+use super::corruption::Remains;
 use crate::disk::entry::Stored;
 use crate::disk::pages::{Damaged, or_damaged};
 use crate::disk::place_of;
 
 /// Where an entry is read from: a record by its key, a hint by its place.
-pub(super) type Place = (Keyspace, Bytes);
+pub(super) type LoadTarget = (Keyspace, Bytes);
 
 /// The callers that wait for an entry to be read.
 type Waiting = Vec<oneshot::Sender<Result<(), ReplicaError>>>;
@@ -21,9 +21,9 @@ type Waiting = Vec<oneshot::Sender<Result<(), ReplicaError>>>;
 /// Entries that requests wait for.
 #[derive(Default)]
 pub(super) struct Loading {
-    pub(super) waiting: BTreeMap<Place, Waiting>,
+    pub(super) waiting: BTreeMap<LoadTarget, Waiting>,
     /// Entries that are read next.
-    pub(super) next: VecDeque<Place>,
+    pub(super) next: VecDeque<LoadTarget>,
     pub(super) is_under_way: bool,
 }
 
@@ -42,7 +42,7 @@ impl Found {
         }
     }
 
-    pub(super) fn look_up(contents: &dyn Contents, (keyspace, key): &Place) -> Result<Self, StoreError> {
+    pub(super) fn look_up(contents: &dyn Contents, (keyspace, key): &LoadTarget) -> Result<Self, StoreError> {
         if *keyspace == Keyspace::Hints {
             let read = or_damaged(contents.get(Keyspace::Hints, key))?;
             // A single byte is no valid hint, so the hint counts as damaged, as it should.

@@ -16,34 +16,32 @@
 //! - [`many`] and [`listing`] read many entries at once.
 //! - [`changes`] applies puts, merges, repairs and steps of forgetting, and [`hint_changes`] those of hints.
 //! - [`committing`] writes changes to the store.
-//! - [`cells`] keeps entries in memory.
+//! - [`cache`] keeps entries in memory.
 //! - [`ledgers`] are facts about all entries, which change in the same commits.
 
-pub(crate) mod cells;
+pub(crate) mod cache;
 
-pub(crate) mod changes;
+pub(crate) mod write;
 
-pub(crate) mod commits;
+pub(crate) mod group_commit;
 
-pub(crate) mod ledgers;
+pub(crate) mod hints;
 
-mod table;
+pub(crate) mod merkle;
 
-mod queue;
+pub(crate) mod corruption;
+
+pub(crate) mod metadata;
+
+pub(crate) mod batch_read;
+
+mod read;
 
 mod loading;
 
-mod reading;
-
-mod hint_changes;
-
-mod tombstone_gc;
-
-pub(crate) mod many;
-
 mod listing;
 
-mod committing;
+mod tombstone_gc;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -56,11 +54,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::forgetting::Watches;
-use dkvs_core::hash_tree::{EntryHash, Node, PartitionSet};
-use dkvs_core::hlc::WallMs;
-use dkvs_core::position::Partition;
-use dkvs_net::{Gauge, Keys, Level};
+use dkvs_auth::Keys;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::tombstone_gc::Watches;
+use dkvs_metrics::{Gauge, Level};
 use dkvs_proto::message::Refusal;
 use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError, Usage};
 use rand::RngExt;
@@ -68,21 +67,21 @@ use rand::rngs::StdRng;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::cells::Cells;
-use self::commits::Commits;
-use self::ledgers::damage::{self, Damage};
-use self::ledgers::hash_tree::{self, HashTree, LeafChange};
-use self::ledgers::hints::{Counted, Hints, Tally};
-use self::ledgers::identity::{self, Identity};
-use self::ledgers::in_use::InUse;
-use self::ledgers::totals::{self, Totals};
+use self::cache::Cache;
+use self::corruption::Damage;
+use self::group_commit::Commits;
+use self::hints::{Counted, Hints, Tally};
 use self::loading::Loading;
+use self::merkle::{LeafChange, MerkleTree};
+use self::metadata::identity::{self, Identity};
+use self::metadata::in_use::InUse;
+use self::metadata::totals::{self, Totals};
 use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
 use crate::disk::pages::{self, or_damaged};
-use crate::pace::Pieces;
 use crate::siblings::{SiblingLimits, SiblingWarnings};
+use crate::throttle::Pieces;
 
 /// Entries read in one go for the hash tree.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
@@ -147,12 +146,12 @@ pub struct ReplicaConfig {
 /// Everything that changes with commits.
 struct State {
     /// Records by their keys.
-    records: Cells,
+    records: Cache,
     hints: Hints,
     commits: Commits,
     identity: Identity,
     damage: Damage,
-    tree: HashTree,
+    tree: MerkleTree,
     totals: Totals,
     loading: Loading,
     /// Facts about the server for the next commit.
@@ -167,14 +166,14 @@ struct State {
 
 impl State {
     /// The entries in memory of a keyspace: hints, or else records.
-    fn table(&mut self, keyspace: Keyspace) -> &mut Cells {
-        if keyspace == Keyspace::Hints { &mut self.hints.cells } else { &mut self.records }
+    fn table(&mut self, keyspace: Keyspace) -> &mut Cache {
+        if keyspace == Keyspace::Hints { &mut self.hints.cache } else { &mut self.records }
     }
 
     /// Whether something waits for the next commit.
     fn has_staged(&self) -> bool {
         let has_notes = !self.notes.is_empty();
-        self.records.has_staged() || self.hints.cells.has_staged() || self.damage.has_staged() || has_notes
+        self.records.has_staged() || self.hints.cache.has_staged() || self.damage.has_staged() || has_notes
     }
 
     /// The commit that has all changes so far.
@@ -247,7 +246,7 @@ impl Left {
         Ok(Self {
             identity: identity::stored(contents)?,
             totals: meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default(),
-            leaves: meta(hash_tree::KEY)?,
+            leaves: meta(merkle::KEY)?,
             damaged: Damage::count(contents)?,
             hints: Hints::count(contents)?,
             has_records: or_damaged(contents.scan_heads(Keyspace::Records, None, one))?
@@ -271,11 +270,11 @@ impl<T: Store> Replica<T> {
     ) -> Result<Rc<Self>, StoreError> {
         let left = store.read(Left::read).await?;
         let odd = EntryHash::from_bytes(random.random());
-        let tree = HashTree::new(left.leaves.as_ref(), start, odd);
+        let tree = MerkleTree::new(left.leaves.as_ref(), start, odd);
         let identity = Identity::new(left.identity, start, random);
         let mut batch = Batch::new();
         // The leaves are true only now. The next run must not take them for those of this run.
-        batch.delete(Keyspace::Meta, Bytes::from_static(hash_tree::KEY));
+        batch.delete(Keyspace::Meta, Bytes::from_static(merkle::KEY));
         identity.stage(&mut batch);
         store.commit(batch, Durability::Fsync).await?;
 
@@ -291,7 +290,7 @@ impl<T: Store> Replica<T> {
             }
         }
         let state = State {
-            records: Cells::new(config.table_bytes_max, !left.has_records),
+            records: Cache::new(config.table_bytes_max, !left.has_records),
             hints: Hints::new(left.hints, config.others.clone(), config.hint_bytes_max),
             commits: Commits::new(config.durability),
             identity,
@@ -370,7 +369,7 @@ impl<T: Store> Replica<T> {
 
     /// A page of the places of records that are not repaired yet.
     pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
-        self.store.read(move |contents| damage::page(contents, after.as_ref())).await
+        self.store.read(move |contents| corruption::page(contents, after.as_ref())).await
     }
 
     /// The servers for which hints are kept.
@@ -418,7 +417,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Bytes that can be stored before puts are refused.
-    pub fn room(&self) -> Option<u64> {
+    pub fn capacity(&self) -> Option<u64> {
         Some(self.free_space()?.saturating_sub(self.free_space_needed()))
     }
 

@@ -1,4 +1,4 @@
-//! A replica's part in tombstone GC: it lists deleted keys, and takes the steps of [`dkvs_core::forgetting`] with many
+//! A replica's part in tombstone GC: it lists deleted keys, and takes the steps of [`dkvs_core::tombstone_gc`] with many
 //! keys at once.
 //!
 //! GC works in slices, and the event loop runs between them. The entries of a slice are read in one call to the store.
@@ -11,9 +11,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::forgetting::ForgetStep;
-use dkvs_core::position::Partition;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::tombstone_gc::ForgetStep;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 use tokio::task::yield_now;

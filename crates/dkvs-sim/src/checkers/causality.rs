@@ -28,8 +28,8 @@
 
 use std::collections::BTreeSet;
 
-use dkvs_core::record::Record;
-use dkvs_core::version::{Dot, VersionVector};
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Dot, VersionVector};
 
 use super::evidence::{Fate, Key, Read, Write};
 use crate::history::ValueId;

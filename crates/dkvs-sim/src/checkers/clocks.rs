@@ -5,7 +5,7 @@
 //! all servers, and always include a correct clock. They are slightly too wide, because machines act within a
 //! step of simulated time, and faults between steps.
 
-use dkvs_core::hlc::WallMs;
+use dkvs_core::causal::hlc::WallMs;
 
 use crate::history::{ClockState, History, Micros};
 
@@ -43,7 +43,7 @@ fn shown(history: &History, from: Micros, to: Micros) -> impl Iterator<Item = (W
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::servers::ServerIndex;
+    use dkvs_core::ring::servers::ServerIndex;
 
     use super::*;
 

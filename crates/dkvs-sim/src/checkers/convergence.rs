@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dkvs_core::hlc::WallMs;
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::Record;
+use dkvs_core::ring::servers::ServerIndex;
 
 use crate::history::History;
 

@@ -64,9 +64,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::{Actor, Dot, VersionVector};
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::ring::servers::ServerIndex;
 
 use super::{clocks, memory};
 use crate::history::{Action, Damage, Given, History, Micros, Operation, Outcome, Reaped, ValueId};

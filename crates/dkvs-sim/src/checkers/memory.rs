@@ -17,8 +17,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkvs_core::record::Record;
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::causal::record::Record;
+use dkvs_core::ring::servers::ServerIndex;
 
 use crate::history::{DiskCensus, History, Micros, Outcome};
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::record::Record;
+use dkvs_core::causal::record::Record;
 use dkvs_replica::{Kept, StoredRecord};
 use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;

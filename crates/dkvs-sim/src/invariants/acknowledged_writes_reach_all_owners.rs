@@ -27,7 +27,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dkvs_core::servers::ServerIndex;
+use dkvs_core::ring::servers::ServerIndex;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Write, in_words};

@@ -10,7 +10,7 @@
 //!
 //! Not checked: contexts that cover events which never happened, or less than their client had seen.
 
-use dkvs_core::version::{Dot, VersionVector};
+use dkvs_core::causal::version::{Dot, VersionVector};
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Read, Write, in_words};

@@ -17,8 +17,8 @@
 
 use std::collections::BTreeSet;
 
-use dkvs_core::hlc::WallMs;
-use dkvs_core::version::Dot;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::version::Dot;
 
 use super::Findings;
 use crate::checkers::clocks;

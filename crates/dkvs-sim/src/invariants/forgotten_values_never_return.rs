@@ -14,8 +14,8 @@
 //! `expired_values_are_hidden` checks; gets that were under way at the first removal; deletions, because gets do not
 //! tell them apart.
 
-use dkvs_core::record::{Body, Record};
-use dkvs_core::version::Dot;
+use dkvs_core::causal::record::{Body, Record};
+use dkvs_core::causal::version::Dot;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Key, Read, in_words};

@@ -8,8 +8,8 @@
 //! Not checked: the bytes of values, which the runner compares before it writes the history; contexts; keys
 //! of a mad peer.
 
-use dkvs_core::record::{Body, OpId, Sibling};
-use dkvs_core::version::Dot;
+use dkvs_core::causal::record::{Body, OpId, Sibling};
+use dkvs_core::causal::version::Dot;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Read, Write, in_words};

@@ -28,8 +28,8 @@
 //! their records. A get does not say which deletion it shows, so a deletion has returned only if the get can
 //! mean no other one.
 
-use dkvs_core::record::Record;
-use dkvs_core::version::{Dot, VersionVector};
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Dot, VersionVector};
 
 use super::Findings;
 use crate::checkers::causality::Sight;

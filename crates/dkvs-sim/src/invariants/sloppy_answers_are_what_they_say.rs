@@ -17,8 +17,8 @@
 
 use std::collections::BTreeSet;
 
-use dkvs_core::servers::ServerIndex;
-use dkvs_core::version::Dot;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::ring::servers::ServerIndex;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Write, in_words};

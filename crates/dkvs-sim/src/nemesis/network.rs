@@ -8,9 +8,9 @@ use rand::rngs::StdRng;
 use super::{host, server, shuffled};
 use crate::faults::{Fault, NetworkFault};
 use crate::host::Host;
+use crate::network_faults::Conditions;
 use crate::plan::Plan;
 use crate::seed::pick;
-use crate::weather::Conditions;
 use crate::world::World;
 
 fn conditions(random: &mut StdRng) -> Conditions {
@@ -101,9 +101,9 @@ pub(super) fn clog(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
 impl NetworkFault {
     pub(super) fn start(&self, world: &mut World) -> bool {
         match self {
-            Self::Storm(conditions) => world.shared.weather.begin_everywhere(*conditions),
+            Self::Storm(conditions) => world.shared.network_faults.begin_everywhere(*conditions),
             Self::BadHost(host, conditions) => {
-                world.shared.weather.begin_at(world.shared.ips[*host], *conditions);
+                world.shared.network_faults.begin_at(world.shared.ips[*host], *conditions);
             }
             Self::Cut(pairs) => pairs.iter().for_each(|&(from, to)| world.cut(from, to)),
             Self::Flapping(pairs, period) => world.flap(pairs.clone(), *period),
@@ -114,11 +114,11 @@ impl NetworkFault {
 
     pub(super) fn end(&self, world: &mut World) {
         match self {
-            Self::Storm(conditions) => world.shared.weather.end_everywhere(*conditions),
+            Self::Storm(conditions) => world.shared.network_faults.end_everywhere(*conditions),
             Self::BadHost(host, conditions) => {
-                world.shared.weather.end_at(world.shared.ips[*host], *conditions);
+                world.shared.network_faults.end_at(world.shared.ips[*host], *conditions);
             }
-            Self::Cut(pairs) => pairs.iter().for_each(|&(from, to)| world.mend(from, to)),
+            Self::Cut(pairs) => pairs.iter().for_each(|&(from, to)| world.repair(from, to)),
             Self::Flapping(pairs, _) => world.stop_flapping(pairs),
             Self::Clog(a, b) => world.release(*a, *b),
         }

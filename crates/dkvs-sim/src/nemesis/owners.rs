@@ -215,15 +215,15 @@ impl OwnerFault {
         match *self {
             Self::Unreachable(key, place) => {
                 let owner = owner(&world.shared, key, place);
-                links(world, owner).into_iter().for_each(|(from, to)| world.mend(from, to));
+                links(world, owner).into_iter().for_each(|(from, to)| world.repair(from, to));
             }
             Self::Estranged(key, one, other) => {
                 let [one, other] = [one, other].map(|place| owner(&world.shared, key, place));
-                [(one, other), (other, one)].into_iter().for_each(|(from, to)| world.mend(from, to));
+                [(one, other), (other, one)].into_iter().for_each(|(from, to)| world.repair(from, to));
             }
             Self::Shunned(key, place, client) => {
                 let owner = owner(&world.shared, key, place);
-                [(owner, client), (client, owner)].into_iter().for_each(|(from, to)| world.mend(from, to));
+                [(owner, client), (client, owner)].into_iter().for_each(|(from, to)| world.repair(from, to));
             }
             Self::ComesAndGoes(key, place, _) => {
                 let links = links(world, owner(&world.shared, key, place));

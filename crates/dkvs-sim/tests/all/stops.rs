@@ -31,7 +31,7 @@ fn plan(hint_bytes_max: u64) -> Plan {
     let mut plan = (0..)
         .map(|seed| Plan::of(seed, wishes))
         .find(|plan| {
-            let is_plain = !(plan.damage || plan.late || plan.mad) && plan.scarcity.is_none();
+            let is_plain = !(plan.damage || plan.late || plan.byzantine) && plan.scarcity.is_none();
             is_plain && plan.expiry.is_none() && plan.given.is_empty() && plan.keys.len() >= 3
         })
         .expect("there are endless seeds");

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const ROOMY: Budget = Budget { is_quiet: false, free_bytes: u64::MAX, room: u64::MAX };
+    const ROOMY: Budget = Budget { is_quiet: false, free_bytes: u64::MAX, capacity: u64::MAX };
 
     /// Chooses among files of 16 MiB, of which these are live.
     fn chosen(live: &[u64], budget: Budget) -> Vec<u64> {
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_keeps_no_garbage_and_a_step_fits_what_is_free() {
-        let full = Budget { room: 0, ..ROOMY };
+        let full = Budget { capacity: 0, ..ROOMY };
         assert_eq!(chosen(&[16, 16, 16, 11, 16], full), [3]);
         assert_eq!(chosen(&[2, 0, 2], Budget { free_bytes: MIB, ..full }), [1]);
         assert!(chosen(&[16; 1_000], full).is_empty(), "copies of whole files free nothing");

@@ -41,7 +41,7 @@ pub(crate) struct Budget {
     /// Bytes that background work may write.
     pub(crate) free_bytes: u64,
     /// Bytes of new data that the server may still take.
-    pub(crate) room: u64,
+    pub(crate) capacity: u64,
 }
 
 impl Planner {
@@ -59,7 +59,7 @@ impl Planner {
         Budget {
             is_quiet: last_flush.elapsed() >= self.quiet_after,
             free_bytes: free.saturating_sub(FREE_BYTES_KEPT),
-            room: free.saturating_sub(self.free_bytes_min).saturating_sub(reserved_bytes),
+            capacity: free.saturating_sub(self.free_bytes_min).saturating_sub(reserved_bytes),
         }
     }
 }
@@ -68,6 +68,6 @@ impl Budget {
     /// The garbage that may stay beside `live` bytes, in one of `parts` that share the room.
     pub(crate) fn garbage_max(self, live: u64, parts: usize) -> u64 {
         let share = if self.is_quiet { QUIET_SHARE } else { BUSY_SHARE };
-        (live / share).min(self.room / 2 / parts as u64)
+        (live / share).min(self.capacity / 2 / parts as u64)
     }
 }

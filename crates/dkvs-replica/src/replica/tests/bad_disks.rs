@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dkvs_core::hash_tree::Leaves;
+use dkvs_core::merkle::Leaves;
 
 use crate::disk::partition_at;
 
@@ -72,7 +72,7 @@ impl Run {
             if self.life.load(&key).await.is_ok() {
                 let body = value.clone().map_or(Body::Tombstone, Body::Value);
                 let write = client_write(self.sequence, body);
-                if let Ok(made) = self.life.put(&key, write, PUT, &Validity::unlimited()) {
+                if let Ok(made) = self.life.put(&key, write, PUT, &Lease::unlimited()) {
                     writes.push((key, value, made.commit));
                 }
             }
@@ -106,7 +106,7 @@ impl Run {
     }
 
     /// Compares the totals, the hash tree and the list of tombstones with the records on the disk.
-    async fn check_ledgers(&self) {
+    async fn check_metadata(&self) {
         while self.life.read_tree_page().await.unwrap() {}
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         let page = self.life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await;
@@ -128,7 +128,7 @@ impl Run {
         if !self.rots {
             let fault = Cell::new(0.0);
             self.disk.set(|disk| fault.set(std::mem::take(&mut disk.read_fault)));
-            self.check_ledgers().await;
+            self.check_metadata().await;
             self.disk.set(|disk| disk.read_fault = fault.get());
         }
     }

@@ -72,7 +72,7 @@ fn nothing_is_acknowledged_by_a_store_that_has_failed_since() {
         life.has_merged(&record).await;
         disk.set(|disk| disk.commit_fault = 1.0);
         assert!(life.store.commit(Batch::new(), Durability::Fsync).await.is_err());
-        let again = life.merge(&KEY, &record, Terms::UPKEEP, &Validity::unlimited()).unwrap();
+        let again = life.merge(&KEY, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
         assert!(matches!(life.done(again.commit).await, Err(StoreError::Poisoned { .. })));
         assert_eq!(life.record().await, record);
     });
@@ -103,7 +103,7 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
             // No record shows that the first epoch is spent, as for a key that was forgotten.
             let other = Bytes::from_static(b"other");
             life.load(&other).await.unwrap();
-            let made = life.put(&other, client_write(4, value("v")), PUT, &Validity::unlimited()).unwrap();
+            let made = life.put(&other, client_write(4, value("v")), PUT, &Lease::unlimited()).unwrap();
             assert_ne!(made.event.dot.actor, second.event.dot.actor);
         }
     });
@@ -121,7 +121,7 @@ fn an_answer_waits_for_the_disk_if_the_server_or_the_request_asks_for_it() {
         ] {
             let disk = Disk::new(1);
             let life = open_with(&disk, |config| config.durability = server).await;
-            let (terms, valid) = (Terms { durability: asked, ..PUT }, Validity::unlimited());
+            let (terms, valid) = (Terms { durability: asked, ..PUT }, Lease::unlimited());
             let record = from_elsewhere(1, value("v"));
             let put = || life.put(&KEY, client_write(2, value("w")), terms, &valid).unwrap().commit;
             let merge = || life.merge(&KEY, &record, terms, &valid).unwrap().commit;
@@ -149,7 +149,7 @@ fn an_expired_request_changes_nothing() {
         let first = life.has_put(1, value("v")).await;
         let newer = from_elsewhere(2, value("newer"));
         life.has_merged(&newer).await;
-        let expired = Validity::lasting(Duration::ZERO);
+        let expired = Lease::lasting(Duration::ZERO);
         sleep(A_WHILE).await;
         let write = client_write(3, value("late"));
         assert!(life.put(&KEY, write.clone(), PUT, &expired).is_err_and(is_overloaded));
@@ -166,7 +166,7 @@ fn an_expired_request_changes_nothing() {
 
 /// Clients wait for other servers, so clients must not take all the room from them.
 #[test]
-fn while_the_disk_is_slow_clients_leave_room_for_other_servers() {
+fn while_the_disk_is_slow_clients_leave_capacity_for_other_servers() {
     play(async {
         let disk = Disk::new(1);
         let life = open_with(&disk, |config| config.change_bytes_max = 10_000).await;
@@ -174,9 +174,9 @@ fn while_the_disk_is_slow_clients_leave_room_for_other_servers() {
         let refused = (1..1_000).map(|number| life.begin_put(number, value("v"))).find_map(Result::err);
         assert!(refused.is_some_and(is_overloaded));
         let record = from_elsewhere(1_000, value("w"));
-        let merged = life.merge(&KEY, &record, Terms::UPKEEP, &Validity::unlimited()).unwrap();
+        let merged = life.merge(&KEY, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
         let merge = |number| {
-            life.merge(&KEY, &from_elsewhere(number, value("w")), Terms::UPKEEP, &Validity::unlimited())
+            life.merge(&KEY, &from_elsewhere(number, value("w")), Terms::BACKGROUND, &Lease::unlimited())
         };
         let refused = (2_000..2_030).map(merge).find_map(Result::err);
         assert!(refused.is_some_and(is_overloaded), "their room has a limit too");
@@ -192,14 +192,14 @@ fn a_disk_with_little_space_takes_deletions_and_a_full_one_nothing() {
         let disk = Disk::new(1);
         let life = open_with(&disk, |config| config.disk_free_bytes_min = 1_000).await;
         life.has_put(1, value("v")).await;
-        let deletion = Terms { cause: Cause::Upkeep, ..PUT };
+        let deletion = Terms { cause: Cause::Background, ..PUT };
         for (free, takes_values, takes_deletions) in
             [(999, false, true), (250, false, true), (249, false, false), (1_000, true, true)]
         {
             disk.set(|disk| disk.free = free);
             sleep(SPACE_KNOWN_FOR).await;
             let takes = |terms| {
-                let put = life.put(&KEY, client_write(free, value("w")), terms, &Validity::unlimited());
+                let put = life.put(&KEY, client_write(free, value("w")), terms, &Lease::unlimited());
                 let is_full = |error| matches!(error, ReplicaError::Refused(Refusal::DiskFull { .. }));
                 put.map_or_else(|error| !is_full(error), |_| true)
             };

@@ -6,7 +6,7 @@ impl Life {
     async fn has_put_in_hint(&self, sequence: u64, target: Target) -> Made {
         self.load_hints(Some(target), &KEY).await.unwrap();
         let write = client_write(sequence, value("v"));
-        let made = self.put_in_hint(target, &KEY, write, PUT, &Validity::unlimited()).unwrap();
+        let made = self.put_in_hint(target, &KEY, write, PUT, &Lease::unlimited()).unwrap();
         self.done(made.commit).await.unwrap();
         made
     }
@@ -23,7 +23,7 @@ impl Life {
     async fn has_stood_in(&self, target: Target, record: &Record, asked: message::Durability) -> Merged {
         self.load_hints(Some(target), &KEY).await.unwrap();
         let terms = Terms { durability: asked, ..PUT };
-        let merged = self.stand_in(target, &KEY, record, terms, &Validity::unlimited()).unwrap();
+        let merged = self.stand_in(target, &KEY, record, terms, &Lease::unlimited()).unwrap();
         self.done(merged.commit).await.unwrap();
         merged
     }
@@ -177,7 +177,7 @@ fn a_second_event_is_made_even_if_the_hint_of_the_first_was_delivered() {
             (&first.event, &first_record),
             missed.vv(),
             PUT,
-            &Validity::unlimited(),
+            &Lease::unlimited(),
         );
         let mut owner = first_record;
         owner.merge(&missed);

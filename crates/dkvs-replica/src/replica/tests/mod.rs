@@ -4,21 +4,22 @@ mod bad_disks;
 
 mod commits;
 
-mod damage;
+mod corruption;
 
 pub(crate) mod disk;
 
-mod forgetting;
+mod tombstone_gc;
 
 mod hints;
 
 use std::ops::Deref;
 
-use dkvs_core::hlc::Hlc;
-use dkvs_core::record::{Body, OpId, Record, Write};
-use dkvs_core::servers::ServerName;
-use dkvs_core::version::{Actor, Dot, VersionVector};
-use dkvs_net::{Keys, Validity};
+use dkvs_auth::Keys;
+use dkvs_core::causal::hlc::Hlc;
+use dkvs_core::causal::record::{Body, OpId, Record, Write};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::ring::servers::ServerName;
+use dkvs_net::Lease;
 use dkvs_proto::message::{self, replica::Cause};
 use rand::SeedableRng;
 use tokio::runtime::Builder;
@@ -26,7 +27,7 @@ use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::sleep;
 
 use self::disk::{Disk, DiskStore};
-use super::changes::{ClientWrite, Made, Merged, Terms};
+use super::write::{ClientWrite, Made, Merged, Terms};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
@@ -39,7 +40,7 @@ const MESSAGE_LIFE: Duration = Duration::from_secs(1);
 const A_WHILE: Duration = Duration::from_millis(20);
 
 /// A client's put that is as durable as the server's own level.
-pub(crate) const PUT: Terms = Terms { cause: Cause::Put, ..Terms::UPKEEP };
+pub(crate) const PUT: Terms = Terms { cause: Cause::Put, ..Terms::BACKGROUND };
 
 /// Plays a story as a server does: on one thread, in simulated time.
 pub(crate) fn play(story: impl Future<Output = ()>) {
@@ -105,7 +106,7 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
 impl Life {
     /// Makes the event of a put. Its commit is not done yet.
     fn begin_put(&self, sequence: u64, body: Body) -> Result<Made, ReplicaError> {
-        self.put(&KEY, client_write(sequence, body), PUT, &Validity::unlimited())
+        self.put(&KEY, client_write(sequence, body), PUT, &Lease::unlimited())
     }
 
     pub(crate) async fn has_put(&self, sequence: u64, body: Body) -> Made {
@@ -117,7 +118,7 @@ impl Life {
 
     async fn has_merged(&self, record: &Record) -> Merged {
         self.load(&KEY).await.unwrap();
-        let merged = self.merge(&KEY, record, Terms::UPKEEP, &Validity::unlimited()).unwrap();
+        let merged = self.merge(&KEY, record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
         self.done(merged.commit).await.unwrap();
         merged
     }

@@ -16,11 +16,11 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dkvs_core::hlc::{Hlc, WallMs};
-use dkvs_core::record::{Body, OpId, Record, Sibling, Write};
-use dkvs_core::servers::{ServerIndex, ServerName};
-use dkvs_core::version::{Actor, Dot, VersionVector};
-use dkvs_net::Level;
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_metrics::Level;
 use dkvs_replica::Target;
 use dkvs_sim::history::{
     Action, ClockState, Counted, Damage, Given, History, Life, Operation, Outcome, Reaped, Stored, ValueId,

@@ -1,0 +1,274 @@
+//! The keys of one port.
+//!
+//! An operator can replace the secrets of a server while its port is open ([`Keys::replace`]). All clones share them,
+//! and so do the doors beside the server. [`Keys::changes`] tells ports and doors, which then end the connections of
+//! callers that are no longer accepted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::Duration;
+
+use dkvs_proto::context::ContextKeys;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Credential, Role, Secrets};
+
+/// The name under which servers call each other.
+const SERVER_NAME: &str = "server";
+
+/// A secret is in use until this long after a caller has shown a credential from it. Callers show it again twice in
+/// this time.
+const IN_USE_FOR: Duration = Duration::from_secs(60);
+
+/// The keys of one port: the credential with which it calls others, and the credentials that it accepts.
+#[derive(Clone)]
+pub struct Keys(Kind);
+
+#[derive(Clone)]
+enum Kind {
+    /// All callers without a secret.
+    Open,
+    /// A client, which nobody calls.
+    Client(Credential),
+    Server(Arc<Shared>),
+    /// A client with this role and name in the process of a server.
+    Beside(Arc<Shared>, Role, String),
+}
+
+/// The keys of a server.
+struct Shared {
+    accepted: watch::Sender<Accepted>,
+    /// By the number of a secret: the last time that a caller showed a credential from it.
+    shown: Mutex<BTreeMap<u16, Instant>>,
+}
+
+/// The holders of all credentials that follow from these secrets, but for some names.
+struct Accepted {
+    secrets: Secrets,
+    /// In lower case. Servers know no clients, so nobody would notice that `Shop` has missed `shop`.
+    revoked: BTreeSet<String>,
+    contexts: Arc<ContextKeys>,
+}
+
+impl Accepted {
+    fn new(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
+        let revoked = revoked.into_iter().map(|name| name.to_ascii_lowercase()).collect();
+        Self { contexts: Arc::new(secrets.contexts()), secrets, revoked }
+    }
+
+    fn credential(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
+        let is_revoked = role != Role::Server
+            && !self.revoked.is_empty()
+            && self.revoked.contains(&name.to_ascii_lowercase());
+        self.secrets.credential_of(role, name, secret).filter(|_| !is_revoked)
+    }
+}
+
+impl std::fmt::Debug for Keys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Kind::Open => write!(f, "Keys(none)"),
+            Kind::Client(own) => write!(f, "Keys({own:?})"),
+            Kind::Server(shared) => {
+                let accepted = shared.accepted.borrow();
+                let numbers: Vec<u16> = accepted.secrets.numbers().collect();
+                write!(f, "Keys(holders of secrets {numbers:?} but {:?})", accepted.revoked)
+            }
+            Kind::Beside(_, role, name) => write!(f, "Keys({role} {name}, beside a server)"),
+        }
+    }
+}
+
+impl Keys {
+    /// For a cluster without secrets. Datagrams are sealed, but anybody who reaches the port may do everything.
+    #[must_use]
+    pub fn open() -> Self {
+        Self(Kind::Open)
+    }
+
+    /// For a client with this credential.
+    #[must_use]
+    pub fn client(own: Credential) -> Self {
+        Self(Kind::Client(own))
+    }
+
+    /// For a server. It refuses clients whose names are `revoked`, in upper or lower case.
+    #[must_use]
+    pub fn server(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
+        let accepted = watch::Sender::new(Accepted::new(secrets, revoked));
+        Self(Kind::Server(Arc::new(Shared { accepted, shown: Mutex::default() })))
+    }
+
+    /// The keys of a client that runs beside this server, with this role and name. Its credential follows from the
+    /// secret that the server uses.
+    #[must_use]
+    pub fn of_client_beside(&self, role: Role, name: &str) -> Self {
+        match &self.0 {
+            Kind::Server(shared) => Self(Kind::Beside(shared.clone(), role, name.into())),
+            Kind::Open | Kind::Client(_) | Kind::Beside(..) => self.clone(),
+        }
+    }
+
+    /// Replaces the secrets and the revoked names of a server, for all clones of these keys. Other keys stay as they
+    /// are.
+    pub fn replace(&self, secrets: Secrets, revoked: BTreeSet<String>) {
+        if let Kind::Server(shared) = &self.0 {
+            shared.accepted.send_replace(Accepted::new(secrets, revoked));
+        }
+    }
+
+    /// Tells when the keys are replaced from now on.
+    #[must_use]
+    pub fn changes(&self) -> Changes {
+        match &self.0 {
+            Kind::Open | Kind::Client(_) => Changes(None),
+            Kind::Server(shared) | Kind::Beside(shared, ..) => Changes(Some(shared.accepted.subscribe())),
+        }
+    }
+
+    /// Whether callers without a credential are accepted.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        match &self.0 {
+            Kind::Open => true,
+            Kind::Client(_) | Kind::Beside(..) => false,
+            Kind::Server(shared) => shared.accepted.borrow().secrets.has_open(),
+        }
+    }
+
+    /// Whether there are secrets, and so credentials that a caller may show.
+    #[must_use]
+    pub fn has_secrets(&self) -> bool {
+        !matches!(self.0, Kind::Open)
+    }
+
+    /// The credential with which the port calls others.
+    #[must_use]
+    pub fn own(&self) -> Credential {
+        match &self.0 {
+            Kind::Open => Credential::open(),
+            Kind::Client(own) => own.clone(),
+            Kind::Server(shared) => {
+                shared.accepted.borrow().secrets.own_credential(Role::Server, SERVER_NAME)
+            }
+            Kind::Beside(shared, role, name) => shared.accepted.borrow().secrets.own_credential(*role, name),
+        }
+    }
+
+    /// The credential that a caller must have who claims this role and name. `None` if nobody may call so.
+    #[must_use]
+    pub fn accepted(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
+        match &self.0 {
+            Kind::Open => Some(Credential::open()).filter(|open| {
+                let claimed = (role, name, secret);
+                claimed == (open.role, open.name.as_str(), open.secret)
+            }),
+            Kind::Client(_) | Kind::Beside(..) => None,
+            Kind::Server(shared) => shared.accepted.borrow().credential(role, name, secret),
+        }
+    }
+
+    /// Makes and checks the contexts of a server's answers.
+    #[must_use]
+    pub fn contexts(&self) -> Arc<ContextKeys> {
+        static OPEN: LazyLock<Arc<ContextKeys>> = LazyLock::new(|| Arc::new(ContextKeys::open()));
+        match &self.0 {
+            Kind::Open | Kind::Client(_) => OPEN.clone(),
+            Kind::Server(shared) | Kind::Beside(shared, ..) => shared.accepted.borrow().contexts.clone(),
+        }
+    }
+
+    /// Whether a client may call with this credential. For doors with protocols of their own.
+    #[must_use]
+    pub fn accepts(&self, credential: &Credential) -> bool {
+        let Credential { role, name, secret, .. } = credential;
+        let is_accepted = self.accepted(*role, name, *secret).is_some_and(|accepted| accepted == *credential);
+        if is_accepted {
+            self.shown(credential);
+        }
+        is_accepted
+    }
+
+    /// Whether a connection that was made with this credential may stay, on either side.
+    #[doc(hidden)]
+    pub fn allow(&self, credential: &Credential) -> bool {
+        match &self.0 {
+            Kind::Open | Kind::Client(_) => true,
+            Kind::Server(shared) | Kind::Beside(shared, ..) => {
+                let Credential { role, name, secret, .. } = credential;
+                let accepted = shared.accepted.borrow().credential(*role, name, *secret);
+                accepted.is_some_and(|accepted| accepted == *credential)
+            }
+        }
+    }
+
+    /// Waits until [`Keys::allow`] is false.
+    #[doc(hidden)]
+    pub async fn until_refused(&self, credential: &Credential) {
+        let mut changes = self.changes();
+        while self.allow(credential) {
+            changes.next().await;
+        }
+    }
+
+    /// Notes that the holder of this credential, which is valid, is there.
+    pub fn shown(&self, credential: &Credential) {
+        if let Kind::Server(shared) = &self.0 {
+            shared
+                .shown
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(credential.secret, Instant::now());
+        }
+    }
+
+    /// The numbers of the secrets from which callers have shown credentials in the last minute.
+    #[must_use]
+    pub fn secrets_in_use(&self) -> Vec<u16> {
+        let Kind::Server(shared) = &self.0 else { return Vec::new() };
+        let accepted: BTreeSet<u16> = shared.accepted.borrow().secrets.numbers().collect();
+        let mut shown = shared.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        shown.retain(|number, last| accepted.contains(number) && last.elapsed() < IN_USE_FOR);
+        shown.keys().copied().collect()
+    }
+}
+
+impl Default for Keys {
+    fn default() -> Self {
+        Self::open()
+    }
+}
+
+/// Tells when keys are replaced.
+pub struct Changes(Option<watch::Receiver<Accepted>>);
+
+impl std::fmt::Debug for Changes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Changes")
+    }
+}
+
+impl Changes {
+    /// Waits until the keys are replaced again.
+    pub async fn next(&mut self) {
+        if let Some(changes) = &mut self.0
+            && changes.changed().await.is_ok()
+        {
+            return;
+        }
+        pending::<()>().await;
+    }
+
+    /// Whether the keys were replaced since the last call.
+    #[doc(hidden)]
+    pub fn has_come(&mut self) -> bool {
+        let Some(changes) = &mut self.0 else { return false };
+        let has_come = changes.has_changed().unwrap_or(false);
+        if has_come {
+            changes.mark_unchanged();
+        }
+        has_come
+    }
+}

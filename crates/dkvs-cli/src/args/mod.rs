@@ -1,0 +1,500 @@
+//! The command line: `dkvs-client [OPTIONS] OP [OPTIONS] -- ARGS`.
+//!
+//! Options of all operations are clap's global arguments, so they may stand before and after OP. Keys and
+//! values may hold any bytes. They are never converted to text.
+
+pub(crate) mod bench;
+
+pub(crate) mod cluster;
+
+mod data;
+
+pub(crate) mod bulk;
+
+pub(crate) mod redis_url;
+
+mod numbers;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
+use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap_complete::Shell;
+use dkvs::{Durability, Quorum};
+
+use self::bench::BenchOp;
+use self::bulk::BulkOp;
+use self::cluster::ClusterOp;
+pub(crate) use self::data::DataOp;
+use self::numbers::{count, timeout};
+use crate::failure::Failure;
+use crate::input;
+
+const AFTER_HELP: &str = "\
+Values:
+  TEXT     the text itself           -      all bytes from stdin
+  @FILE    the bytes of the file     @@x    the text @x
+  Write -- before arguments that start with a dash: dkvs-client put -- KEY -5
+
+The client finds the cluster through the first of these that is given:
+  1. --servers FILE or --connect HOST:PORT,...
+  2. the environment variable DKVS_SERVERS or DKVS_CONNECT, with the same meaning
+  3. servers.txt in the working directory
+  4. a server at 127.0.0.1:1234
+
+If the cluster has a key, the client needs a credential in the environment variable DKVS_CREDENTIAL.
+
+Success prints OK, OK VALUE or OK INDEX. Failure prints FAIL, and the reason on stderr.
+
+Exit status:
+  0    success
+  1    not found
+  2    wrong command line; nothing was sent
+  3    too few servers answered; a write may have taken effect, and stderr says so.
+       After status: the cluster has a problem, and the last line on stderr names it
+  4    any other failure
+  130  interrupted by Ctrl-C
+
+Without OP, dkvs-client opens a prompt on a terminal.
+
+Examples:
+  dkvs-client put color green
+  dkvs-client get -r 1 color
+  dkvs-client put --sloppy cart '3 apples'
+  dkvs-client put -n 3 -w 3 photo @photo.jpg && dkvs-client get --raw photo > copy.jpg
+  dkvs-client substr color -3 2 middle";
+
+/// The command line client of DKVS, a leaderless, replicated, durable key-value store
+#[derive(Debug, Parser)]
+#[command(name = "dkvs-client", version, after_help = AFTER_HELP, subcommand_value_name = "OP", subcommand_help_heading = "Operations")]
+#[command(
+    override_usage = "dkvs-client [OPTIONS] OP [--] [ARGS]",
+    arg_required_else_help = true,
+    args_override_self = true
+)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    pub(crate) op: Op,
+}
+
+/// Options of all operations. Help lists them after the operation's own options.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_display_order = 100)]
+pub(crate) struct Common {
+    /// Read the list of servers from this file, one line IP PORT COUNT for each
+    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub(crate) servers: Option<OsString>,
+
+    /// Ask these servers for the list of servers; one answer is enough
+    #[arg(long, global = true, value_name = "HOST:PORT,...")]
+    pub(crate) connect: Option<OsString>,
+
+    /// Longest time for each read or write: 500ms, 1s, 2m, or seconds without a unit
+    #[arg(long, global = true, value_name = "D", default_value = "1s", value_parser = timeout)]
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) timeout: Duration,
+
+    /// Servers that keep a copy of the key [default: 3, or the number of servers if there are fewer]
+    #[arg(short, global = true, value_name = "N", value_parser = count::<usize>, allow_negative_numbers = true)]
+    pub(crate) n: Option<usize>,
+
+    /// Servers that must have a write before it succeeds [default: a majority of N]
+    #[arg(short, global = true, value_name = "W", value_parser = count::<usize>, allow_negative_numbers = true)]
+    pub(crate) w: Option<usize>,
+
+    /// Servers that must agree on a read [default: a majority of N]
+    #[arg(short, global = true, value_name = "R", value_parser = count::<usize>, allow_negative_numbers = true)]
+    pub(crate) r: Option<usize>,
+
+    /// Let other servers stand in for owners that are down; a read may then miss the latest write
+    #[arg(long, global = true)]
+    pub(crate) sloppy: bool,
+
+    /// Let no other servers stand in, even if the cluster's configuration allows it
+    #[arg(long, global = true)]
+    pub(crate) strict: bool,
+
+    /// When servers acknowledge the write; it can only be safer than their own setting
+    #[arg(long, global = true, value_enum, value_name = "LEVEL")]
+    pub(crate) durability: Option<DurabilityLevel>,
+
+    /// Print only the bytes of the value, without OK, FAIL, newline or escapes
+    #[arg(long, global = true)]
+    pub(crate) raw: bool,
+
+    /// Print a JSON object
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+
+    /// Show the list of servers, the servers that answered, and the context, on stderr
+    #[arg(short, long, global = true)]
+    pub(crate) verbose: bool,
+}
+
+/// The durability levels of a write.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum DurabilityLevel {
+    /// When it is on disk
+    Fsync,
+    /// Shortly before it is on disk
+    Interval,
+    /// As the servers are configured
+    Memory,
+}
+
+impl From<DurabilityLevel> for Durability {
+    fn from(level: DurabilityLevel) -> Self {
+        match level {
+            DurabilityLevel::Fsync => Self::Fsync,
+            DurabilityLevel::Interval => Self::Interval,
+            DurabilityLevel::Memory => Self::Memory,
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Op {
+    #[command(flatten)]
+    Data(DataOp),
+    #[command(flatten)]
+    Bulk(BulkOp),
+    #[command(flatten)]
+    Inspect(InspectOp),
+    /// Show or change the servers of the cluster, while clients read and write
+    Cluster(ClusterOp),
+    /// Measure throughput and latencies under load
+    Bench(BenchOp),
+    #[command(flatten)]
+    Manual(ManualOp),
+}
+
+/// Operations on servers.
+#[derive(Debug, Subcommand)]
+pub(crate) enum InspectOp {
+    /// Show the ring, and all keys and values of each server
+    DumpRing,
+    /// Show the nodes of the ring, or the servers of a key, owners first
+    ///
+    /// With --servers FILE it asks no server, and shows the ring of that file.
+    Ring {
+        /// The key; without it, all nodes of the ring are shown
+        #[arg(value_parser = bytes())]
+        key: Option<Bytes>,
+    },
+    /// Show the health of each server; exit status 3 if there is a problem
+    Status,
+    /// Watch all servers, once a second, until q
+    Top,
+    /// Compare the copies of a key on all servers: versions, times and sizes, but not the values
+    Explain {
+        /// The key to look at
+        #[arg(value_parser = bytes())]
+        key: Bytes,
+    },
+}
+
+/// Files for an installation.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ManualOp {
+    /// Print completions for a shell, for example: source <(dkvs-client completions bash)
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+    /// Print the manual, or write a page for each operation to a directory
+    Man {
+        /// The directory, for example /usr/local/share/man/man1
+        #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
+        directory: Option<PathBuf>,
+    },
+}
+
+/// The command line. The help of an operation leaves out common options that have no effect on it.
+pub(crate) fn command() -> Command {
+    let command = Args::command();
+    let common: Vec<Arg> = command.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
+    command.mut_subcommands(|op| {
+        let without_effect = without_effect(op.get_name());
+        let hidden = common.iter().filter(|option| without_effect.contains(&option.get_id().as_str()));
+        op.args(hidden.map(|option| option.clone().hide(true)))
+    })
+}
+
+/// The common options that an operation does not use.
+fn without_effect(op: &str) -> &'static [&'static str] {
+    match op {
+        "put" | "delete" => &["r"],
+        "get" | "find" => &["w", "durability"],
+        "keys" => &["w", "durability", "sloppy", "strict"],
+        "export" => &["w", "durability", "sloppy", "strict", "raw"],
+        "import" | "bench" => &["raw"],
+        "ring" | "explain" => &["r", "w", "durability", "sloppy", "strict", "raw"],
+        "dump-ring" | "status" | "cluster" => &["n", "r", "w", "durability", "sloppy", "strict", "raw"],
+        "top" => &["n", "r", "w", "durability", "sloppy", "strict", "raw", "json", "verbose"],
+        "completions" | "man" => &[
+            "servers",
+            "connect",
+            "timeout",
+            "n",
+            "r",
+            "w",
+            "durability",
+            "sloppy",
+            "strict",
+            "raw",
+            "json",
+            "verbose",
+        ],
+        _ => &[],
+    }
+}
+
+/// Whether an argument is a key of the cluster.
+pub(crate) fn is_key(argument: &Arg) -> bool {
+    ["key", "keys", "dest", "haystack", "needle", "prefix"].contains(&argument.get_id().as_str())
+}
+
+impl Common {
+    /// Whether stand-ins may count; `None` if the cluster decides.
+    pub(crate) fn sloppy(&self) -> Option<bool> {
+        match (self.sloppy, self.strict) {
+            (false, false) => None,
+            (sloppy, _) => Some(sloppy),
+        }
+    }
+}
+
+impl Args {
+    /// Reads a command line. The first word is the name of the program.
+    pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let mut matches = command().try_get_matches_from(words)?;
+        Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
+    }
+
+    /// Makes the checks that clap cannot make and that need no ring.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let usage = |text: String| Err(Failure::Usage(text));
+        let Common { raw, json, n, r, w, sloppy, strict, .. } = self.common;
+        if raw && json {
+            return usage("--raw and --json cannot be used together".into());
+        }
+        if sloppy && strict {
+            return usage("--sloppy and --strict cannot be used together".into());
+        }
+        let has_raw = matches!(&self.op, Op::Data(_) | Op::Bulk(BulkOp::Keys { .. }));
+        if raw && !has_raw {
+            return usage(format!("--raw does not apply to {}", self.op.name()));
+        }
+        if let (true, Op::Data(DataOp::Get { siblings: true, .. })) = (raw, &self.op) {
+            return usage(
+                "--raw shows one value, and --siblings several: use --json to tell them apart".into(),
+            );
+        }
+        if let Some(n) = n {
+            Quorum::new(n, r.unwrap_or(1), w.unwrap_or(1)).map_err(dkvs::Error::from)?;
+        }
+        match &self.op {
+            Op::Data(op) => op.keys().into_iter().try_for_each(|key| Ok(dkvs::check_key(key)?)),
+            Op::Inspect(InspectOp::Ring { key: Some(key) } | InspectOp::Explain { key }) => {
+                Ok(dkvs::check_key(key)?)
+            }
+            Op::Bench(op) => op.check(),
+            Op::Cluster(op) => op.check(),
+            Op::Bulk(_) => Ok(()),
+            Op::Inspect(
+                InspectOp::Ring { key: None } | InspectOp::DumpRing | InspectOp::Status | InspectOp::Top,
+            )
+            | Op::Manual(_) => Ok(()),
+        }
+    }
+}
+
+impl Op {
+    /// Whether the operation reacts to Ctrl-C, and has something to say or to clean up then.
+    pub(crate) fn ends_itself(&self) -> bool {
+        matches!(
+            self,
+            Self::Bench(_)
+                | Self::Bulk(BulkOp::Export { .. } | BulkOp::Import { .. })
+                | Self::Inspect(InspectOp::Top)
+        )
+    }
+
+    /// The name of the operation, as users type it.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Data(DataOp::Put { .. }) => "put",
+            Self::Data(DataOp::Get { .. }) => "get",
+            Self::Data(DataOp::Delete { .. }) => "delete",
+            Self::Data(DataOp::Cat { .. }) => "cat",
+            Self::Data(DataOp::Substr { .. }) => "substr",
+            Self::Data(DataOp::Find { .. }) => "find",
+            Self::Inspect(InspectOp::DumpRing) => "dump-ring",
+            Self::Inspect(InspectOp::Ring { .. }) => "ring",
+            Self::Inspect(InspectOp::Status) => "status",
+            Self::Inspect(InspectOp::Top) => "top",
+            Self::Inspect(InspectOp::Explain { .. }) => "explain",
+            Self::Bulk(BulkOp::Keys { .. }) => "keys",
+            Self::Bulk(BulkOp::Export { .. }) => "export",
+            Self::Bulk(BulkOp::Import { .. }) => "import",
+            Self::Bench(_) => "bench",
+            Self::Cluster(_) => "cluster",
+            Self::Manual(ManualOp::Completions { .. }) => "completions",
+            Self::Manual(ManualOp::Man { .. }) => "man",
+        }
+    }
+}
+
+fn bytes() -> impl TypedValueParser<Value = Bytes> {
+    OsStringValueParser::new().try_map(|text: OsString| input::bytes(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Args, String> {
+        let args = Args::read(format!("dkvs-client {line}").split_ascii_whitespace().map(OsString::from));
+        args.map_err(|error| error.to_string()).and_then(|args| match args.check() {
+            Ok(()) => Ok(args),
+            Err(failure) => Err(failure.to_string()),
+        })
+    }
+
+    #[test]
+    fn the_command_is_well_formed() {
+        command().debug_assert();
+    }
+
+    #[test]
+    fn help_shows_the_options_that_an_operation_uses() {
+        for (op, shown, hidden) in [
+            ("get", "-r <R>", "-w <W>"),
+            ("put", "-w <W>", "-r <R>"),
+            ("cluster abort", "--connect", "--sloppy"),
+            ("man", "--help", "--connect"),
+        ] {
+            let help = parse(&format!("{op} --help")).unwrap_err();
+            assert!(help.contains(shown) && !help.contains(hidden), "{op}: {help}");
+        }
+        assert_eq!(parse("cluster status -n 3 --json").unwrap().common.n, Some(3), "hidden, but allowed");
+    }
+
+    #[test]
+    fn options_stand_before_and_after_the_operation() {
+        for line in [
+            "-n 4 -w 3 -r 2 --timeout 2s --json put k v",
+            "put -n 4 -w 3 -r 2 --timeout 2s --json -- k v",
+            "put k v -n 4 -w 3 -r 2 --timeout 2s --json",
+            "-n4 -w3 put --json -r2 k --timeout=2 v",
+        ] {
+            let args = parse(line).expect(line);
+            let common = &args.common;
+            assert_eq!((common.n, common.w, common.r), (Some(4), Some(3), Some(2)), "{line}");
+            assert_eq!((common.timeout, common.json), (Duration::from_secs(2), true), "{line}");
+            assert_eq!(args.op.name(), "put");
+        }
+    }
+
+    #[test]
+    fn an_option_given_again_replaces_the_first() {
+        for line in ["-n 2 -n 3 get k", "-n 2 get k -n 3", "get -n 2 k -n 3"] {
+            assert_eq!(parse(line).expect(line).common.n, Some(3), "{line}");
+        }
+    }
+
+    #[test]
+    fn neither_sloppy_nor_strict_leaves_it_to_the_cluster() {
+        for (line, expected) in [
+            ("put k v", None),
+            ("put --sloppy k v", Some(true)),
+            ("--sloppy get k", Some(true)),
+            ("delete k --strict", Some(false)),
+        ] {
+            assert_eq!(parse(line).expect(line).common.sloppy(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn arguments_that_start_with_a_dash_stand_after_two_dashes() {
+        let args = parse("get -- -n").unwrap();
+        assert!(matches!(args.op, Op::Data(DataOp::Get { key, .. }) if key == "-n"));
+        let args = parse("cat -v -- -a - --json -r").unwrap();
+        assert!(matches!(args.op, Op::Data(DataOp::Cat { keys }) if keys == ["-a", "-", "--json", "-r"]));
+        assert!(args.common.verbose && !args.common.json);
+    }
+
+    #[test]
+    fn negative_positions_need_no_dashes() {
+        for line in ["substr k -3 2 d", "substr -- k -3 2 d"] {
+            let args = parse(line).expect(line);
+            assert!(matches!(args.op, Op::Data(DataOp::Substr { pos: -3, len: 2, .. })), "{line}");
+        }
+    }
+
+    #[test]
+    fn only_a_put_has_a_time_to_live() {
+        let args = parse("put --ttl 5m k v").unwrap();
+        let expected = Some(Duration::from_secs(300));
+        assert!(matches!(args.op, Op::Data(DataOp::Put { ttl, .. }) if ttl == expected));
+        assert!(parse("delete --ttl 5m k").is_err());
+    }
+
+    #[test]
+    fn usage_errors_name_what_is_wrong() {
+        for (line, part) in [
+            ("", "Usage:"),
+            ("frobnicate", "unrecognized subcommand 'frobnicate'"),
+            ("put k", "<VALUE>"),
+            ("put k v w", "unexpected argument 'w'"),
+            ("get", "<KEY>"),
+            ("get -k", "unexpected argument '-k'"),
+            ("cat a", "2 values required"),
+            ("substr k x 1 d", "invalid value 'x' for '<POS>'"),
+            ("substr k 0 -1 d", "invalid value '-1' for '<LEN>': it must be a whole number, at least 0"),
+            ("find a", "<NEEDLE>"),
+            ("dump-ring x", "unexpected argument 'x'"),
+            ("-n 0 get k", "invalid value '0' for '-n <N>': it must be a whole number, at least 1"),
+            ("-w -1 get k", "invalid value '-1' for '-w <W>'"),
+            ("-r many get k", "invalid value 'many' for '-r <R>'"),
+            ("-n 2 -r 3 get k", "r is 3; it must be at most 2, the number of copies (n)"),
+            ("put k v -n 2 -w 3", "w is 3; it must be at most 2, the number of copies (n)"),
+            ("--timeout 0 get k", "invalid value '0' for '--timeout <D>': it must be a number with a unit"),
+            ("--timeout -1s get k", "invalid value '-1s' for '--timeout <D>'"),
+            ("put k v --context xyz", "a context is an even number of hexadecimal digits"),
+            ("--raw get k --json", "--raw and --json cannot be used together"),
+            ("--sloppy get k --strict", "--sloppy and --strict cannot be used together"),
+            ("--raw status", "--raw does not apply to status"),
+            ("get --raw --siblings k", "--raw shows one value"),
+            ("cluster", "Usage:"),
+            ("cluster add 10.0.0.4", "<PORT>"),
+            ("cluster add 10.0.0.4 x", "PORT is \"x\"; allowed are whole numbers from 1 to 65535"),
+            ("cluster add 10.0.0.4 4000 --nodes 0", "it must be a whole number, at least 1"),
+            ("cluster replace 10.0.0.4 4000 10.0.0.5 0", "PORT is \"0\""),
+            ("cluster zone 10.0.0.4 4000 a/b", "it must have 1 to 32 letters"),
+            ("cluster status --dry-run", "--dry-run does not apply to status"),
+        ] {
+            let error = parse(line).map(|args| args.op.name()).expect_err(line);
+            assert!(error.contains(part), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn keys_have_limits() {
+        let check = |key: &str| {
+            let args = Args::try_parse_from(["dkvs-client", "cat", "a", key]).unwrap();
+            args.check().map_err(|failure| failure.to_string())
+        };
+        assert_eq!(check(""), Err("the key is empty; it must have at least 1 byte".into()));
+        assert_eq!(check(&"k".repeat(32_768)), Ok(()));
+        assert_eq!(
+            check(&"k".repeat(32_769)),
+            Err("the key has 32769 bytes; at most 32768 are allowed".into())
+        );
+    }
+}

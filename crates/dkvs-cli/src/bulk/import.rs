@@ -1,0 +1,312 @@
+//! `import` from a file: restores the keys of an export, many at the same time.
+//!
+//! A thread reads the file, because stdin may pause for any time. It unpacks gzip, and passes on blocks of
+//! whole lines.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::time::Instant;
+
+use dkvs_core::text::{self, BOM, GZIP_MAGIC, START_LEN};
+use flate2::read::MultiGzDecoder;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use super::line::{Line, Value};
+use super::now_ms;
+use super::restore::{Restored, restore};
+use super::window::Window;
+use crate::args::Common;
+use crate::args::bulk::Source;
+use crate::connect::Cluster;
+use crate::failure::Failure;
+use crate::input::check_path;
+use crate::output::{Format, Output};
+use crate::printable::{escaped, one_line};
+use crate::progress::{Progress, grouped};
+
+/// Bytes in a block, about. A line may be longer.
+const BLOCK_LEN: usize = 1 << 20;
+
+/// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
+const LINE_LEN_MAX: usize = 256 << 20;
+
+/// Refused keys that are reported one by one.
+const REFUSED_SHOWN: u64 = 10;
+
+/// The results of an import.
+#[derive(Default, Serialize)]
+struct Imported {
+    ok: bool,
+    /// Keys in the file.
+    keys: u64,
+    written: u64,
+    /// Keys whose values stand beside others, which the cluster had before.
+    beside: u64,
+    known: u64,
+    expired: u64,
+    /// Keys that have only deletions in the file.
+    deleted: u64,
+    refused: u64,
+    seconds: f64,
+}
+
+/// Whole lines of the file.
+struct Block {
+    lines: Vec<u8>,
+    /// The number of the first line, from 1.
+    first: u64,
+    /// Bytes of the file up to here, before unpacking.
+    read: u64,
+}
+
+pub(super) async fn run(
+    common: &Common,
+    source: &Source,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let (name, size, reader): (_, _, Box<dyn Read + Send>) = match source {
+        Source::File(path) => {
+            check_path(path).map_err(Failure::Usage)?;
+            let unreadable =
+                |error: io::Error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
+            let file = File::open(path).map_err(unreadable)?;
+            let metadata = file.metadata().map_err(unreadable)?;
+            (path.display().to_string(), metadata.is_file().then_some(metadata.len()), Box::new(file))
+        }
+        Source::Stdin | Source::Redis(_) => ("stdin".into(), None, Box::new(io::stdin())),
+    };
+    let cluster = Cluster::open(common).await?;
+    let blocks = read_blocks(reader);
+    let imported = tokio::select! {
+        imported = import(&cluster, &name, size, blocks) => imported?,
+        _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
+    };
+    match out.format() {
+        Format::Text | Format::Raw => out.text(format_args!("OK {}\n", imported.in_words()))?,
+        Format::Json => out.json(&imported)?,
+    }
+    if imported.refused > 0 { Err(Failure::NotAllImported(imported.refused)) } else { Ok(()) }
+}
+
+async fn import(
+    cluster: &Cluster,
+    name: &str,
+    size: Option<u64>,
+    mut blocks: mpsc::Receiver<io::Result<Block>>,
+) -> Result<Imported, Failure> {
+    let begun = Instant::now();
+    let mut progress = Progress::new(size);
+    let (mut imported, mut window, mut under_way) =
+        (Imported::default(), Window::new(), FuturesUnordered::new());
+    // Exports may be joined, so each first line needs a last one.
+    let (mut starts, mut ends, mut last_number) = (0_u64, 0_u64, 0);
+    let bad_line = 'file: loop {
+        // Requests go on while the next block is read, which may take longer than their timeouts.
+        let block = tokio::select! {
+            biased;
+            Some(restored) = under_way.next() => {
+                imported.add(restored, &progress)?;
+                continue;
+            }
+            block = blocks.recv() => block,
+        };
+        let Block { lines, first, read } = match block {
+            None => break None,
+            Some(Ok(block)) => block,
+            Some(Err(error)) if last_number == 0 && error.raw_os_error().is_some() => {
+                return Err(Failure::Usage(format!("cannot read {name}: {error}")));
+            }
+            Some(Err(error)) => break Some((last_number + 1, unreadable(&error))),
+        };
+        for (number, line) in (first..).zip(lines.split_inclusive(|&byte| byte == b'\n')) {
+            last_number = number;
+            let (key, values) = match line.strip_prefix(BOM.as_bytes()).unwrap_or(line).trim_ascii() {
+                b"" => continue,
+                line => match Line::read(line) {
+                    Ok(Line::Start { .. }) => {
+                        starts += 1;
+                        continue;
+                    }
+                    Ok(Line::End) => {
+                        ends += 1;
+                        continue;
+                    }
+                    Ok(Line::Key { key, values }) => (key, values),
+                    Err(reason) => break 'file Some((number, reason)),
+                },
+            };
+            window.saw(line.len());
+            while !window.has_capacity(under_way.len())
+                && let Some(restored) = under_way.next().await
+            {
+                imported.add(restored, &progress)?;
+            }
+            under_way.push(restore_key(cluster, key, values));
+            progress.update(read, || format!("{} keys", grouped(imported.keys)));
+        }
+    };
+    // Also after a bad line, so that the error can say what was imported.
+    while let Some(restored) = under_way.next().await {
+        imported.add(restored, &progress)?;
+    }
+    let (file, keys) = (name.to_owned(), imported.keys - imported.refused);
+    if let Some((number, reason)) = bad_line {
+        return Err(Failure::BadLine { file, number, reason: one_line(&reason), keys });
+    }
+    if starts != ends {
+        return Err(Failure::CutOff { file, keys });
+    }
+    if starts == 0 && imported.keys == 0 {
+        return Err(Failure::EmptyFile(file));
+    }
+    imported.ok = imported.refused == 0;
+    imported.seconds = begun.elapsed().as_secs_f64();
+    Ok(imported)
+}
+
+fn unreadable(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        "the gzip data is cut off".into()
+    } else if error.kind() == io::ErrorKind::InvalidInput {
+        format!("the gzip data is corrupt, and values before this line may be wrong: {error}")
+    } else {
+        error.to_string()
+    }
+}
+
+async fn restore_key(
+    cluster: &Cluster,
+    key: dkvs::Bytes,
+    values: Vec<Value>,
+) -> (dkvs::Bytes, Result<Restored, dkvs::Error>) {
+    let restored = restore(cluster, &key, values, now_ms()).await;
+    (key, restored)
+}
+
+impl Imported {
+    /// Counts a key. A refused one does not end the import.
+    fn add(
+        &mut self,
+        (key, restored): (dkvs::Bytes, Result<Restored, dkvs::Error>),
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        self.keys += 1;
+        match restored {
+            Ok(Restored::Written) => self.written += 1,
+            Ok(Restored::Beside) => {
+                self.written += 1;
+                self.beside += 1;
+            }
+            Ok(Restored::Known) => self.known += 1,
+            Ok(Restored::Expired) => self.expired += 1,
+            Ok(Restored::Deleted) => self.deleted += 1,
+            Err(
+                error @ (dkvs::Error::Usage(_)
+                | dkvs::Error::Refused { .. }
+                | dkvs::Error::TooManySiblings { .. }),
+            ) => {
+                self.refused += 1;
+                if self.refused <= REFUSED_SHOWN {
+                    progress.note(&format!("{} was not imported: {error}", escaped(&key)));
+                }
+            }
+            Err(
+                error @ (dkvs::Error::Connect { .. }
+                | dkvs::Error::WrongRing { .. }
+                | dkvs::Error::Siblings(_)
+                | dkvs::Error::Unknown(_)
+                | dkvs::Error::Unavailable(_)),
+            ) => return Err(Failure::Stopped { error: error.into(), keys: self.keys - self.refused - 1 }),
+        }
+        Ok(())
+    }
+
+    fn in_words(&self) -> String {
+        let mut text = format!("{} keys in {:.1} s", grouped(self.written), self.seconds);
+        for (count, words) in [
+            (self.beside, "now have siblings, because the cluster had other values"),
+            (self.known, "were there already"),
+            (self.expired, "have expired"),
+            (self.deleted, "were skipped, because an import does not delete"),
+            (self.refused, "were refused"),
+        ] {
+            if count > 0 {
+                text.push_str(&format!("; {} {words}", grouped(count)));
+            }
+        }
+        text
+    }
+}
+
+/// Reads the file in a thread of its own.
+fn read_blocks(reader: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Block>> {
+    let (sender, blocks) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        let read = Cell::new(0);
+        let (mut reader, mut first) = match text_of(Counted { reader, read: &read }) {
+            Ok(reader) => (BufReader::with_capacity(BLOCK_LEN, reader), 1),
+            Err(error) => return drop(sender.blocking_send(Err(error))),
+        };
+        loop {
+            let block = read_lines(&mut reader).map(|lines| Block { lines, first, read: read.get() });
+            let is_last = block.as_ref().map_or(true, |block| block.lines.is_empty());
+            first += block.as_ref().map_or(0, Block::count);
+            if sender.blocking_send(block).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    blocks
+}
+
+/// Unpacks gzip, and refuses what is not UTF-8. The first bytes decide, because stdin has no name.
+fn text_of<'a>(reader: impl Read + 'a) -> io::Result<impl Read + 'a> {
+    let (start, reader) = peek(reader)?;
+    let reader: Box<dyn Read + 'a> =
+        if start.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(reader)) } else { Box::new(reader) };
+    let (start, reader) = peek(reader)?;
+    text::check_start(&start).map_err(io::Error::other)?;
+    Ok(reader)
+}
+
+/// The first bytes, and a reader of all bytes.
+fn peek(mut reader: impl Read) -> io::Result<(Vec<u8>, impl Read)> {
+    let mut start = Vec::new();
+    reader.by_ref().take(START_LEN as u64).read_to_end(&mut start)?;
+    Ok((start.clone(), io::Cursor::new(start).chain(reader)))
+}
+
+/// Counts the bytes that are read, for the progress bar.
+struct Counted<'a, R> {
+    reader: R,
+    read: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Counted<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(into).inspect(|&len| self.read.set(self.read.get() + len as u64))
+    }
+}
+
+/// Reads what is there, and the rest of the last line.
+fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
+    let mut lines = reader.fill_buf()?.to_vec();
+    reader.consume(lines.len());
+    if !lines.ends_with(b"\n") {
+        reader.take(LINE_LEN_MAX as u64).read_until(b'\n', &mut lines)?;
+        if lines.len() > LINE_LEN_MAX {
+            return Err(io::Error::other(format!("a line has more than {LINE_LEN_MAX} bytes")));
+        }
+    }
+    Ok(lines)
+}
+
+impl Block {
+    fn count(&self) -> u64 {
+        self.lines.iter().filter(|&&byte| byte == b'\n').count() as u64
+    }
+}

@@ -1,0 +1,161 @@
+//! Finds the place at which an interrupted export goes on.
+//!
+//! An export writes partition by partition, so the last partition in the file may lack keys. It is cut off and
+//! written again. The file itself is the only state: nothing else can be lost or belong to another export.
+//!
+//! The keys in the file are not read again. So only a recent export goes on: last night's would lack today's keys.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+
+use dkvs::{Partition, WallMs};
+
+use super::line::{self, Line, Origin};
+
+/// Bytes that are read at the end of the file. Twice as many are read if they hold one partition only.
+const TAIL_LEN: u64 = 1 << 20;
+
+/// Longest interruption of an export that goes on.
+const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
+
+/// Greatest age of an export that goes on. It is below a day, so that a nightly one never has keys of the night before.
+const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
+
+/// The place at which an export goes on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ResumePoint {
+    /// Bytes of the file that stay; none before partition 0.
+    pub(super) len: u64,
+    pub(super) from: Partition,
+    /// When the export of these bytes began, if the file says it.
+    pub(super) started: Option<WallMs>,
+}
+
+impl ResumePoint {
+    pub(super) const BEGINNING: Self = Self { len: 0, from: Partition::new(0), started: None };
+
+    /// Whether an export may go on here, given the last write to its file. A time in the future proves nothing.
+    pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
+        let age = self.started.and_then(|started| now.checked_sub(started));
+        age.is_some_and(|age| age <= AGE_MS_MAX) && now.abs_diff(modified) <= PAUSE_MS_MAX
+    }
+}
+
+/// Finds the place in a file. `Err` holds the reason why it is no part of an export from this cluster.
+pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<ResumePoint, String>> {
+    file.rewind()?;
+    let mut first = Vec::new();
+    BufReader::new(&mut *file).take(TAIL_LEN).read_until(b'\n', &mut first)?;
+    if !first.ends_with(b"\n") && line::may_start(&first) {
+        return Ok(Ok(ResumePoint::BEGINNING));
+    }
+    let started = match Line::read(&first) {
+        Ok(Line::Start(theirs)) if theirs.is_same(origin) => theirs.started,
+        Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
+        Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
+    };
+    let (start, end) = (first.len() as u64, file.metadata()?.len());
+    let mut tail_len = TAIL_LEN;
+    loop {
+        let tail_start = end.saturating_sub(tail_len).max(start);
+        file.seek(SeekFrom::Start(tail_start))?;
+        let mut tail = Vec::new();
+        file.take(end - tail_start).read_to_end(&mut tail)?;
+        match last_partition(&tail) {
+            Err(reason) if tail_start == start => return Ok(Err(reason)),
+            Ok(Some((len, from))) => return Ok(Ok(ResumePoint { len: tail_start + len, from, started })),
+            // All whole lines are of one partition, or there is none.
+            Ok(None) if tail_start == start => return Ok(Ok(ResumePoint::BEGINNING)),
+            // The tail may begin within a line.
+            Ok(None) | Err(_) => tail_len = tail_len.saturating_mul(2),
+        }
+    }
+}
+
+/// Finds the last partition in a part of the file, and its first byte. `None` if the part may lack some of it.
+fn last_partition(tail: &[u8]) -> Result<Option<(u64, Partition)>, String> {
+    let mut end = tail.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
+    let mut last = None;
+    while end > 0 {
+        let start = tail[..end - 1].iter().rposition(|&byte| byte == b'\n').map_or(0, |before| before + 1);
+        if let Line::Key { key, .. } = Line::read(&tail[start..end])? {
+            let partition = Partition::of_key(&key);
+            if *last.get_or_insert(partition) != partition {
+                return Ok(last.map(|last| (end as u64, last)));
+            }
+        }
+        end = start;
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    fn origin(ring: &str, servers: &[&str]) -> Origin {
+        Origin {
+            ring: ring.into(),
+            servers: servers.iter().map(ToString::to_string).collect(),
+            started: None,
+        }
+    }
+
+    fn ours() -> Origin {
+        origin("0123456789abcdef", &["a:1", "b:1"])
+    }
+
+    fn place_in(content: &[u8]) -> Result<ResumePoint, String> {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(content).unwrap();
+        place(&mut file, &ours()).unwrap()
+    }
+
+    /// Keys of two partitions, three of each.
+    fn keys() -> (Vec<String>, [Partition; 2]) {
+        let partition = |key: &String| Partition::of_key(key.as_bytes());
+        let all = |of| (0..).map(|n| format!("k{n}")).filter(move |key| partition(key) == of).take(3);
+        let mut partitions = [partition(&"a".into()), partition(&"b".into())];
+        partitions.sort_unstable();
+        (partitions.into_iter().flat_map(all).collect(), partitions)
+    }
+
+    #[test]
+    fn an_export_goes_on_with_its_last_partition() {
+        let (keys, [first, second]) = keys();
+        let mut content = line::start(ours());
+        let start = content.len();
+        let mut ends = Vec::new();
+        for key in &keys {
+            writeln!(content, r#"{{"key":"{key}","value":"{}"}}"#, "v".repeat(400_000)).unwrap();
+            ends.push(content.len());
+        }
+        let at = |len: usize, from| Ok(ResumePoint { len: len as u64, from, started: None });
+        assert_eq!(place_in(&content), at(ends[2], second), "the tail grows to the whole partition");
+        assert_eq!(place_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");
+        for len in [ends[2] + 9, start, start - 1, 0] {
+            assert_eq!(place_in(&content[..len]), at(0, Partition::new(0)), "one partition at most: {len}");
+        }
+        assert!(first < second);
+        content.extend(line::end());
+        assert_eq!(place_in(&content), at(ends[2], second), "whole, but not renamed");
+    }
+
+    #[test]
+    fn other_files_are_left_alone() {
+        assert_eq!(place_in(b"my notes"), Err("it is not from an export".into()));
+        assert_eq!(place_in(b"my notes\n"), Err("it is not from an export".into()));
+        let other_ring = |servers: &[&str]| place_in(&line::start(origin("fedcba9876543210", servers)));
+        assert_eq!(other_ring(&["c:1"]), Err("it is from another cluster".into()));
+        assert_eq!(
+            other_ring(&["b:1", "c:1"]),
+            Ok(ResumePoint::BEGINNING),
+            "a server was replaced meanwhile"
+        );
+        let mut content = line::start(ours());
+        content.extend(b"{}\n");
+        assert!(place_in(&content).is_err());
+    }
+}

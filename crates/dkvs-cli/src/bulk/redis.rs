@@ -1,0 +1,454 @@
+//! `import redis://…`: copies the strings of a running Redis.
+//!
+//! The import walks through the keys with `SCAN`, which Redis does beside its other work. `SCAN` may return a key
+//! twice, and misses none that is there the whole time. Keys of other types are counted and named.
+//!
+//! A node of a Redis Cluster has only the keys of its slots, so the import walks through all masters. A key that moves
+//! between them could be missed, so the import fails unless the slots are the same before and after.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Instant;
+
+use dkvs::{Bytes, Got, WallMs};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use serde::Serialize;
+
+use super::line::{Content, Value};
+use super::resp::{Connection, Reply};
+use super::restore::put;
+use super::{now_ms, persist};
+use crate::args::redis_url::RedisUrl;
+use crate::connect::Cluster;
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::printable::counted;
+use crate::printable::{escaped, one_line};
+use crate::progress::{Progress, grouped};
+
+/// Keys that Redis returns at once, about.
+const SCAN_COUNT: &[u8] = b"1000";
+
+/// Bytes of values that are read from Redis together.
+const BATCH_LEN_MAX: usize = 16 << 20;
+
+/// Keys that are written at the same time.
+const WRITES_MAX: usize = 128;
+
+/// Expiries that differ by less are equal. The clocks of Redis, this machine and the servers differ by as much.
+const EXPIRY_TOLERANCE_MS: u64 = 5_000;
+
+/// Names that are shown of the keys of each type that is not copied.
+const NAMES_SHOWN: usize = 3;
+
+/// Slots of a Redis Cluster.
+const SLOTS: u32 = 16_384;
+
+/// A master of a Redis Cluster.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Master {
+    slots: Vec<(u32, u32)>,
+    host: String,
+    port: u16,
+}
+
+/// The results of an import.
+#[derive(Default, Serialize)]
+struct Imported {
+    ok: bool,
+    written: u64,
+    known: u64,
+    left_out: BTreeMap<String, LeftOut>,
+    seconds: f64,
+}
+
+/// Keys that DKVS cannot hold, for one reason.
+#[derive(Default, Serialize)]
+struct LeftOut {
+    keys: u64,
+    first: Vec<String>,
+}
+
+/// A string in Redis.
+struct Entry {
+    key: Bytes,
+    value: Bytes,
+    ttl_ms: Option<u64>,
+}
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    url: &RedisUrl,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let mut imported = Imported::default();
+    let ended = tokio::select! {
+        ended = import(cluster, url, &mut imported) => ended,
+        _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
+    };
+    match (ended, imported.written + imported.known) {
+        (Err(Failure::Redis { url, reason }), keys @ 1..) => {
+            let reason = format!("{reason}; {keys} keys were imported. Run the same command again to go on");
+            return Err(Failure::Redis { url, reason });
+        }
+        (ended, _) => ended?,
+    }
+    for (reason, LeftOut { keys, first }) in &imported.left_out {
+        let (names, more) = (first.join(", "), if *keys > first.len() as u64 { ", ..." } else { "" });
+        note(&format!("left out {} keys, {reason}: {names}{more}", grouped(*keys)));
+    }
+    note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
+    match out.format() {
+        Format::Text | Format::Raw => {
+            let Imported { written, known, seconds, .. } = &imported;
+            let known =
+                if *known > 0 { format!("; {} were there already", grouped(*known)) } else { String::new() };
+            out.text(format_args!("OK {} keys in {seconds:.1} s{known}\n", grouped(*written)))
+        }
+        Format::Json => out.json(&imported),
+    }
+}
+
+async fn import(cluster: &Cluster, url: &RedisUrl, imported: &mut Imported) -> Result<(), Failure> {
+    let begun = Instant::now();
+    let mut redis = Redis::open(url).await?;
+    match redis.masters().await? {
+        None => {
+            redis.check_standalone().await?;
+            copy(cluster, &mut redis, imported).await?;
+        }
+        Some(masters) => {
+            let url_of =
+                |master: &Master| RedisUrl { host: master.host.clone(), port: master.port, ..url.clone() };
+            let urls: Vec<RedisUrl> = masters.iter().map(url_of).collect();
+            check_slots(&urls, &masters).await?;
+            note(&format!("this is a Redis Cluster: copying from {}", counted(urls.len() as u64, "master")));
+            for url in &urls {
+                copy(cluster, &mut Redis::open(url).await?, imported).await?;
+            }
+            check_slots(&urls, &masters).await?;
+        }
+    }
+    imported.ok = true;
+    imported.seconds = begun.elapsed().as_secs_f64();
+    Ok(())
+}
+
+/// Asks each master, because only the two ends of a migration know of it.
+async fn check_slots(urls: &[RedisUrl], masters: &[Master]) -> Result<(), Failure> {
+    for url in urls {
+        let theirs = Redis::open(url).await?.masters().await?.unwrap_or_default();
+        if !theirs.iter().map(|master| &master.slots).eq(masters.iter().map(|master| &master.slots)) {
+            return Err(failed(url, MOVING));
+        }
+    }
+    Ok(())
+}
+
+const MOVING: &str =
+    "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
+
+/// Reads the reply to `CLUSTER NODES` from the node at `url`.
+fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
+    let mut masters = Vec::new();
+    for line in nodes.lines() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        // Only masters have slots.
+        let [_, address, flags, _, _, _, _, _, ranges @ ..] = &fields[..] else { continue };
+        if ranges.iter().any(|range| range.starts_with('[')) {
+            return Err(MOVING.into());
+        }
+        let range = |range: &&str| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some((first.parse::<u16>().ok()?.into(), last.parse::<u16>().ok()?.into()))
+        };
+        let master = || {
+            let slots = ranges.iter().map(range).collect::<Option<_>>()?;
+            // A node may not know the address under which others reach it.
+            if flags.contains("myself") {
+                return Some(Master { slots, host: url.host.clone(), port: url.port });
+            }
+            let (host, port) = address.split('@').next()?.rsplit_once(':')?;
+            Some(Master { slots, host: host.into(), port: port.parse().ok()? })
+        };
+        if !ranges.is_empty() {
+            masters.push(master().ok_or_else(|| format!("CLUSTER NODES has the unknown line {line:?}"))?);
+        }
+    }
+    masters.sort_unstable();
+    let ranges = masters.iter().flat_map(|master| &master.slots);
+    let served: u64 = ranges.map(|&(first, last)| u64::from((last + 1).saturating_sub(first))).sum();
+    if served != u64::from(SLOTS) {
+        return Err(format!(
+            "the masters of this Redis Cluster have {served} of {SLOTS} slots: see redis-cli --cluster check"
+        ));
+    }
+    Ok(masters)
+}
+
+/// Copies the keys of one Redis server.
+async fn copy(cluster: &Cluster, redis: &mut Redis<'_>, imported: &mut Imported) -> Result<(), Failure> {
+    let size = match redis.ask(&[b"DBSIZE"]).await? {
+        Reply::Number(size) => u64::try_from(size).ok(),
+        Reply::Text(_) | Reply::Error(_) | Reply::Value(_) | Reply::List(_) => None,
+    };
+    let (mut progress, mut seen) = (Progress::new(size), 0);
+    let mut cursor = Bytes::from_static(b"0");
+    loop {
+        let (next, keys) = redis.scan(&cursor).await?;
+        seen += keys.len() as u64;
+        let mut strings = redis.strings(keys, cluster.value_len_max(), &mut imported.left_out).await?;
+        while !strings.is_empty() {
+            let entries = redis.values(&mut strings, &mut imported.left_out).await?;
+            let written =
+                stream::iter(entries).map(|entry| write(cluster, entry)).buffer_unordered(WRITES_MAX);
+            let written: Vec<bool> = written
+                .try_collect()
+                .await
+                .map_err(|error| Failure::Stopped { error, keys: imported.written + imported.known })?;
+            let new = written.iter().filter(|&&is_written| is_written).count() as u64;
+            imported.written += new;
+            imported.known += written.len() as u64 - new;
+            progress.update(seen, || format!("{} keys", grouped(imported.written + imported.known)));
+        }
+        if next.as_ref() == b"0" {
+            break;
+        }
+        cursor = next;
+    }
+    Ok(())
+}
+
+/// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
+async fn write(cluster: &Cluster, Entry { key, value, ttl_ms }: Entry) -> Result<bool, Box<dkvs::Error>> {
+    let got = persist(cluster.timeout(), || cluster.get(&key)).await?;
+    let expires = ttl_ms.map(|ttl_ms| now_ms().saturating_add(ttl_ms));
+    if is_equal(&got, &value, expires) {
+        return Ok(false);
+    }
+    let value = Value { content: Content::Value(value), written: None, expires };
+    persist(cluster.timeout(), || put(cluster, &key, &value).context(got.context())).await?;
+    Ok(true)
+}
+
+fn is_equal(got: &Got, value: &Bytes, expires: Option<WallMs>) -> bool {
+    let [version] = got.versions() else { return false };
+    let is_same_time = match (expires, version.expires) {
+        (Some(theirs), Some(ours)) => theirs.abs_diff(ours) < EXPIRY_TOLERANCE_MS,
+        (None, None) => true,
+        (Some(_), None) | (None, Some(_)) => false,
+    };
+    is_same_time && version.value.as_ref() == Some(value)
+}
+
+/// A Redis server that has let the import in.
+struct Redis<'a> {
+    url: &'a RedisUrl,
+    connection: Connection,
+}
+
+/// A key with a string, the string's length, and its time to live.
+struct Found {
+    key: Bytes,
+    len: usize,
+    ttl_ms: Option<u64>,
+}
+
+impl<'a> Redis<'a> {
+    async fn open(url: &'a RedisUrl) -> Result<Self, Failure> {
+        let connection = Connection::open(&url.host, url.port).await;
+        let connection = connection.map_err(|error| failed(url, &format!("cannot connect: {error}")))?;
+        let mut redis = Self { url, connection };
+        if let Some(password) = &url.password {
+            let login = [b"AUTH", url.user.as_bytes(), password.as_bytes()];
+            let login = if url.user.is_empty() { vec![login[0], login[2]] } else { login.to_vec() };
+            redis.ask(&login).await?;
+        }
+        redis.ask(&[b"SELECT", url.database.to_string().as_bytes()]).await?;
+        Ok(redis)
+    }
+
+    async fn ask_all(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Reply>, Failure> {
+        self.connection.ask(commands).await.map_err(|error| failed(self.url, &error.to_string()))
+    }
+
+    /// Asks one command, which must succeed.
+    async fn ask(&mut self, command: &[&[u8]]) -> Result<Reply, Failure> {
+        match self.ask_all(&[command.to_vec()]).await?.pop() {
+            Some(Reply::Error(reason)) if reason.starts_with("NOAUTH") => {
+                Err(failed(self.url, "it needs a password: redis://:PASSWORD@HOST:PORT"))
+            }
+            Some(Reply::Error(reason)) => Err(failed(self.url, &reason)),
+            Some(reply) => Ok(reply),
+            None => Err(self.nonsense()),
+        }
+    }
+
+    /// The text of a reply. `None` if the command is unknown or not allowed.
+    async fn text_if_allowed(&mut self, command: &[&[u8]]) -> Result<Option<String>, Failure> {
+        match self.ask_all(&[command.to_vec()]).await?.pop() {
+            Some(Reply::Value(Some(text))) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// The masters of its cluster, in the order of their slots. `None` if it names no cluster.
+    async fn masters(&mut self) -> Result<Option<Vec<Master>>, Failure> {
+        let nodes = self.text_if_allowed(&[b"CLUSTER", b"NODES"]).await?;
+        nodes
+            .map(|nodes| masters_in(&nodes, self.url).map_err(|reason| failed(self.url, &reason)))
+            .transpose()
+    }
+
+    /// Checks that a server which names no cluster has all keys, and mentions those in other databases.
+    async fn check_standalone(&mut self) -> Result<(), Failure> {
+        let info = self.text_if_allowed(&[b"INFO"]).await?.unwrap_or_default();
+        // A user without INFO and CLUSTER can still tell a cluster by its answer to SELECT.
+        let database = self.url.database.to_string();
+        let selects = [vec![&b"SELECT"[..], b"1"], vec![b"SELECT", database.as_bytes()]];
+        let replies = self.ask_all(&selects).await?;
+        let [probe, Reply::Text(_)] = &replies[..] else { return Err(self.nonsense()) };
+        if info.contains("cluster_enabled:1") || is_error(probe, "cluster mode") {
+            let reason =
+                "it is one node of a Redis Cluster: allow this user CLUSTER NODES, to find the others";
+            return Err(failed(self.url, reason));
+        }
+        if info.contains("master_link_status:down") {
+            let reason = "it is a replica that has lost its master, and may lack keys: import from the master, or \
+                          promote it with REPLICAOF NO ONE";
+            return Err(failed(self.url, reason));
+        }
+        let databases = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
+        for (other, _) in databases.filter(|(number, _)| *number != database) {
+            note(&format!(
+                "database {0} has keys, too: end the URL with /{0} to import them",
+                one_line(other)
+            ));
+        }
+        Ok(())
+    }
+
+    /// The next cursor, and some keys.
+    async fn scan(&mut self, cursor: &[u8]) -> Result<(Bytes, Vec<Bytes>), Failure> {
+        let reply = self.ask(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]).await?;
+        let Reply::List(parts) = reply else { return Err(self.nonsense()) };
+        let Ok([Reply::Value(Some(next)), Reply::List(keys)]) = <[Reply; 2]>::try_from(parts) else {
+            return Err(self.nonsense());
+        };
+        let key = |reply| match reply {
+            Reply::Value(Some(key)) => Some(key),
+            Reply::Value(None) | Reply::Text(_) | Reply::Error(_) | Reply::Number(_) | Reply::List(_) => None,
+        };
+        Ok((next, keys.into_iter().map(key).collect::<Option<_>>().ok_or_else(|| self.nonsense())?))
+    }
+
+    /// Finds the keys that hold strings, and counts the others.
+    async fn strings(
+        &mut self,
+        keys: Vec<Bytes>,
+        len_max: usize,
+        left_out: &mut BTreeMap<String, LeftOut>,
+    ) -> Result<Vec<Found>, Failure> {
+        let commands: Vec<_> =
+            keys.iter().flat_map(|key| [vec![&b"STRLEN"[..], key], vec![&b"PTTL"[..], key]]).collect();
+        let replies = self.ask_all(&commands).await?;
+        let (mut strings, mut others) = (Vec::new(), Vec::new());
+        for (key, replies) in keys.iter().zip(replies.chunks_exact(2)) {
+            let (len, ttl_ms) = match replies {
+                &[Reply::Number(len), Reply::Number(ttl_ms)] => (len, ttl_ms),
+                [len, Reply::Number(_)] if is_error(len, WRONG_TYPE) => {
+                    others.push(key);
+                    continue;
+                }
+                [_, Reply::Error(reason)] | [Reply::Error(reason), _] => {
+                    return Err(self.unreadable(key, reason));
+                }
+                _ => return Err(self.nonsense()),
+            };
+            let len = usize::try_from(len).unwrap_or(usize::MAX);
+            // Redis says -1 if the key does not expire, and -2 if it is gone.
+            let ttl = u64::try_from(ttl_ms).ok();
+            if ttl_ms == -2 {
+                continue;
+            } else if dkvs::check_key(key).is_err() {
+                leave_out(left_out, "whose names are empty or too long", key);
+            } else if len > len_max {
+                leave_out(left_out, &format!("whose values have more than {len_max} bytes"), key);
+            } else {
+                strings.push(Found { key: key.clone(), len, ttl_ms: ttl });
+            }
+        }
+        let commands: Vec<_> = others.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
+        for (key, reply) in others.iter().zip(self.ask_all(&commands).await?) {
+            match reply {
+                Reply::Text(kind) if kind == "none" => {}
+                Reply::Text(kind) if kind == "string" => leave_out(left_out, CHANGED, key),
+                Reply::Text(kind) => {
+                    leave_out(left_out, &format!("which have the type {}", one_line(&kind)), key);
+                }
+                Reply::Error(reason) => return Err(failed(self.url, &reason)),
+                Reply::Value(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),
+            }
+        }
+        Ok(strings)
+    }
+
+    /// Reads as many values as may be in memory together.
+    async fn values(
+        &mut self,
+        strings: &mut Vec<Found>,
+        left_out: &mut BTreeMap<String, LeftOut>,
+    ) -> Result<Vec<Entry>, Failure> {
+        let mut len = 0;
+        let count = strings.iter().take_while(|found| {
+            let is_first = len == 0;
+            len += found.len + 1;
+            is_first || len <= BATCH_LEN_MAX
+        });
+        let count = count.count();
+        let batch: Vec<Found> = strings.drain(..count).collect();
+        let commands: Vec<_> = batch.iter().map(|found| vec![&b"GET"[..], &found.key]).collect();
+        let replies = self.ask_all(&commands).await?;
+        let mut entries = Vec::with_capacity(batch.len());
+        for (Found { key, ttl_ms, .. }, reply) in batch.into_iter().zip(replies) {
+            match reply {
+                Reply::Value(Some(value)) => entries.push(Entry { key, value, ttl_ms }),
+                // It was deleted meanwhile. No other reply means that.
+                Reply::Value(None) => {}
+                Reply::Error(reason) if reason.starts_with(WRONG_TYPE) => leave_out(left_out, CHANGED, &key),
+                Reply::Error(reason) => return Err(self.unreadable(&key, &reason)),
+                Reply::Text(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),
+            }
+        }
+        Ok(entries)
+    }
+
+    fn unreadable(&self, key: &[u8], reason: &str) -> Failure {
+        failed(self.url, &format!("cannot read the key {}: {reason}", escaped(key)))
+    }
+
+    fn nonsense(&self) -> Failure {
+        failed(self.url, "it sent another reply than Redis would")
+    }
+}
+
+/// The start of the error for a command on a key of another type.
+const WRONG_TYPE: &str = "WRONGTYPE";
+
+const CHANGED: &str = "whose type changed during the import";
+
+fn is_error(reply: &Reply, part: &str) -> bool {
+    matches!(reply, Reply::Error(reason) if reason.contains(part))
+}
+
+fn leave_out(left_out: &mut BTreeMap<String, LeftOut>, reason: &str, key: &[u8]) {
+    let kind = left_out.entry(reason.to_owned()).or_default();
+    kind.keys += 1;
+    if kind.first.len() < NAMES_SHOWN {
+        kind.first.push(escaped(key));
+    }
+}
+
+fn failed(url: &RedisUrl, reason: &str) -> Failure {
+    Failure::Redis { url: one_line(&url.to_string()), reason: one_line(reason) }
+}

@@ -1,0 +1,201 @@
+//! Writes the siblings of an imported key that the cluster lacks.
+//!
+//! The key is read first. A value that the cluster has with the same time is left alone, so a line can be
+//! imported any number of times. The others are written as siblings: their context covers nothing. Only
+//! deletions make room, since a deletion that is newer than an old value would hide it.
+//!
+//! A put with an unknown outcome is sent again, and may then be done twice. So each has a name that follows from
+//! the key and the value, and servers show writes of the same name as one.
+
+use dkvs::{Bytes, Context, Got, Position, Put, Version};
+
+use super::line::{Content, Value};
+use super::persist;
+use crate::connect::Cluster;
+
+/// The outcome for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Restored {
+    Written,
+    /// Written, and the cluster had other values.
+    Beside,
+    /// The cluster had all values already.
+    Known,
+    /// All values have expired.
+    Expired,
+    /// The line has only deletions. An import removes no value.
+    Deleted,
+}
+
+/// The values to write, and whether they replace the deletions that the cluster has.
+#[derive(Debug, PartialEq, Eq)]
+struct Missing {
+    values: Vec<Value>,
+    replaces: bool,
+}
+
+pub(super) async fn restore(
+    cluster: &Cluster,
+    key: &Bytes,
+    mut values: Vec<Value>,
+    now_ms: u64,
+) -> Result<Restored, dkvs::Error> {
+    for value in &mut values {
+        if value.expires.is_some_and(|expires| expires <= now_ms) {
+            value.content = Content::Expired;
+        }
+    }
+    if values.iter().all(|value| value.content == Content::Deleted) {
+        return Ok(Restored::Deleted);
+    }
+    if !values.iter().any(Value::is_live) {
+        return Ok(Restored::Expired);
+    }
+    let got = persist(cluster.timeout(), || cluster.get(key)).await?;
+    let Missing { values, replaces } = missing(values, got.versions());
+    if values.is_empty() {
+        return Ok(Restored::Known);
+    }
+    for (place, value) in values.iter().enumerate() {
+        let context = if replaces && place == 0 { got.context().clone() } else { Context::default() };
+        persist(cluster.timeout(), || put(cluster, key, value).context(&context)).await?;
+    }
+    Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
+}
+
+fn has_live(got: &Got) -> bool {
+    got.siblings().iter().any(Option::is_some)
+}
+
+/// Compares the values of a file with those in the cluster.
+fn missing(mut values: Vec<Value>, found: &[Version]) -> Missing {
+    if !found.iter().any(|version| version.value.is_some()) {
+        // The first put replaces all deletions, also those that the file has. So write everything, and begin
+        // with a value.
+        values.sort_by_key(|value| !value.is_live());
+        return Missing { values, replaces: true };
+    }
+    let mut found: Vec<&Version> = found.iter().collect();
+    let mut take = |is_same: &dyn Fn(&Version) -> bool| {
+        found.iter().position(|version| is_same(version)).map(|place| found.swap_remove(place)).is_some()
+    };
+    values.retain(|value| {
+        !take(&|version| value.is_equal(version) && value.written.is_none_or(|time| time == version.written))
+    });
+    // A server does not write times that lie in its future. It takes its own time instead.
+    values.retain(|value| !take(&|version| value.is_equal(version) && value.written > Some(version.written)));
+    Missing { values, replaces: false }
+}
+
+/// The put of a value. It can be sent again, and still counts once.
+pub(super) fn put(cluster: &Cluster, key: &Bytes, value: &Value) -> Put {
+    let put = match &value.content {
+        Content::Value(bytes) => cluster.put(key, bytes.clone()),
+        Content::Expired => cluster.put(key, Bytes::new()),
+        Content::Deleted => cluster.delete(key),
+    };
+    let put = match value.expires {
+        Some(expires) => put.expires_at(expires),
+        None => put,
+    };
+    let put = put.named(value.name(key));
+    match value.written {
+        Some(written) => put.written(written),
+        None => put,
+    }
+}
+
+impl Value {
+    fn is_live(&self) -> bool {
+        matches!(self.content, Content::Value(_))
+    }
+
+    fn is_equal(&self, version: &Version) -> bool {
+        match &self.content {
+            Content::Value(value) => version.value.as_ref() == Some(value),
+            Content::Deleted => version.value.is_none() && !version.has_expired(),
+            Content::Expired => version.has_expired(),
+        }
+    }
+
+    /// A hash of everything that makes up this write.
+    fn name(&self, key: &[u8]) -> u128 {
+        let (kind, value): (u8, &[u8]) = match &self.content {
+            Content::Value(value) => (0, value),
+            Content::Deleted => (1, &[]),
+            Content::Expired => (2, &[]),
+        };
+        let times = [self.written.unwrap_or_default().bits(), self.expires.unwrap_or_default()];
+        let [written, expires] = times.map(u64::to_le_bytes);
+        let hashed = [&key.len().to_le_bytes(), key, &written, &expires, &[kind], value].concat();
+        let hash = *Position::of_key(&hashed).as_bytes();
+        let (name, _) = hash.split_first_chunk().expect("a position has 20 bytes");
+        u128::from_le_bytes(*name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs::Hlc;
+
+    use super::*;
+
+    fn value(text: &'static str, written: u64) -> Value {
+        Value { content: Content::Value(text.into()), written: Some(Hlc::from_bits(written)), expires: None }
+    }
+
+    fn deleted(written: u64) -> Value {
+        Value { content: Content::Deleted, ..value("", written) }
+    }
+
+    fn version(text: Option<&'static str>, written: u64) -> Version {
+        Version { value: text.map(Bytes::from), written: Hlc::from_bits(written), expires: None }
+    }
+
+    #[track_caller]
+    fn assert_missing(values: &[Value], found: &[Version], expected: &[Value], replaces: bool) {
+        let expected = Missing { values: expected.to_vec(), replaces };
+        assert_eq!(missing(values.to_vec(), found), expected);
+    }
+
+    #[test]
+    fn only_values_that_the_cluster_lacks_are_written() {
+        let (a, b) = (value("a", 5), value("b", 6));
+        let file = [a.clone(), b.clone()];
+        assert_missing(&file, &[], &file, true);
+        assert_missing(&file, &[version(Some("a"), 5)], std::slice::from_ref(&b), false);
+        assert_missing(&file, &[version(Some("b"), 6), version(Some("a"), 5)], &[], false);
+        assert_missing(&file, &[version(Some("c"), 5)], &file, false);
+        assert_missing(std::slice::from_ref(&a), &[version(Some("a"), 9)], std::slice::from_ref(&a), false);
+        assert_missing(std::slice::from_ref(&a), &[version(Some("a"), 4)], &[], false);
+        let equal = [value("a", 5), value("a", 6)];
+        assert_missing(&equal, &[version(Some("a"), 6)], std::slice::from_ref(&a), false);
+        let timeless = Value { written: None, ..a };
+        assert_missing(std::slice::from_ref(&timeless), &[version(Some("a"), 9)], &[], false);
+    }
+
+    #[test]
+    fn deletions_make_capacity_and_come_back_if_the_file_has_them() {
+        let file = [deleted(7), value("a", 5)];
+        let value_first = [value("a", 5), deleted(7)];
+        assert_missing(&file, &[version(None, 7)], &value_first, true);
+        assert_missing(&file, &[version(Some("a"), 5)], &[deleted(7)], false);
+        assert_missing(&file, &[version(None, 7), version(Some("a"), 5)], &[], false);
+    }
+
+    #[test]
+    fn different_writes_have_different_names() {
+        let names = [
+            value("a", 5).name(b"k"),
+            value("a", 6).name(b"k"),
+            value("b", 5).name(b"k"),
+            value("a", 5).name(b"ka"),
+            deleted(5).name(b"k"),
+            value("", 5).name(b"k"),
+        ];
+        for (place, name) in names.iter().enumerate() {
+            assert!(!names[..place].contains(name), "{place}");
+        }
+        assert_eq!(names[0], value("a", 5).name(b"k"));
+    }
+}

@@ -1,0 +1,171 @@
+//! The file of an export. It grows under another name, and gets its own only when it is whole and durable.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+
+use dkvs_core::text::GZIP_MAGIC;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::line::Origin;
+use super::partial::{self, ResumePoint};
+use super::{now_ms, wall_ms};
+use crate::failure::Failure;
+use crate::input::check_path;
+use crate::output::note;
+use crate::printable::one_line;
+
+/// The end of the name of an unfinished export.
+const PARTIAL: &str = ".partial";
+
+/// Most symbolic links in a row, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// Extensions that promise a format which an export does not write.
+const OTHER_FORMATS: [&str; 9] = ["zst", "xz", "bz2", "lz4", "zip", "7z", "tar", "tgz", "csv"];
+
+/// An unfinished file.
+pub(super) struct Target {
+    partial: PathBuf,
+    /// The name of the whole file. `None` for pipes and devices, which are written as they are.
+    whole: Option<PathBuf>,
+    sink: Sink,
+}
+
+enum Sink {
+    Plain(BufWriter<File>),
+    Gzip(Box<GzEncoder<File>>),
+}
+
+impl Target {
+    /// Opens the file that a recent export has left, or a new one.
+    pub(super) fn open(path: &Path, origin: &Origin) -> Result<(Self, ResumePoint), Failure> {
+        check_path(path).map_err(Failure::Usage)?;
+        let is_gzip = is_gzip(path)?;
+        let sink = |file| {
+            if is_gzip {
+                Sink::Gzip(Box::new(GzEncoder::new(file, Compression::fast())))
+            } else {
+                Sink::Plain(BufWriter::new(file))
+            }
+        };
+        let failed = |error| Failure::File { path: path.into(), error };
+        if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+            let file = OpenOptions::new().write(true).open(path).map_err(failed)?;
+            return Ok((
+                Self { partial: path.into(), whole: None, sink: sink(file) },
+                ResumePoint::BEGINNING,
+            ));
+        }
+        let whole = behind_links(path).map_err(failed)?;
+        let mut partial = whole.clone();
+        partial.as_mut_os_string().push(PARTIAL);
+        let (file, place) = open_partial(&partial, origin, is_gzip)?;
+        Ok((Self { partial, whole: Some(whole), sink: sink(file) }, place))
+    }
+
+    pub(super) fn partial(&self) -> &Path {
+        &self.partial
+    }
+
+    /// Whether another run can go on with the file. A gzip stream cannot be cut at a line.
+    pub(super) fn can_go_on(&self) -> bool {
+        self.whole.is_some() && matches!(self.sink, Sink::Plain(_))
+    }
+
+    pub(super) fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
+        self.writer().write_all(line).map_err(|error| self.failed(error))
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Failure> {
+        self.writer().flush().map_err(|error| self.failed(error))
+    }
+
+    /// Gives the whole file its name.
+    pub(super) fn finish(&mut self) -> Result<(), Failure> {
+        let mut finish = || {
+            let file = match &mut self.sink {
+                Sink::Plain(writer) => writer.flush().map(|()| writer.get_ref())?,
+                Sink::Gzip(encoder) => encoder.try_finish().map(|()| encoder.get_ref())?,
+            };
+            let Some(whole) = &self.whole else { return Ok(()) };
+            // After a power cut, the name must stand neither for half a file nor for the export before.
+            file.sync_all()?;
+            std::fs::rename(&self.partial, whole)?;
+            // Some systems cannot open or sync a directory.
+            let _is_synced = File::open(whole.with_file_name(".")).and_then(|directory| directory.sync_all());
+            Ok(())
+        };
+        finish().map_err(|error| self.failed(error))
+    }
+
+    fn writer(&mut self) -> &mut dyn Write {
+        match &mut self.sink {
+            Sink::Plain(writer) => writer,
+            Sink::Gzip(encoder) => encoder,
+        }
+    }
+
+    fn failed(&self, error: io::Error) -> Failure {
+        Failure::File { path: self.partial.clone(), error }
+    }
+}
+
+/// Whether the name asks for gzip. Fails if it asks for a format that the file would not have.
+fn is_gzip(path: &Path) -> Result<bool, Failure> {
+    let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    if OTHER_FORMATS.contains(&extension.as_str()) {
+        return Err(Failure::Usage(format!(
+            "an export has lines of JSON, and is no .{extension} file: name it .jsonl, or .jsonl.gz for gzip, or \
+             pipe 'export -' into another program"
+        )));
+    }
+    Ok(matches!(extension.as_str(), "gz" | "gzip"))
+}
+
+/// The file that a write to `path` reaches. It need not exist. A rename would replace a link instead.
+fn behind_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        if !path.is_symlink() {
+            return Ok(path);
+        }
+        path = path.with_file_name(path.read_link()?);
+    }
+    Err(io::Error::other("its symbolic links form a loop"))
+}
+
+/// Opens and locks the unfinished file, and cuts it at the place where the export goes on.
+fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, ResumePoint), Failure> {
+    let (shown, failed) = (path.display(), |error| Failure::File { path: path.into(), error });
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    // The file holds all data of the cluster, so only its owner may read it.
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.open(path).map_err(failed)?;
+    if file.try_lock().is_err() {
+        return Err(Failure::Usage(format!("another export is writing {shown}")));
+    }
+    let mut magic = [0; GZIP_MAGIC.len()];
+    let mut place = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
+        ResumePoint::BEGINNING
+    } else {
+        partial::place(&mut file, origin).map_err(failed)?.map_err(|reason| {
+            let reason = one_line(&reason);
+            Failure::Usage(format!("cannot go on with {shown}: {reason}. Remove it, or choose another name"))
+        })?
+    };
+    let modified = file.metadata().and_then(|metadata| metadata.modified()).map_or(0, wall_ms);
+    if place.len > 0 && (is_gzip || !place.is_recent(modified, now_ms())) {
+        note(&format!("beginning anew: {shown} is from an earlier export, and would lack the changes since"));
+        place = ResumePoint::BEGINNING;
+    }
+    // A file that was there already keeps its mode when it is opened. Some file systems have no modes.
+    #[cfg(unix)]
+    let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
+    file.set_len(place.len).map_err(failed)?;
+    file.seek(SeekFrom::Start(place.len)).map_err(failed)?;
+    Ok((file, place))
+}

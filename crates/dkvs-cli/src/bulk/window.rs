@@ -1,0 +1,58 @@
+//! How many requests may be under way at the same time.
+
+/// Requests under way at the same time, at most. More of them do not raise the throughput.
+const REQUESTS_MAX: usize = 128;
+
+/// The first requests. Their answers say how long values are.
+const REQUESTS_FIRST: usize = 2;
+
+/// Bytes of values under way at the same time, about. More would wait for each other until they time out.
+const BYTES_MAX: usize = 16 << 20;
+
+/// Limits the requests under way by the length of the values seen lately. So a thousand long values do not fill
+/// the memory, and short ones are fast.
+pub(super) struct Window {
+    answers: usize,
+    /// The length of the longest value, which falls slowly while shorter ones come.
+    len: usize,
+}
+
+impl Window {
+    pub(super) fn new() -> Self {
+        Self { answers: 0, len: 1 }
+    }
+
+    /// Takes note of a value of this length.
+    pub(super) fn saw(&mut self, len: usize) {
+        self.answers += 1;
+        self.len = len.max(self.len - self.len / REQUESTS_MAX).max(1);
+    }
+
+    pub(super) fn has_capacity(&self, under_way: usize) -> bool {
+        let requests = (BYTES_MAX / self.len).min(REQUESTS_FIRST + self.answers).min(REQUESTS_MAX);
+        under_way < requests.max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn capacity(window: &Window) -> usize {
+        (0..).find(|&under_way| !window.has_capacity(under_way)).unwrap()
+    }
+
+    #[test]
+    fn long_values_leave_capacity_for_few_requests() {
+        let mut window = Window::new();
+        assert_eq!(capacity(&window), REQUESTS_FIRST);
+        (0..REQUESTS_MAX).for_each(|_| window.saw(100));
+        assert_eq!(capacity(&window), REQUESTS_MAX);
+        window.saw(8 << 20);
+        assert_eq!(capacity(&window), 2);
+        window.saw(usize::MAX);
+        assert_eq!(capacity(&window), 1);
+        (0..100 * REQUESTS_MAX).for_each(|_| window.saw(100));
+        assert_eq!(capacity(&window), REQUESTS_MAX, "the long values are forgotten");
+    }
+}

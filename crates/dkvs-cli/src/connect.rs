@@ -1,0 +1,238 @@
+//! Finds the cluster: its ring, and the quorums to ask for on it.
+//!
+//! The ring comes from the first of these sources that exists: an option (`--servers` or `--connect`), an
+//! environment variable (`DKVS_SERVERS` or `DKVS_CONNECT`), `servers.txt` in the working directory, the
+//! server at [`CONNECT_DEFAULT`]. If that source is wrong, the client reports an error. It never goes on to
+//! the next source, because that may describe another cluster.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::{
+    Client, ClientConfig, Context, Credential, Durability, Get, Keys, OwnerReport, Put, Quorum, QuorumKind,
+    ServerList, servers,
+};
+
+use crate::args::Common;
+use crate::failure::Failure;
+use crate::input::check_path;
+use crate::output::note;
+use crate::printable::counted;
+
+const SERVERS_TXT: &str = "servers.txt";
+
+/// The first server of a local cluster listens here.
+const CONNECT_DEFAULT: &str = "127.0.0.1:1234";
+
+/// Longest servers file. The largest ring fits, with a comment on every line.
+const SERVERS_LEN_MAX: u64 = 1 << 20;
+
+/// A cluster. The client has the quorums of each request.
+pub(crate) struct Cluster {
+    pub(crate) client: Client,
+    durability: Durability,
+    timeout: Duration,
+    value_len_max: usize,
+}
+
+impl Cluster {
+    /// Finds the ring and checks the quorums against it.
+    pub(crate) async fn open(common: &Common) -> Result<Self, Failure> {
+        let client = connect(common).await?;
+        client.quorum(common.n, common.r, common.w)?;
+        let durability = common.durability.map(Durability::from).unwrap_or_default();
+        let (timeout, value_len_max) = (common.timeout, config(common).value_len_max);
+        Ok(Self { client, durability, timeout, value_len_max })
+    }
+
+    pub(crate) fn put(&self, key: &Bytes, value: Bytes) -> Put {
+        self.client.put(key.clone(), value).durability(self.durability)
+    }
+
+    pub(crate) fn delete(&self, key: &Bytes) -> Put {
+        self.client.delete(key.clone()).durability(self.durability)
+    }
+
+    pub(crate) fn get(&self, key: &Bytes) -> Get {
+        self.client.get(key.clone())
+    }
+
+    /// Longest time of each request.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Longest value that the client sends.
+    pub(crate) fn value_len_max(&self) -> usize {
+        self.value_len_max
+    }
+
+    /// Copies of each key.
+    pub(crate) fn n(&self) -> usize {
+        self.client.quorum(None, None, None).map_or(1, Quorum::n)
+    }
+}
+
+/// Adds the context from the command line, if any, to a put or delete.
+pub(crate) fn with_context(put: Put, context: Option<&Context>) -> Put {
+    match context {
+        Some(context) => put.context(context),
+        None => put,
+    }
+}
+
+/// The library's configuration.
+pub(crate) fn config(common: &Common) -> ClientConfig {
+    let Common { n, r, w, timeout, .. } = *common;
+    ClientConfig { n, r, w, timeout, sloppy: common.sloppy(), ..ClientConfig::default() }
+}
+
+/// The environment variable with the credential of this client.
+const CREDENTIAL: &str = "DKVS_CREDENTIAL";
+
+/// The library's configuration with the credential from the environment. No option has it, because other users can
+/// see the options of a process.
+fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
+    let mut config = config(common);
+    if let Some(line) = std::env::var_os(CREDENTIAL).filter(|line| !line.is_empty()) {
+        let credential: Result<Credential, _> = line.to_string_lossy().parse();
+        let credential = credential.map_err(|error| Failure::Usage(format!("{CREDENTIAL}: {error}")))?;
+        config.endpoint.keys = Keys::client(credential);
+    }
+    Ok(config)
+}
+
+/// Fails unless the credential may ask servers about themselves. Each would refuse, and seem to be down.
+pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
+    let role = config_with_credential(common)?.endpoint.keys.own().role();
+    if role >= dkvs::Role::Admin { Ok(()) } else { Err(Failure::NeedsAdmin(role)) }
+}
+
+async fn connect(common: &Common) -> Result<Client, Failure> {
+    let (source, config) = (Source::of(common)?, config_with_credential(common)?);
+    let client = match &source.ring {
+        RingAt::File(file) => {
+            let list = read_servers(file).map_err(|reason| source.wrong(&reason))?;
+            Client::with_servers(list, config).await?
+        }
+        RingAt::Servers(servers) => match Client::connect_with(servers, config).await {
+            Err(dkvs::Error::Usage(reason)) => return Err(source.wrong(&reason)),
+            Err(dkvs::Error::Unavailable(report)) => {
+                return Err(Failure::NoRing { named_by: source.named_by, report });
+            }
+            connected => connected?,
+        },
+    };
+    if common.verbose {
+        let ring = client.ring();
+        note(&format!(
+            "ring {} of {}, from {source}",
+            ring.id(),
+            counted(ring.servers().len() as u64, "server")
+        ));
+    }
+    Ok(client)
+}
+
+/// The source of the ring.
+#[derive(Debug)]
+struct Source {
+    /// The option or variable that names the source, if any.
+    named_by: Option<&'static str>,
+    ring: RingAt,
+}
+
+#[derive(Debug)]
+enum RingAt {
+    File(PathBuf),
+    /// Servers that know the ring, separated by commas.
+    Servers(String),
+}
+
+impl Source {
+    fn of(common: &Common) -> Result<Self, Failure> {
+        let options = [("--servers", common.servers.clone()), ("--connect", common.connect.clone())];
+        let variables = ["DKVS_SERVERS", "DKVS_CONNECT"]
+            .map(|name| (name, std::env::var_os(name).filter(|value| !value.is_empty())));
+        for named in [options, variables] {
+            let (named_by, ring) = match named {
+                [(_, None), (_, None)] => continue,
+                [(by_file, Some(file)), (_, None)] => (by_file, RingAt::File(file.into())),
+                [(_, None), (by_servers, Some(servers))] => {
+                    (by_servers, RingAt::Servers(servers.to_string_lossy().into_owned()))
+                }
+                [(by_file, Some(_)), (by_servers, Some(_))] => {
+                    return Err(Failure::Usage(format!(
+                        "{by_file} and {by_servers} cannot be used together"
+                    )));
+                }
+            };
+            return Ok(Self { named_by: Some(named_by), ring });
+        }
+        let ring = match Path::new(SERVERS_TXT).try_exists() {
+            Ok(false) => RingAt::Servers(CONNECT_DEFAULT.into()),
+            // If the check itself fails, reading the file will report why.
+            Ok(true) | Err(_) => RingAt::File(SERVERS_TXT.into()),
+        };
+        Ok(Self { named_by: None, ring })
+    }
+
+    fn wrong(&self, reason: &str) -> Failure {
+        let named_by = self.named_by.map(|name| format!("{name}: ")).unwrap_or_default();
+        Failure::Usage(format!("{named_by}{reason}"))
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.ring {
+            RingAt::File(file) => write!(f, "{}", file.display()),
+            RingAt::Servers(servers) => f.write_str(servers),
+        }
+    }
+}
+
+/// Adds the ring's source to an error that a wrong ring may have caused.
+pub(crate) fn with_source(failure: Failure, common: &Common) -> Failure {
+    match (failure, Source::of(common)) {
+        (Failure::Client(error), Ok(from)) if is_about_ring(&error) => {
+            Failure::Ring { error: error.into(), from: from.to_string() }
+        }
+        (failure, _) => failure,
+    }
+}
+
+fn is_about_ring(error: &dkvs::Error) -> bool {
+    match error {
+        dkvs::Error::WrongRing { .. } => true,
+        dkvs::Error::Unavailable(report) | dkvs::Error::Unknown(report) => {
+            let is_silent = |(_, said): &(_, _)| *said == OwnerReport::TimedOut;
+            report.kind == QuorumKind::Coordinator && report.owners.iter().all(is_silent)
+        }
+        dkvs::Error::Usage(_)
+        | dkvs::Error::Connect { .. }
+        | dkvs::Error::Refused { .. }
+        | dkvs::Error::Siblings(_)
+        | dkvs::Error::TooManySiblings { .. } => false,
+    }
+}
+
+pub(crate) fn read_servers(file: &Path) -> Result<ServerList, String> {
+    let unreadable = |error: io::Error| format!("cannot read {}: {error}", file.display());
+    check_path(file)?;
+    let mut bytes = Vec::new();
+    let opened = File::open(file).map_err(unreadable)?;
+    opened.take(SERVERS_LEN_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() as u64 > SERVERS_LEN_MAX {
+        return Err(format!(
+            "{} is not a list of servers: it has more than {SERVERS_LEN_MAX} bytes",
+            file.display()
+        ));
+    }
+    let text = dkvs_core::text::decode(&bytes).map_err(|error| unreadable(io::Error::other(error)))?;
+    servers::parse(text, &file.display().to_string()).map_err(|error| error.to_string())
+}

@@ -1,0 +1,222 @@
+//! The ways in which an operation can fail, each with a message and an exit status.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use bytes::Bytes;
+use dkvs::{Got, QuorumKind, QuorumReport, Role};
+
+use crate::printable::{counted, escaped};
+
+/// Exit status of the program. Scripts depend on the numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Success = 0,
+    NotFound = 1,
+    Usage = 2,
+    /// No quorum, no server answered, or the cluster is unhealthy.
+    Unavailable = 3,
+    Other = 4,
+    /// Ctrl-C, as shells report it.
+    Interrupted = 130,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+/// The reason of a failure. It has a line for people, a word for programs, and an exit status.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    /// The command is wrong. No operation was sent.
+    #[error("{0}")]
+    Usage(String),
+    /// The key has no value, or its deletion is the latest of several siblings. The answer is kept because it
+    /// has the context for a put that follows.
+    #[error("not found")]
+    NotFound(Box<Got>),
+    /// A key that the operation has to read has no value. Nothing was written.
+    #[error("not found: {}{hint}", escaped(key))]
+    SourceNotFound { key: Bytes, hint: &'static str },
+    /// The requested part lies outside the value. Nothing was written.
+    #[error("POS {pos}, LEN {len} is not inside the value, which has {value_len} bytes")]
+    OutOfRange { pos: i64, len: u64, value_len: usize },
+    /// The result would be longer than a value may be. Nothing was written.
+    #[error("the values together have more than {len_max} bytes, the most that a value may have")]
+    TooLong { len_max: usize },
+    /// No server told the client its ring. No operation was sent.
+    #[error("{}", no_ring(*named_by, report))]
+    NoRing { named_by: Option<&'static str>, report: QuorumReport },
+    /// The ring is wrong, or none of its servers answers. Perhaps it comes from the wrong source.
+    #[error("{}", wrong_ring(error, from))]
+    Ring { error: Box<dkvs::Error>, from: String },
+    /// No server answered an inspection.
+    #[error("no server answered")]
+    NobodyAnswered,
+    /// The servers would refuse the credential for this command. Nothing was sent.
+    #[error(
+        "this needs a credential with the role admin, and DKVS_CREDENTIAL has the role {0}: make one with \
+         'dkvs-server keygen --client NAME --role admin'"
+    )]
+    NeedsAdmin(Role),
+    /// Servers answered, and the cluster has a problem.
+    #[error("unhealthy: {}", .0.join("; "))]
+    Unhealthy(Vec<String>),
+    /// A benchmark read values that no benchmark had written for their keys.
+    #[error("{0} gets found a value that no benchmark wrote for that key")]
+    WrongValues(u64),
+    /// No operation of a benchmark succeeded.
+    #[error("no operation succeeded")]
+    NothingMeasured,
+    /// The library failed. Only after [`dkvs::Error::Unknown`] may something have been written.
+    #[error("{}", with_advice(_0))]
+    Client(dkvs::Error),
+    /// The servers stay as they are.
+    #[error("{0}")]
+    NotChanged(String),
+    /// A change of the servers may have begun.
+    #[error("{0}. The change may have begun: 'dkvs-client cluster status' will tell")]
+    UnknownChange(QuorumReport),
+    /// `dump-ring` could not use its temporary file.
+    #[error("cannot use a temporary file: {0}")]
+    Spool(io::Error),
+    /// The operation is done, but stdout does not take the answer.
+    #[error("cannot write to stdout: {0}")]
+    Stdout(io::Error),
+    /// The user pressed Ctrl-C.
+    #[error("{}", interrupted(*can_go_on))]
+    Interrupted { can_go_on: bool },
+    /// The terminal does not work as one.
+    #[error("cannot use the terminal: {0}")]
+    Terminal(String),
+    /// A file cannot be written.
+    #[error("cannot write {}: {error}", path.display())]
+    File { path: PathBuf, error: io::Error },
+    /// A file to import is malformed. The lines before it were imported, and none after it.
+    #[error("{file}, line {number}: {reason}. {}", imported_before(*keys))]
+    BadLine { file: String, number: u64, reason: String, keys: u64 },
+    /// A file to import has no line, as after an export into a pipe that has failed.
+    #[error(
+        "{0} is empty, and even an export without keys has two lines: the command that wrote it may have failed. \
+         Nothing was imported"
+    )]
+    EmptyFile(String),
+    /// The first or last lines of an export are missing. All others were imported.
+    #[error(
+        "{file} is not whole: its export was interrupted, or it was cut off since. The {keys} keys in it were \
+         imported"
+    )]
+    CutOff { file: String, keys: u64 },
+    /// Servers refused some keys of an import.
+    #[error("{0} keys were not imported")]
+    NotAllImported(u64),
+    /// An import has lost the cluster half way.
+    #[error("{error}; {keys} keys were imported. Run the same command again to go on")]
+    Stopped { error: Box<dkvs::Error>, keys: u64 },
+    /// The Redis server to import from does not answer as it should.
+    #[error("{url}: {reason}")]
+    Redis { url: String, reason: String },
+    /// The runtime did not start. Nothing was sent.
+    #[error("cannot start: {0}")]
+    Runtime(io::Error),
+}
+
+fn no_ring(named_by: Option<&str>, report: &QuorumReport) -> String {
+    match named_by {
+        Some(name) => format!("{name}: {report}. {IS_SILENT}"),
+        None => format!(
+            "no servers.txt here, and {report}: start a cluster with 'dkvs-server', or name its servers \
+             with --connect HOST:PORT,... or --servers FILE. {IS_SILENT}"
+        ),
+    }
+}
+
+/// A server with a key gives strangers no answer, not even a refusal.
+const IS_SILENT: &str = "A cluster with a key answers only if DKVS_CREDENTIAL has a valid credential";
+
+fn wrong_ring(error: &dkvs::Error, from: &str) -> String {
+    let hint =
+        if let dkvs::Error::WrongRing { .. } = error { String::new() } else { format!(". {IS_SILENT}") };
+    format!("{error}; the client has its list of servers from {from}{hint}")
+}
+
+fn with_advice(error: &dkvs::Error) -> String {
+    if let dkvs::Error::Unavailable(report) = error
+        && report.kind == QuorumKind::Read
+        && report.acked() > 0
+    {
+        return format!("{error}. Start the others, or read from fewer servers: -r {}", report.acked());
+    }
+    error.to_string()
+}
+
+fn imported_before(keys: u64) -> String {
+    match keys {
+        0 => "Nothing was imported".into(),
+        keys => format!(
+            "Imported before this line: {}. Correct the file, and import it again",
+            counted(keys, "key")
+        ),
+    }
+}
+
+fn interrupted(can_go_on: bool) -> &'static str {
+    if can_go_on { "interrupted; run the same command again to go on" } else { "interrupted" }
+}
+
+impl From<dkvs::Error> for Failure {
+    fn from(error: dkvs::Error) -> Self {
+        match error {
+            dkvs::Error::Usage(text) => Self::Usage(text),
+            error @ (dkvs::Error::Connect { .. }
+            | dkvs::Error::WrongRing { .. }
+            | dkvs::Error::Refused { .. }
+            | dkvs::Error::Siblings(_)
+            | dkvs::Error::TooManySiblings { .. }
+            | dkvs::Error::Unknown(_)
+            | dkvs::Error::Unavailable(_)) => Self::Client(error),
+        }
+    }
+}
+
+impl Failure {
+    /// A word for programs, and the exit status.
+    pub(crate) fn class(&self) -> (&'static str, Exit) {
+        match self {
+            Self::Client(error) => client_class(error),
+            Self::Ring { error, .. } | Self::Stopped { error, .. } => client_class(error),
+            Self::Usage(_) => ("usage", Exit::Usage),
+            Self::NotFound(_) | Self::SourceNotFound { .. } => ("not_found", Exit::NotFound),
+            Self::WrongValues(_) => ("wrong_value", Exit::Other),
+            Self::NoRing { .. } | Self::NobodyAnswered | Self::NothingMeasured => {
+                ("unavailable", Exit::Unavailable)
+            }
+            Self::Unhealthy(_) => ("unhealthy", Exit::Unavailable),
+            Self::OutOfRange { .. } => ("out_of_range", Exit::Other),
+            Self::TooLong { .. } => ("too_long", Exit::Other),
+            Self::Interrupted { .. } => ("interrupted", Exit::Interrupted),
+            Self::BadLine { .. } | Self::CutOff { .. } | Self::EmptyFile(_) => ("bad_file", Exit::Other),
+            Self::NotAllImported(_) | Self::NotChanged(_) | Self::NeedsAdmin(_) => ("refused", Exit::Other),
+            Self::UnknownChange(_) => ("unknown", Exit::Unavailable),
+            Self::Redis { .. } => ("redis", Exit::Other),
+            Self::Terminal(_) | Self::File { .. } | Self::Spool(_) | Self::Stdout(_) | Self::Runtime(_) => {
+                ("io", Exit::Other)
+            }
+        }
+    }
+}
+
+pub(crate) fn client_class(error: &dkvs::Error) -> (&'static str, Exit) {
+    match error {
+        dkvs::Error::Usage(_) => ("usage", Exit::Usage),
+        dkvs::Error::Connect { .. } | dkvs::Error::Unavailable(_) => ("unavailable", Exit::Unavailable),
+        dkvs::Error::Unknown(_) => ("unknown", Exit::Unavailable),
+        dkvs::Error::WrongRing { .. } => ("wrong_ring", Exit::Other),
+        dkvs::Error::Refused { .. } => ("refused", Exit::Other),
+        dkvs::Error::Siblings(_) => ("siblings", Exit::Other),
+        dkvs::Error::TooManySiblings { .. } => ("too_many_siblings", Exit::Other),
+    }
+}

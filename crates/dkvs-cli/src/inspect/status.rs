@@ -1,0 +1,379 @@
+//! `status`: the health of each server.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, ServerName, Status};
+use serde::Serialize;
+
+use crate::cluster::under_way;
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::printable::{counted, one_line};
+
+pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
+    ring.servers().iter().map(|entry| &entry.name)
+}
+
+#[derive(Serialize)]
+struct StatusJson {
+    ok: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<&'static str>,
+    problems: Vec<String>,
+    /// How far a change of the servers is.
+    change: Option<String>,
+    servers: Vec<ServerJson>,
+}
+
+#[derive(Serialize)]
+struct ServerJson {
+    #[serde(flatten)]
+    answer: AnswerJson,
+    health: &'static str,
+    health_reason: Option<String>,
+    health_advice: Option<&'static str>,
+    takes_writes: bool,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum AnswerJson {
+    Up(Box<UpJson>),
+    Down(DownJson),
+}
+
+#[derive(Serialize)]
+struct UpJson {
+    server: String,
+    state: &'static str,
+    version: String,
+    ring: String,
+    uptime_ms: u64,
+    keys: u64,
+    tombstones: u64,
+    bytes: u64,
+    data_dir: String,
+    clock_skew_ms: u64,
+    junk_datagrams: u64,
+    poisoned: Option<String>,
+    disk_free: Option<u64>,
+    disk_free_min: u64,
+    damaged_found: u64,
+    damaged_waiting: u64,
+    scrubs: u64,
+    siblings_warned: u64,
+    partitions_unread: u64,
+    reaped: u64,
+    longest_turn_us: u64,
+    converges_ms: Option<u64>,
+    secret: Option<u16>,
+    secrets_shown: Vec<u16>,
+    peers: Vec<PeerJson>,
+}
+
+#[derive(Serialize)]
+struct PeerJson {
+    server: String,
+    liveness: &'static str,
+    since_ms: u64,
+    reason: String,
+    hints: u64,
+    hint_bytes: u64,
+    /// Deprecated, and always 0. Scripts may still read it.
+    dirty_partitions: u64,
+    agreed_ms: Option<u64>,
+    differing_partitions: u64,
+    records_moved: u64,
+}
+
+#[derive(Serialize)]
+pub(super) struct DownJson {
+    server: String,
+    state: &'static str,
+    error: String,
+}
+
+impl DownJson {
+    pub(super) fn new(server: &ServerName, error: String) -> Self {
+        Self { server: server.to_string(), state: "down", error }
+    }
+}
+
+pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    let (ring, reports) = ask_all(client).await;
+    let change = change(client, &ring).await;
+    let problems = problems(&ring, &reports);
+    let failure = if reports.iter().all(|report| report.health.is_err()) {
+        Some(Failure::NobodyAnswered)
+    } else {
+        (!problems.is_empty()).then(|| Failure::Unhealthy(problems.clone()))
+    };
+    let rows: Vec<_> = names(&ring).zip(reports).collect();
+    match out.format() {
+        Format::Text | Format::Raw => {
+            let header = ["SERVER", "STATE", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET"]
+                .map(str::to_owned)
+                .to_vec();
+            let mut table: Vec<_> = std::iter::once(header).chain(rows.iter().map(status_row)).collect();
+            let has_key =
+                rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|it| it.secret.is_some()));
+            if !has_key {
+                table.iter_mut().for_each(|row| row.truncate(7));
+            }
+            out.table(&table, &[5, 6])?;
+            out.finish()?;
+            rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
+            if let Some(change) = change {
+                note(&format!("{change}; 'dkvs-client cluster status' shows more"));
+            }
+        }
+        Format::Json => {
+            let (error, kind) =
+                failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
+            let servers = rows.into_iter().map(|(name, report)| server_json(&ring, name, report)).collect();
+            out.json(&StatusJson { ok: failure.is_none(), error, kind, problems, change, servers })?;
+        }
+    }
+    out.finish()?;
+    failure.map_or(Ok(()), Err)
+}
+
+/// Lists all reasons why the cluster is unhealthy, in a few words each. The remarks have the details.
+/// `reports` are in the ring's order.
+pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (name, report) in names(ring).zip(reports) {
+        let Ok(Health { state, .. }) = &report.health else {
+            problems.push(format!("{name} does not answer"));
+            continue;
+        };
+        if state.is_fault() {
+            problems.push(format!("{name} {}", state.summary()));
+        } else if report.status.is_err() {
+            problems.push(format!("{name} sends no status"));
+        }
+        let Some(status) = member(report) else { continue };
+        // A server that is down or serves nobody is listed already. Do not repeat it for each server that misses it.
+        let unreached = status.peers.iter().filter(|peer| {
+            peer.liveness == Liveness::Down && reports.get(peer.server.as_usize()).and_then(member).is_some()
+        });
+        problems.extend(unreached.map(|peer| {
+            let other = &ring.servers()[peer.server].name;
+            format!("{name} cannot reach {other}")
+        }));
+    }
+    problems
+}
+
+/// The status of a server that serves on the client's ring. Another one's view of its peers says nothing: it calls
+/// nobody, or the same index means another server.
+fn member(ServerHealth { health, status, .. }: &ServerHealth) -> Option<&Status> {
+    let state = health.as_ref().ok()?.state;
+    status.as_ref().ok().filter(|_| !state.is_excluded() && state != HealthState::OtherRing)
+}
+
+/// Asks all servers at once, so that many silent ones take no longer than one. The client's timeout ends the wait.
+pub(super) async fn ask_all(client: &Client) -> (Arc<Ring>, Vec<ServerHealth>) {
+    client.health(Duration::MAX).await
+}
+
+/// Says how far the change of the servers is; `None` if there is none, or no server tells.
+pub(super) async fn change(client: &Client, ring: &Ring) -> Option<String> {
+    let status = if ring.is_changing() { client.cluster().await.ok()? } else { return None };
+    status.view.new.is_some().then(|| under_way(&status))
+}
+
+fn status_row((name, report): &(&ServerName, ServerHealth)) -> Vec<String> {
+    let mut row = vec![name.to_string(), state(report.health.as_ref().ok())];
+    if let Ok(status) = &report.status {
+        let (keys, bytes) = (status.keys.to_string(), status.bytes.to_string());
+        row.extend([
+            status.version.clone(),
+            uptime(status.uptime),
+            agreed(status),
+            keys,
+            bytes,
+            secret(status),
+        ]);
+    }
+    row.resize(8, "-".into());
+    row
+}
+
+/// The number of the secret that a server uses, and those of other secrets from which callers still have credentials.
+fn secret(status: &Status) -> String {
+    let Some(used) = status.secret else { return "-".into() };
+    let others = status.secrets_shown.iter().filter(|shown| **shown != used);
+    let others: Vec<String> = others.map(ToString::to_string).collect();
+    if others.is_empty() { used.to_string() } else { format!("{used} (also {})", others.join(", ")) }
+}
+
+/// The word in the column STATE.
+pub(super) fn state(health: Option<&Health>) -> String {
+    match health {
+        None => "down".into(),
+        Some(health) if health.state == HealthState::Ok => "up".into(),
+        Some(health) => health.state.name().replace('_', " "),
+    }
+}
+
+/// The time since the last successful comparison with another server, for the server where it is longest.
+pub(super) fn agreed(status: &Status) -> String {
+    if status.converges.is_none() || status.peers.is_empty() {
+        return "-".into();
+    }
+    let all: Option<Vec<Duration>> = status.peers.iter().map(|peer| peer.agreed).collect();
+    let longest = all.and_then(|all| all.into_iter().max());
+    longest.map_or_else(|| "not yet".into(), |longest| format!("{} ago", uptime(longest)))
+}
+
+/// Prints the details that have no column in the table.
+fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
+    match (&report.health, &report.status) {
+        (Ok(Health { state: HealthState::OtherRing, .. }), Ok(status)) => {
+            note(&format!("{name} is on another ring ({}) than this client ({})", status.ring, ring.id()));
+        }
+        (Ok(health), _) if health.state != HealthState::Ok => note(&one_line(&health.describe(name))),
+        (Ok(_) | Err(_), _) => {}
+    }
+    if let Some(error) = report.status.as_ref().err().or(report.health.as_ref().err()) {
+        note(&error.to_string());
+    }
+    let Some(status) = member(report) else { return };
+    if status.damaged_waiting > 0 {
+        let records = counted(status.damaged_waiting, "damaged record");
+        note(&format!("{name} still has to repair {records}; see its log"));
+    }
+    if status.partitions_unread > 0 {
+        let partitions = counted(status.partitions_unread, "partition");
+        note(&format!("{name} has to read {partitions} before it can compare them with other servers"));
+    }
+    status.peers.iter().for_each(|peer| remark_on_peer(ring, name, status, peer));
+}
+
+fn server_json(
+    ring: &Ring,
+    name: &ServerName,
+    ServerHealth { health, status, .. }: ServerHealth,
+) -> ServerJson {
+    let state = health.as_ref().ok().map(|health| health.state);
+    ServerJson {
+        answer: answer_json(ring, name, status),
+        health: state.map_or("down", HealthState::name),
+        health_reason: health.ok().map(|health| health.reason).filter(|reason| !reason.is_empty()),
+        health_advice: state.and_then(HealthState::advice),
+        takes_writes: state.is_some_and(HealthState::takes_writes),
+    }
+}
+
+fn answer_json(ring: &Ring, name: &ServerName, status: Result<Status, dkvs::Error>) -> AnswerJson {
+    let server = name.to_string();
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    match status {
+        Ok(status) => AnswerJson::Up(Box::new(UpJson {
+            server,
+            state: "up",
+            version: status.version,
+            ring: status.ring,
+            uptime_ms: ms(status.uptime),
+            keys: status.keys,
+            tombstones: status.tombstones,
+            bytes: status.bytes,
+            data_dir: status.data_dir,
+            clock_skew_ms: ms(status.clock_skew),
+            junk_datagrams: status.junk_datagrams,
+            poisoned: status.poisoned,
+            disk_free: status.disk_free,
+            disk_free_min: status.disk_free_min,
+            damaged_found: status.damaged_found,
+            damaged_waiting: status.damaged_waiting,
+            scrubs: status.scrubs,
+            siblings_warned: status.siblings_warned,
+            partitions_unread: status.partitions_unread,
+            reaped: status.reaped,
+            longest_turn_us: u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX),
+            converges_ms: status.converges.map(ms),
+            secret: status.secret,
+            secrets_shown: status.secrets_shown,
+            peers: status.peers.into_iter().filter_map(|peer| peer_json(ring, peer)).collect(),
+        })),
+        Err(error) => AnswerJson::Down(DownJson::new(name, error.to_string())),
+    }
+}
+
+/// Prints the problems that one server has with another.
+fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) {
+    let Some(other) = ring.servers().get(peer.server).map(|entry| &entry.name) else { return };
+    if peer.liveness != Liveness::Up {
+        let (liveness, since) = (in_words(peer.liveness), uptime(peer.since));
+        note(&format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
+    }
+    if peer.hints > 0 {
+        let hints = counted(peer.hints, "write");
+        note(&format!("{name} keeps {hints} ({} bytes) for {other}, which has missed them", peer.hint_bytes));
+    }
+    if peer.differing_partitions > 0 {
+        let (partitions, moved) = (counted(peer.differing_partitions, "partition"), peer.records_moved);
+        note(&format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"));
+    }
+    if let Some(within) = status.converges
+        && peer.liveness == Liveness::Up
+        && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
+        && disagree > within
+    {
+        let (disagree, within) = (uptime(disagree), uptime(within));
+        note(&format!(
+            "no comparison has found {name} and {other} equal for {disagree}; it should take at most {within}"
+        ));
+    }
+}
+
+/// Returns `None` if the peer is not on the client's ring.
+fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
+    Some(PeerJson {
+        server: ring.servers().get(peer.server)?.name.to_string(),
+        liveness: in_words(peer.liveness),
+        since_ms: u64::try_from(peer.since.as_millis()).unwrap_or(u64::MAX),
+        reason: peer.reason,
+        hints: peer.hints,
+        hint_bytes: peer.hint_bytes,
+        dirty_partitions: 0,
+        agreed_ms: peer.agreed.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+        differing_partitions: peer.differing_partitions,
+        records_moved: peer.records_moved,
+    })
+}
+
+fn in_words(liveness: Liveness) -> &'static str {
+    match liveness {
+        Liveness::Up => "up",
+        Liveness::Suspect => "suspect",
+        Liveness::Down => "down",
+    }
+}
+
+/// Formats a time with its two largest units: `3d 4h`, `2h 5m`, `3m 12s`, `12s`.
+pub(crate) fn uptime(uptime: Duration) -> String {
+    let s = uptime.as_secs();
+    match (s / 86_400, s / 3_600 % 24, s / 60 % 60, s % 60) {
+        (0, 0, 0, s) => format!("{s}s"),
+        (0, 0, m, s) => format!("{m}m {s}s"),
+        (0, h, m, _) => format!("{h}h {m}m"),
+        (d, h, _, _) => format!("{d}d {h}h"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uptimes_show_their_two_largest_units() {
+        let texts = [0, 12, 192, 7_500, 273_600, 864_000].map(|s| uptime(Duration::from_secs(s)));
+        assert_eq!(texts, ["0s", "12s", "3m 12s", "2h 5m", "3d 4h", "10d 0h"]);
+    }
+}

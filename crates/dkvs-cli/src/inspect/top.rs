@@ -1,0 +1,383 @@
+//! `top`: a live view of the cluster. It asks all servers for their status once a second.
+
+use std::cmp::Reverse;
+use std::io::{self, IsTerminal, Write};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
+use crossterm::style::{Attribute, Color, Print, ResetColor, SetAttribute, SetForegroundColor};
+use crossterm::terminal::{
+    Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
+};
+use crossterm::{cursor, queue, terminal};
+use dkvs::{Client, Health, RequestsReport, Ring, ServerHealth, ServerName, Status};
+use futures::StreamExt;
+use tokio::sync::mpsc;
+
+use super::status::{agreed, ask_all, change, names, problems, state, uptime};
+use crate::failure::Failure;
+use crate::progress::grouped;
+
+/// Time between two questions to the servers. A server that stays silent is shown as down after this time and
+/// [`ANSWER_TIME`].
+const REFRESH: Duration = Duration::from_secs(1);
+
+/// Longest wait for an answer.
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(1);
+
+/// Size of a terminal that does not tell it.
+const SIZE_DEFAULT: (u16, u16) = (80, 24);
+
+const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t turn    r reverse";
+
+/// The columns of numbers, which are aligned to the right.
+const NUMBERS: [&str; 7] = ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TURN"];
+
+/// The columns that a narrow terminal does without, the least important first.
+const OPTIONAL: [&str; 7] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TURN", "HINTS"];
+
+/// A column of the table, by which the rows can be sorted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    Server,
+    Keys,
+    Bytes,
+    Hints,
+    Turn,
+}
+
+/// A server and its last answer.
+struct Row {
+    name: String,
+    health: Option<Health>,
+    status: Option<Status>,
+    asked: Instant,
+    /// Requests in a second since the answer before. `None` after the first answer.
+    requests_per_s: Option<f64>,
+}
+
+struct Answers {
+    ring: Arc<Ring>,
+    /// In the ring's order.
+    reports: Vec<ServerHealth>,
+    /// How far a change of the servers is.
+    change: Option<String>,
+}
+
+/// Everything on the screen.
+struct View {
+    rows: Vec<Row>,
+    problems: Vec<String>,
+    change: Option<String>,
+    order: Order,
+    is_reversed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Look {
+    Plain,
+    Heading,
+    Good,
+    Bad,
+}
+
+pub(super) async fn run(client: &Client) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+        return Err(Failure::Usage("it needs a terminal; 'dkvs-client status' works without one".into()));
+    }
+    let screen = Screen::open().map_err(Failure::Stdout)?;
+    let (mut keys, mut view) = (EventStream::new(), View::new());
+    let mut answers = ask_again_and_again(client.clone());
+    loop {
+        tokio::select! {
+            event = keys.next() => match event {
+                Some(Ok(Event::Key(key))) => {
+                    if !view.takes(key) {
+                        return Ok(());
+                    }
+                }
+                // Resizing shows the same view in another size.
+                Some(Ok(_)) => {}
+                Some(Err(_)) | None => return Ok(()),
+            },
+            Some(answers) = answers.recv() => view.update(answers),
+        }
+        screen.show(&view).map_err(Failure::Stdout)?;
+    }
+}
+
+fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
+    let (sender, answers) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut ticks = tokio::time::interval(REFRESH);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let (ring, reports) = ask_all(&client).await;
+            let change = change(&client, &ring).await;
+            if sender.send(Answers { ring, reports, change }).await.is_err() {
+                return;
+            }
+        }
+    });
+    answers
+}
+
+impl View {
+    fn new() -> Self {
+        let (rows, problems) = (Vec::new(), Vec::new());
+        Self { rows, problems, change: None, order: Order::Server, is_reversed: false }
+    }
+
+    fn update(&mut self, Answers { ring, reports, change }: Answers) {
+        self.problems = problems(&ring, &reports);
+        self.change = change;
+        let before = std::mem::take(&mut self.rows);
+        let row = |(name, report): (&ServerName, ServerHealth)| {
+            let name = name.to_string();
+            let before = before.iter().find(|row| row.name == name);
+            Row::new(name, report.health.ok(), report.status.ok(), before)
+        };
+        self.rows = names(&ring).zip(reports).map(row).collect();
+    }
+
+    /// Reacts to a key. Returns false if it ends the view.
+    fn takes(&mut self, key: KeyEvent) -> bool {
+        if key.kind == KeyEventKind::Release {
+            return true;
+        }
+        let has_control = key.modifiers.contains(KeyModifiers::CONTROL);
+        let KeyCode::Char(letter) = key.code else { return key.code != KeyCode::Esc };
+        match letter {
+            'q' => return false,
+            'c' | 'd' if has_control => return false,
+            's' => self.order = Order::Server,
+            'k' => self.order = Order::Keys,
+            'b' => self.order = Order::Bytes,
+            'h' => self.order = Order::Hints,
+            't' => self.order = Order::Turn,
+            'r' => self.is_reversed = !self.is_reversed,
+            _ => {}
+        }
+        true
+    }
+
+    /// The rows in their order: names rise, and numbers fall.
+    fn sorted(&self) -> Vec<&Row> {
+        let mut rows: Vec<&Row> = self.rows.iter().collect();
+        let number = |row: &Row, of: fn(&Status) -> u64| Reverse(row.status.as_ref().map(of));
+        match self.order {
+            // The servers' own order.
+            Order::Server => {}
+            Order::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
+            Order::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
+            Order::Hints => rows.sort_by_key(|row| number(row, hints)),
+            Order::Turn => rows.sort_by_key(|row| {
+                number(row, |status| u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX))
+            }),
+        }
+        if self.is_reversed {
+            rows.reverse();
+        }
+        rows
+    }
+
+    /// The lines of the screen. Lines that do not fit are left out, the table's last rows first.
+    fn lines(&self, width: usize, height: usize) -> Vec<(Look, String)> {
+        let states = self.rows.iter().filter_map(|row| row.health.as_ref()).map(|health| health.state);
+        let up = states.filter(|state| state.takes_writes()).count();
+        let summary = format!("{up} of {} servers up", self.rows.len());
+        let mut lines = vec![(if self.problems.is_empty() { Look::Good } else { Look::Bad }, summary)];
+        lines.extend(
+            self.change.iter().flat_map(|change| wrapped(change, width)).map(|line| (Look::Plain, line)),
+        );
+        lines.push((Look::Plain, String::new()));
+        let heading = [
+            "SERVER",
+            "STATE",
+            "UPTIME",
+            "REQUESTS/S",
+            "KEYS",
+            "BYTES",
+            "HINTS",
+            "EQUAL",
+            "DIFFERING",
+            "COPIED",
+            "TURN",
+        ];
+        let rows = self.sorted();
+        let mut table = vec![heading.map(str::to_owned).to_vec()];
+        table.extend(rows.iter().map(|row| row.cells()));
+        let looks = rows.iter().map(|row| if row.has_fault() { Look::Bad } else { Look::Plain });
+        let looks = std::iter::once(Look::Heading).chain(looks);
+        let problems: Vec<String> =
+            self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
+        // A line for the help, one above it, and the problems.
+        let capacity = height.saturating_sub(lines.len() + 2 + problems.len().min(height / 3)).max(2);
+        lines.extend(looks.zip(fitted(table, width)).take(capacity));
+        lines.push((Look::Plain, String::new()));
+        lines.extend(problems.into_iter().map(|line| (Look::Bad, line)));
+        lines.truncate(height.saturating_sub(1));
+        lines.push((Look::Plain, HELP.to_owned()));
+        lines
+    }
+}
+
+/// Aligns a table whose first row is the heading. Leaves out whole columns to fit, because half a number misleads.
+fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
+    let mut optional = OPTIONAL.iter();
+    loop {
+        let numbers: Vec<usize> =
+            (0..table[0].len()).filter(|&at| NUMBERS.contains(&&*table[0][at])).collect();
+        let lines: Vec<String> = crate::output::aligned(&table, &numbers).collect();
+        let fits = lines.iter().all(|line| line.chars().count() <= width);
+        let column = optional.next().and_then(|name| table[0].iter().position(|heading| heading == name));
+        let (false, Some(column)) = (fits, column) else { return lines };
+        for row in table.iter_mut().filter(|row| column < row.len()) {
+            row.remove(column);
+        }
+    }
+}
+
+/// Breaks a text into lines between its words. It may quote a server, so control characters are escaped.
+fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in crate::printable::one_line(text).split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
+                line.extend([" ", word]);
+            }
+            Some(_) | None => lines.push(word.to_owned()),
+        }
+    }
+    lines
+}
+
+impl Row {
+    fn new(name: String, health: Option<Health>, status: Option<Status>, before: Option<&Row>) -> Self {
+        let asked = Instant::now();
+        let rate = |before: &Row| {
+            // After a restart the server counts from 0 again.
+            let new = requests(status.as_ref()?).checked_sub(requests(before.status.as_ref()?))?;
+            Some(new as f64 / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE))
+        };
+        let requests_per_s = before.and_then(rate);
+        Self { name, health, status, asked, requests_per_s }
+    }
+
+    fn has_fault(&self) -> bool {
+        self.health.as_ref().is_none_or(|health| health.state.is_fault())
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let mut cells = vec![self.name.clone(), state(self.health.as_ref())];
+        let Some(status) = &self.status else { return cells };
+        let differing = status.peers.iter().map(|peer| peer.differing_partitions).sum();
+        let copied = status.peers.iter().map(|peer| peer.records_moved).sum();
+        cells.extend([
+            uptime(status.uptime),
+            self.requests_per_s.map_or_else(|| "-".into(), |rate| format!("{rate:.0}")),
+            grouped(status.keys),
+            grouped(status.bytes),
+            grouped(hints(status)),
+            agreed(status),
+            grouped(differing),
+            grouped(copied),
+            format!("{:.1} ms", status.longest_turn.as_secs_f64() * 1e3),
+        ]);
+        cells
+    }
+}
+
+/// Clients' requests since the server's start, whatever their outcome.
+fn requests(status: &Status) -> u64 {
+    let all = |report: &RequestsReport| {
+        report.ok + report.not_found + report.unknown + report.unavailable + report.refused
+    };
+    status.requests.iter().map(all).sum()
+}
+
+/// Hints that the server keeps for others.
+fn hints(status: &Status) -> u64 {
+    status.peers.iter().map(|peer| peer.hints).sum()
+}
+
+/// The terminal, which returns to its former state in the end.
+struct Screen {
+    has_colors: bool,
+}
+
+impl Screen {
+    fn open() -> io::Result<Self> {
+        enable_raw_mode()?;
+        // From here on, dropping the screen restores the terminal.
+        let screen = Self { has_colors: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) };
+        crossterm::execute!(io::stdout(), EnterAlternateScreen, cursor::Hide)?;
+        Ok(screen)
+    }
+
+    fn show(&self, view: &View) -> io::Result<()> {
+        let size = terminal::size().ok().filter(|&(width, height)| width > 0 && height > 0);
+        let (width, height) = size.unwrap_or(SIZE_DEFAULT);
+        let mut frame = Vec::new();
+        let empty = std::iter::repeat((Look::Plain, String::new()));
+        for (line, (look, text)) in
+            (0..height).zip(view.lines(width.into(), height.into()).into_iter().chain(empty))
+        {
+            let text: String = text.chars().take(width.into()).collect();
+            queue!(frame, cursor::MoveTo(0, line), Clear(ClearType::CurrentLine))?;
+            match look {
+                Look::Heading => queue!(frame, SetAttribute(Attribute::Bold))?,
+                Look::Good if self.has_colors => queue!(frame, SetForegroundColor(Color::Green))?,
+                Look::Bad if self.has_colors => queue!(frame, SetForegroundColor(Color::Red))?,
+                Look::Plain | Look::Good | Look::Bad => {}
+            }
+            queue!(frame, Print(text), SetAttribute(Attribute::Reset))?;
+            if self.has_colors {
+                queue!(frame, ResetColor)?;
+            }
+        }
+        // One write, so that no half frame is visible.
+        let mut stdout = io::stdout().lock();
+        stdout.write_all(&frame)?;
+        stdout.flush()
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        // The terminal may be gone.
+        let _is_restored = crossterm::execute!(io::stdout(), cursor::Show, LeaveAlternateScreen);
+        let _is_restored = disable_raw_mode();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_narrow_terminal_loses_whole_columns_and_no_words() {
+        let mut view = View::new();
+        view.rows.push(Row::new("192.168.100.100:12345".into(), None, None, None));
+        view.problems.push("many words ".repeat(10) + "end");
+        let lines = |width| view.lines(width, 24).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
+        let narrow = lines(80);
+        assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");
+        assert!(narrow[2].ends_with("TURN") && !narrow[2].contains("COPIED"), "{narrow:#?}");
+        assert!(narrow.iter().any(|line| line.ends_with("words end")), "{narrow:#?}");
+        assert!(lines(200)[2].contains("COPIED"));
+    }
+
+    #[test]
+    fn every_health_state_fits_80_columns() {
+        let mut view = View::new();
+        let row = |&state| Row::new("192.168.100.100:12345".into(), Some(Health::new(state, "")), None, None);
+        view.rows = dkvs::HealthState::REPORTED.iter().map(row).collect();
+        let lines: Vec<String> = view.lines(80, 24).into_iter().map(|(_, line)| line).collect();
+        assert_eq!(lines[0], "5 of 12 servers up");
+        assert!(lines.iter().all(|line| line.len() <= 80), "{lines:#?}");
+        assert!(lines.iter().any(|line| line.contains("older copy")), "{lines:#?}");
+    }
+}

@@ -1,0 +1,103 @@
+//! The command line client: runs one operation, prints its answer, and reports the outcome as an exit status.
+//!
+//! ```text
+//!   args ──> connect ──> ops | bulk | inspect | cluster | bench ──> output
+//!   input    a ring      the cluster                         OK, FAIL, tables; the exit status
+//! ```
+//!
+//! A mistake in the command itself is found before an operation is sent. It is a usage error: a message on
+//! stderr, status 2, nothing on stdout. Any other failure is a [`Failure`] with a status of its own.
+
+mod args;
+
+mod input;
+
+mod connect;
+
+mod ops;
+
+mod inspect;
+
+mod bulk;
+
+mod cluster;
+
+mod bench;
+
+mod prompt;
+
+mod manual;
+
+mod failure;
+
+mod output;
+
+mod printable;
+
+mod progress;
+
+use std::io;
+use std::process::ExitCode;
+
+use crate::args::{Args, Op};
+use crate::failure::{Exit, Failure};
+use crate::output::Output;
+
+/// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
+    let args = match Args::read(std::env::args_os()) {
+        Ok(args) => args,
+        Err(not_run) => {
+            return match prompt::options(&not_run) {
+                Some((common, options)) => prompt::run(common, &options, |args| execute(args, true)).into(),
+                None => output::help_or_usage(&not_run).into(),
+            };
+        }
+    };
+    // RUST_LOG turns on the library's log.
+    if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
+    }
+    execute(&args, false).into()
+}
+
+/// Runs an operation and shows its answer. At a prompt, Ctrl-C ends the operation and not the program.
+fn execute(args: &Args, is_at_prompt: bool) -> Exit {
+    let mut out = Output::new(io::stdout().lock(), &args.common);
+    match run(args, is_at_prompt, &mut out).and_then(|()| out.finish()) {
+        Ok(()) => Exit::Success,
+        Err(failure) => out.failed(&failure, args.op.name()),
+    }
+}
+
+fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Result<(), Failure> {
+    args.check()?;
+    if let Op::Manual(op) = &args.op {
+        return manual::run(op, out);
+    }
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::Runtime)?;
+    let common = &args.common;
+    let operation = async {
+        match &args.op {
+            Op::Data(op) => ops::run(op, common, out).await,
+            Op::Inspect(op) => inspect::run(op, common, out).await,
+            Op::Bulk(op) => bulk::run(op, common, out).await,
+            Op::Cluster(op) => cluster::run(op, common, out).await,
+            Op::Bench(op) => bench::run(op, common, out).await,
+            Op::Manual(_) => unreachable!("it needs no cluster"),
+        }
+    };
+    let ended = runtime.block_on(async {
+        if !is_at_prompt || args.op.ends_itself() {
+            return operation.await;
+        }
+        tokio::select! {
+            ended = operation => ended,
+            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on: false }),
+        }
+    });
+    // A lookup of a host name may still be running. It cannot be interrupted, so do not wait for it.
+    runtime.shutdown_background();
+    ended.map_err(|failure| connect::with_source(failure, &args.common))
+}

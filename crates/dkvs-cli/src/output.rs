@@ -1,0 +1,462 @@
+//! Output: answers on stdout, reasons and remarks on stderr.
+//!
+//! ```text
+//!            done        a value        an index    not done
+//!   text     OK          OK VALUE       OK INDEX    FAIL          and the reason on stderr
+//!   --raw                VALUE          INDEX                     and the reason on stderr
+//!   --json   {"ok":true, "value":…,     "index":…}  {"ok":false,"error":…,"kind":…}
+//!                        "values":[…]
+//! ```
+//!
+//! Values are written byte for byte. On a terminal control characters are escaped, because they could move
+//! its cursor or change its settings; `--raw` turns this off. JSON cannot hold all bytes, so a value that is
+//! not UTF-8 becomes `value_hex`, and `encoding` names the form. `dump-ring` lists one value a line, all of
+//! them [`escaped`](crate::printable::escaped).
+//!
+//! A reader may close stdout early (`| head`). Then the program ends quietly with success.
+
+use std::fmt;
+use std::io::{self, BufWriter, IsTerminal, Write};
+
+use clap::error::ErrorKind;
+use dkvs::{Bytes, Context, Got, ServerName, StandIn, Written};
+use serde::Serialize;
+
+use crate::args::{self, Common};
+use crate::failure::{Exit, Failure};
+use crate::printable::{counted, for_terminal, text_or_hex};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Text,
+    Raw,
+    Json,
+}
+
+/// Stdout and the format of answers.
+pub(crate) struct Output<W: Write> {
+    stdout: BufWriter<W>,
+    is_terminal: bool,
+    format: Format,
+    verbose: bool,
+    is_list: bool,
+}
+
+impl<W: Write> Output<W> {
+    pub(crate) fn new(stdout: W, common: &Common) -> Self
+    where
+        W: IsTerminal,
+    {
+        let format = match (common.raw, common.json) {
+            (true, _) => Format::Raw,
+            (false, true) => Format::Json,
+            (false, false) => Format::Text,
+        };
+        let is_terminal = stdout.is_terminal();
+        Self { stdout: BufWriter::new(stdout), is_terminal, format, verbose: common.verbose, is_list: false }
+    }
+
+    /// Begins an answer of many lines. If it fails half way, the reason goes to stderr only, because FAIL or an
+    /// object on stdout would look like one of the lines.
+    pub(crate) fn begin_list(&mut self) {
+        self.is_list = true;
+    }
+
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
+    }
+
+    /// Shows a successful write.
+    pub(crate) fn written(&mut self, written: &Written) -> Result<(), Failure> {
+        self.remark("acknowledged", written.acked(), written.stand_ins(), written.context());
+        match self.format {
+            Format::Text => self.bytes(b"OK\n"),
+            Format::Raw => Ok(()),
+            Format::Json => {
+                let (acked, context) = (names(written.acked()), written.context().to_string());
+                let stand_ins = StandInJson::of(written.stand_ins());
+                self.json(&WrittenJson { ok: true, acked, stand_ins, context })
+            }
+        }
+    }
+
+    /// Shows the latest value of a key, and a remark if it has siblings.
+    pub(crate) fn value(&mut self, value: &Bytes, got: &Got) -> Result<(), Failure> {
+        self.remark("answered", got.answered(), got.stand_ins(), got.context());
+        match self.format {
+            Format::Text => {
+                note_siblings("", got);
+                self.ok_value(value)
+            }
+            Format::Raw => {
+                note_siblings("", got);
+                self.bytes(value)
+            }
+            Format::Json => {
+                self.json(&GotJson { ok: true, found: ValueJson::of(value), seen: SeenJson::of(got) })
+            }
+        }
+    }
+
+    /// Shows all values of a key.
+    pub(crate) fn siblings(&mut self, got: &Got) -> Result<(), Failure> {
+        self.remark("answered", got.answered(), got.stand_ins(), got.context());
+        match self.format {
+            Format::Text | Format::Raw => {
+                got.siblings().iter().try_for_each(|sibling| match sibling {
+                    Some(value) => self.ok_value(value),
+                    None => self.bytes(b"DELETED\n"),
+                })?;
+                if got.siblings().len() > 1 {
+                    self.finish()?;
+                    let context = got.context();
+                    note(&format!(
+                        "to replace them by one value: dkvs-client put --context {context} KEY VALUE"
+                    ));
+                }
+                Ok(())
+            }
+            Format::Json => self.json(&SiblingsJson { ok: true, seen: SeenJson::of(got) }),
+        }
+    }
+
+    /// Shows the index of a match.
+    pub(crate) fn index(&mut self, index: Option<usize>) -> Result<(), Failure> {
+        let index = index.map_or_else(|| "-1".into(), |index| index.to_string());
+        match self.format {
+            Format::Text => self.text(format_args!("OK {index}\n")),
+            Format::Raw => self.bytes(index.as_bytes()),
+            Format::Json => self.text(format_args!("{{\"ok\":true,\"index\":{index}}}\n")),
+        }
+    }
+
+    /// Shows a failure and returns the exit status.
+    pub(crate) fn failed(&mut self, failure: &Failure, op: &str) -> Exit {
+        let (kind, exit) = failure.class();
+        match failure {
+            Failure::Usage(reason) => return usage(op, reason),
+            Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
+            // In JSON the answer has the reason already.
+            Failure::NobodyAnswered
+            | Failure::Unhealthy(_)
+            | Failure::NotAllImported(_)
+            | Failure::WrongValues(_)
+            | Failure::NothingMeasured => {
+                if self.format != Format::Json {
+                    note(&failure.to_string());
+                }
+            }
+            Failure::NotFound(got) => {
+                self.remark("answered", got.answered(), got.stand_ins(), got.context());
+                self.fail(failure, kind, Some(got));
+                if self.format != Format::Json {
+                    note_siblings("", got);
+                }
+            }
+            Failure::SourceNotFound { .. }
+            | Failure::OutOfRange { .. }
+            | Failure::TooLong { .. }
+            | Failure::NoRing { .. }
+            | Failure::Ring { .. }
+            | Failure::Client(_)
+            | Failure::Interrupted { .. }
+            | Failure::Terminal(_)
+            | Failure::File { .. }
+            | Failure::BadLine { .. }
+            | Failure::CutOff { .. }
+            | Failure::EmptyFile(_)
+            | Failure::Stopped { .. }
+            | Failure::Redis { .. }
+            | Failure::NotChanged(_)
+            | Failure::UnknownChange(_)
+            | Failure::Spool(_)
+            | Failure::Stdout(_)
+            | Failure::NeedsAdmin(_)
+            | Failure::Runtime(_) => self.fail(failure, kind, None),
+        }
+        exit
+    }
+
+    /// Prints FAIL on stdout, then the reason on stderr; in JSON both are one object. If stdout takes
+    /// nothing, the reason goes to stderr all the same.
+    fn fail(&mut self, failure: &Failure, kind: &str, got: Option<&Got>) {
+        let error = failure.to_string();
+        if self.is_list {
+            return note(&error);
+        }
+        let shown = match self.format {
+            Format::Json => {
+                let seen = got.map(SeenJson::of);
+                self.json(&FailJson { ok: false, error: &error, kind, seen, held: HeldJson::of(failure) })
+            }
+            Format::Text => self.bytes(b"FAIL\n"),
+            Format::Raw => Ok(()),
+        };
+        let shown = shown.and_then(|()| self.finish());
+        if self.format != Format::Json || shown.is_err() {
+            note(&error);
+            if self.verbose
+                && let Some(held) = HeldJson::of(failure)
+            {
+                note(&format!("context: {}", held.context));
+            }
+        }
+    }
+
+    /// Writes the buffer to stdout. Earlier writes may not have reached it yet.
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
+        self.stdout.flush().map_err(Failure::Stdout)
+    }
+
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.stdout.write_all(bytes).map_err(Failure::Stdout)
+    }
+
+    pub(crate) fn text(&mut self, text: fmt::Arguments<'_>) -> Result<(), Failure> {
+        self.stdout.write_fmt(text).map_err(Failure::Stdout)
+    }
+
+    /// Writes a table, [aligned].
+    pub(crate) fn table(&mut self, rows: &[Vec<String>], numbers: &[usize]) -> Result<(), Failure> {
+        aligned(rows, numbers).try_for_each(|line| self.text(format_args!("{line}\n")))
+    }
+
+    /// Writes a JSON object and a newline.
+    pub(crate) fn json(&mut self, object: &impl Serialize) -> Result<(), Failure> {
+        self.json_part(object)?;
+        self.bytes(b"\n")
+    }
+
+    /// Writes a part of a larger JSON object.
+    pub(crate) fn json_part(&mut self, part: &impl Serialize) -> Result<(), Failure> {
+        serde_json::to_writer(&mut self.stdout, part).map_err(|error| Failure::Stdout(error.into()))
+    }
+
+    /// Copies the rest of `source` to stdout.
+    pub(crate) fn copy(&mut self, source: &mut impl io::Read) -> Result<(), Failure> {
+        io::copy(source, &mut self.stdout).map(drop).map_err(Failure::Stdout)
+    }
+
+    fn ok_value(&mut self, value: &[u8]) -> Result<(), Failure> {
+        self.bytes(b"OK ")?;
+        if self.is_terminal {
+            self.bytes(for_terminal(value).as_bytes())?;
+        } else {
+            self.bytes(value)?;
+        }
+        self.bytes(b"\n")
+    }
+
+    /// Names the servers that answered, if asked to be verbose. Stand-ins are always mentioned, because an
+    /// answer that needs them promises less.
+    fn remark(&self, did: &str, owners: &[ServerName], stand_ins: &[StandIn], context: &Context) {
+        if !stand_ins.is_empty() && self.format != Format::Json {
+            note(&format!("{did} by {}", owners_and_stand_ins(owners.len(), stand_ins.len())));
+        }
+        if self.verbose {
+            if !owners.is_empty() {
+                note(&format!("{did}: {}", names(owners).join(", ")));
+            }
+            for StandIn { server, owner } in stand_ins {
+                note(&format!("{server} stood in for {owner}"));
+            }
+            note(&format!("context: {context}"));
+        }
+    }
+}
+
+/// The lines of a table with two spaces between columns. The columns in `numbers` are aligned on the right.
+pub(crate) fn aligned(rows: &[Vec<String>], numbers: &[usize]) -> impl Iterator<Item = String> {
+    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..columns).map(width).collect();
+    rows.iter().map(move |row| {
+        let cell = |(column, cell): (usize, &String)| {
+            let width = widths[column];
+            if numbers.contains(&column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
+        };
+        row.iter().enumerate().map(cell).collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    })
+}
+
+/// Mentions that the key has siblings. `of` names the key if the answer is about several keys.
+pub(crate) fn note_siblings(of: &str, got: &Got) {
+    let siblings = got.siblings().len();
+    if siblings > 1 {
+        note(&format!(
+            "{of}this is the latest of {siblings} siblings, values that were written at the same time; \
+             'get --siblings' shows all, and how to resolve them"
+        ));
+    }
+}
+
+/// `2 owners, 1 stand-in`.
+fn owners_and_stand_ins(owners: usize, stand_ins: usize) -> String {
+    format!("{}, {}", counted(owners as u64, "owner"), counted(stand_ins as u64, "stand-in"))
+}
+
+/// Writes a line to stderr. An error is ignored, as there is no other place to report it.
+pub(crate) fn note(text: &str) {
+    let _not_shown = writeln!(io::stderr(), "{text}");
+}
+
+/// Prints clap's help, version or usage error.
+pub(crate) fn help_or_usage(not_run: &clap::Error) -> Exit {
+    let _not_shown = not_run.print();
+    if not_run.exit_code() == 0 { Exit::Success } else { Exit::Usage }
+}
+
+/// Prints a usage error in clap's style, for checks that clap cannot make.
+fn usage(op: &str, reason: &str) -> Exit {
+    let mut command = args::command();
+    command.build();
+    let error = match command.find_subcommand_mut(op) {
+        Some(op) => op.error(ErrorKind::ValueValidation, reason),
+        None => command.error(ErrorKind::ValueValidation, reason),
+    };
+    help_or_usage(&error)
+}
+
+pub(crate) fn names(servers: &[ServerName]) -> Vec<String> {
+    servers.iter().map(ToString::to_string).collect()
+}
+
+#[derive(Serialize)]
+struct WrittenJson {
+    ok: bool,
+    acked: Vec<String>,
+    stand_ins: Vec<StandInJson>,
+    context: String,
+}
+
+#[derive(Serialize)]
+struct StandInJson {
+    server: String,
+    #[serde(rename = "for")]
+    owner: String,
+}
+
+impl StandInJson {
+    fn of(stand_ins: &[StandIn]) -> Vec<Self> {
+        let named = |stand_in: &StandIn| {
+            let StandIn { server, owner } = stand_in;
+            Self { server: server.to_string(), owner: owner.to_string() }
+        };
+        stand_ins.iter().map(named).collect()
+    }
+}
+
+#[derive(Serialize)]
+struct FailJson<'a> {
+    ok: bool,
+    error: &'a str,
+    kind: &'a str,
+    #[serde(flatten)]
+    seen: Option<SeenJson<'a>>,
+    #[serde(flatten)]
+    held: Option<HeldJson>,
+}
+
+/// The state of a server that refused a put because the key has too many siblings.
+#[derive(Serialize)]
+struct HeldJson {
+    siblings: u32,
+    siblings_max: u32,
+    context: String,
+}
+
+impl HeldJson {
+    fn of(failure: &Failure) -> Option<Self> {
+        let Failure::Client(dkvs::Error::TooManySiblings { siblings, siblings_max, context, .. }) = failure
+        else {
+            return None;
+        };
+        Some(Self { siblings: *siblings, siblings_max: *siblings_max, context: context.to_string() })
+    }
+}
+
+#[derive(Serialize)]
+struct GotJson<'a> {
+    ok: bool,
+    #[serde(flatten)]
+    found: ValueJson<'a>,
+    #[serde(flatten)]
+    seen: SeenJson<'a>,
+}
+
+#[derive(Serialize)]
+struct SiblingsJson<'a> {
+    ok: bool,
+    #[serde(flatten)]
+    seen: SeenJson<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum SiblingJson<'a> {
+    Value(ValueJson<'a>),
+    Deleted { deleted: bool },
+}
+
+impl<'a> SiblingJson<'a> {
+    fn of(sibling: &'a Option<Bytes>) -> Self {
+        match sibling {
+            Some(value) => Self::Value(ValueJson::of(value)),
+            None => Self::Deleted { deleted: true },
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ValueJson<'a> {
+    Text { value: &'a str, encoding: &'static str },
+    Hex { value_hex: String, encoding: &'static str },
+}
+
+impl<'a> ValueJson<'a> {
+    fn of(value: &'a [u8]) -> Self {
+        match text_or_hex(value) {
+            Ok(value) => Self::Text { value, encoding: "utf8" },
+            Err(value_hex) => Self::Hex { value_hex, encoding: "hex" },
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct SeenJson<'a> {
+    values: Vec<SiblingJson<'a>>,
+    siblings: usize,
+    answered: Vec<String>,
+    stand_ins: Vec<StandInJson>,
+    context: String,
+}
+
+impl<'a> SeenJson<'a> {
+    fn of(got: &'a Got) -> Self {
+        let (answered, context) = (names(got.answered()), got.context().to_string());
+        let stand_ins = StandInJson::of(got.stand_ins());
+        let values: Vec<_> = got.siblings().iter().map(SiblingJson::of).collect();
+        Self { siblings: values.len(), values, answered, stand_ins, context }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owners_and_stand_ins_are_told_apart() {
+        for (owners, stand_ins, text) in
+            [(2, 1, "2 owners, 1 stand-in"), (1, 2, "1 owner, 2 stand-ins"), (0, 3, "0 owners, 3 stand-ins")]
+        {
+            assert_eq!(owners_and_stand_ins(owners, stand_ins), text);
+        }
+    }
+}

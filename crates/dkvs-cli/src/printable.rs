@@ -1,0 +1,77 @@
+//! Turns keys and values, which may hold any bytes, into text.
+
+use std::fmt::Write as _;
+
+/// Fits bytes on one line. Control characters become `\n` or `\x..`, backslashes `\\`, and bytes that are not
+/// UTF-8 `\x..`.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    escape(bytes, |c| c == '\\' || c.is_control())
+}
+
+/// Makes bytes safe for a terminal. Newlines and tabs stay, so that a text keeps its shape.
+pub(crate) fn for_terminal(bytes: &[u8]) -> String {
+    escape(bytes, |c| c.is_control() && !matches!(c, '\n' | '\t'))
+}
+
+/// Makes a message safe that quotes a file or another program. It stays one line, so it cannot pose as another.
+pub(crate) fn one_line(text: &str) -> String {
+    escape(text.as_bytes(), char::is_control)
+}
+
+fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    let hex = |text: &mut String, bytes: &[u8]| {
+        for byte in bytes {
+            write!(text, "\\x{byte:02x}").expect("a String takes any text");
+        }
+    };
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                c if !is_escaped(c) => text.push(c),
+                '\\' => text.push_str("\\\\"),
+                c => hex(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+        }
+        hex(&mut text, chunk.invalid());
+    }
+    text
+}
+
+/// Returns text as it is, and other bytes as hexadecimal digits.
+pub(crate) fn text_or_hex(bytes: &[u8]) -> Result<&str, String> {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let digit = |digit: u8| char::from(DIGITS[usize::from(digit)]);
+    std::str::from_utf8(bytes)
+        .map_err(|_| bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect())
+}
+
+/// `1 server`, `2 servers`.
+pub(crate) fn counted(number: u64, thing: &str) -> String {
+    format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_a_dump_shows_every_byte() {
+        for (bytes, line) in [
+            (&b"plain text"[..], "plain text"),
+            (b"a\nb\t\x7f\0", "a\\x0ab\\x09\\x7f\\x00"),
+            (b"c:\\x41", "c:\\\\x41"),
+            ("grün ✓".as_bytes(), "grün ✓"),
+            (b"\xff\xfegr\xc3", "\\xff\\xfegr\\xc3"),
+            ("\u{85}".as_bytes(), "\\xc2\\x85"),
+        ] {
+            assert_eq!(escaped(bytes), line);
+        }
+    }
+
+    #[test]
+    fn bytes_that_are_no_text_are_hexadecimal() {
+        assert_eq!(text_or_hex("grün".as_bytes()), Ok("grün"));
+        assert_eq!(text_or_hex(&[0, 0xff, 0x1a]), Err("00ff1a".into()));
+    }
+}

@@ -1,0 +1,113 @@
+//! Exchanges of records that are under way in one round of a comparison.
+
+use std::cell::Cell;
+
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_replica::ReplicaError;
+use dkvs_storage::StoreError;
+use futures::stream::{Stream, StreamExt};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Exchanges at the same time. After the other server had no room, records go one by one.
+const RECORDS_AT_ONCE: usize = 32;
+
+/// Why a round could not go on.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Halt {
+    #[error("the other server: {0:?}")]
+    NotAnswered(OwnerAnswer),
+    #[error("the other server is busy with another comparison")]
+    Busy,
+    #[error("one of the two servers has not read its records yet")]
+    NotBuilt,
+    #[error("this server: {0}")]
+    Local(#[from] ReplicaError),
+    #[error("another part of the comparison has failed")]
+    Over,
+}
+
+impl From<StoreError> for Halt {
+    fn from(error: StoreError) -> Self {
+        Self::Local(error.into())
+    }
+}
+
+/// Places for records under way in one round. They close when something fails: the exchanges under way then
+/// end, and nothing more begins.
+pub(crate) struct Records {
+    pub(crate) places: Semaphore,
+    /// The only place for a record that travels, once the other server had no room.
+    narrow: Semaphore,
+    pub(crate) is_narrow: Cell<bool>,
+}
+
+impl Records {
+    pub(crate) fn new(is_narrow: bool) -> Self {
+        Self {
+            places: Semaphore::new(RECORDS_AT_ONCE),
+            narrow: Semaphore::new(1),
+            is_narrow: Cell::new(is_narrow),
+        }
+    }
+
+    /// Waits for the only place, if there is just one. Fails when nothing more is to be sent.
+    pub(crate) async fn one_by_one(&self) -> Result<Option<SemaphorePermit<'_>>, OwnerAnswer> {
+        if self.places.is_closed() {
+            return Err(OwnerAnswer::TimedOut);
+        }
+        if !self.is_narrow.get() {
+            return Ok(None);
+        }
+        self.narrow.acquire().await.map(Some).map_err(|_| OwnerAnswer::TimedOut)
+    }
+
+    /// Waits for all of them, and tells the first failure.
+    pub(crate) async fn finish(
+        &self,
+        mut under_way: impl Stream<Item = Result<(), Halt>> + Unpin,
+    ) -> Result<(), Halt> {
+        let mut first = Ok(());
+        while let Some(done) = under_way.next().await {
+            if let Err(halt) = done {
+                self.places.close();
+                self.narrow.close();
+                if matches!(first, Ok(()) | Err(Halt::Over)) {
+                    first = Err(halt);
+                }
+            }
+        }
+        first
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream::FuturesUnordered;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn after_a_failure_the_exchanges_under_way_end_and_nothing_more_begins() {
+        let records = Records::new(false);
+        let (begun, ended) = (Cell::new(0), Cell::new(0));
+        let exchange = async |number| {
+            let _place = records.places.acquire().await.map_err(|_| Halt::Over)?;
+            begun.set(begun.get() + 1);
+            yield_now().await;
+            if number == 1 {
+                return Err(Halt::NotAnswered(OwnerAnswer::TimedOut));
+            }
+            yield_now().await;
+            ended.set(ended.get() + 1);
+            Ok(())
+        };
+        let exchanges: FuturesUnordered<_> = (0..100).map(exchange).collect();
+        let done = records.finish(exchanges).await;
+        assert!(matches!(done, Err(Halt::NotAnswered(OwnerAnswer::TimedOut))), "{done:?}");
+        let (begun, ended) = (begun.get(), ended.get());
+        assert!((RECORDS_AT_ONCE..=2 * RECORDS_AT_ONCE).contains(&begun), "{begun}");
+        assert_eq!(ended, begun - 1, "all but the one that failed");
+        assert!(records.one_by_one().await.is_err(), "nothing more is sent");
+    }
+}

@@ -1,0 +1,200 @@
+//! Copies the records in which two servers differ: many in one message where only one server has them, and one by one
+//! where both do.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merkle::EntryHash;
+use dkvs_net::{Lease, Socket};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
+use dkvs_proto::record;
+use dkvs_replica::throttle::rest;
+use dkvs_replica::{RECORDS_MAX, ReplicaError, Terms};
+use dkvs_storage::Store;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep};
+
+use super::{Halt, Round};
+use crate::owners::{Copy, Owners};
+use crate::peers::another_question;
+
+/// Pause after the other server had no room for a request, and how often one is tried again.
+pub(super) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
+const CAPACITY_TRIES: u32 = 50;
+
+/// The places for records under way that a message with many of them takes.
+const MANY: u32 = 4;
+
+/// The cost of a record beside its values, for the pace.
+pub(super) const RECORD_LEN: usize = 256;
+
+impl<S: Socket, T: Store> Round<'_, S, T> {
+    /// Sends records of keys that the other server does not have.
+    pub(super) async fn send_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
+        let mut rest_of_keys = &keys[..];
+        while !rest_of_keys.is_empty() {
+            let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
+            let replica = &self.owners.replica;
+            let in_use: Vec<_> =
+                rest_of_keys.iter().take(RECORDS_MAX).map(|key| replica.in_use().begin(key)).collect();
+            let (entries, len) = replica.fetch_many(rest_of_keys).await?;
+            self.anti_entropy.pace.spend(cost(&entries)).await;
+            let merged = self.patiently(|| self.merge_many(&entries)).await?;
+            drop((place, in_use));
+            match merged {
+                Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
+                // One of them is refused for good.
+                None => self.exchange_each(&rest_of_keys[..len]).await?,
+            }
+            rest_of_keys = &rest_of_keys[len..];
+        }
+        Ok(())
+    }
+
+    /// Fetches records of keys that this server does not have.
+    pub(super) async fn bring_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
+        let Ok(from) = self.owners.peers.addresses.current(self.server) else { return Ok(()) };
+        let mut rest_of_keys = &keys[..];
+        while !rest_of_keys.is_empty() {
+            let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
+            let asked = &rest_of_keys[..rest_of_keys.len().min(RECORDS_MAX)];
+            let in_use: Vec<_> = asked.iter().map(|key| self.owners.replica.in_use().begin(key)).collect();
+            let Some((entries, len)) = self.patiently(|| self.fetch_many(asked)).await? else {
+                return Ok(());
+            };
+            self.anti_entropy.pace.spend(cost(&entries)).await;
+            let moved = entries.len() as u64;
+            let (terms, forever) = (Terms::BACKGROUND, Lease::unlimited());
+            let merged = match self.owners.merge_received(from, entries, terms, &forever).await {
+                Ok(merged) => self.owners.replica.done(merged.commit).await.map_err(ReplicaError::from),
+                Err(error) => Err(error),
+            };
+            drop((place, in_use));
+            match merged {
+                Ok(()) => self.pair.moved.set(self.pair.moved.get() + moved),
+                Err(ReplicaError::Refused(Refusal::Invalid(_))) => self.exchange_each(asked).await?,
+                Err(error) => return Err(error.into()),
+            }
+            rest_of_keys = &rest_of_keys[len.clamp(1, asked.len())..];
+        }
+        Ok(())
+    }
+
+    pub(super) async fn exchange_each(&self, keys: &[Bytes]) -> Result<(), Halt> {
+        let exchanges = keys.iter().map(|key| self.exchange(key.clone()));
+        self.records.finish(exchanges.collect::<FuturesUnordered<_>>()).await
+    }
+
+    /// Brings the merge of the two servers' records to both of them.
+    async fn exchange(&self, key: Bytes) -> Result<(), Halt> {
+        let _place = self.records.places.acquire().await.map_err(|_| Halt::Over)?;
+        let began = Instant::now();
+        let exchanged = self.exchange_now(key).await;
+        rest(began).await;
+        exchanged
+    }
+
+    async fn exchange_now(&self, key: Bytes) -> Result<(), Halt> {
+        let Owners { peers, replica, clock } = &**self.owners;
+        let _in_use = replica.in_use().begin(&key);
+        // An incomplete record is not sent. But it takes the other server's values.
+        let ours = replica.fetch(&key).await?;
+        let (is_incomplete, fingerprint, ours) =
+            (ours.is_incomplete(), ours.fingerprint(), ours.entry().record);
+        let Some(theirs) = self.patiently(|| self.fetch(&key, (fingerprint, &ours))).await? else {
+            return Ok(());
+        };
+        self.anti_entropy.pace.spend(RECORD_LEN + theirs.value_len()).await;
+        if !ours.includes(&theirs) {
+            if let Ok(from) = peers.addresses.current(self.server) {
+                clock.observe(from, &theirs);
+            }
+            replica.load(&key).await?;
+            match replica.merge(&key, &theirs, Terms::BACKGROUND, &Lease::unlimited()) {
+                Ok(merged) => replica.done(merged.commit).await?,
+                Err(ReplicaError::Refused(Refusal::Invalid(_))) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
+            self.pair.moved.set(self.pair.moved.get() + 1);
+        }
+        let mut all = ours;
+        all.merge(&theirs);
+        let fingerprint = EntryHash::of(&key, &all);
+        let is_unwanted = self.unwanted.borrow().has(&key, fingerprint);
+        if is_incomplete || theirs.includes(&all) || !all.fits() || is_unwanted {
+            self.has_left_out.set(self.has_left_out.get() || is_unwanted);
+            return Ok(());
+        }
+        self.anti_entropy.pace.spend(RECORD_LEN + all.value_len()).await;
+        let bytes = Bytes::from(record::to_vec(&all));
+        match self.patiently(|| self.merge(&key, &bytes)).await? {
+            Some(()) => self.pair.moved.set(self.pair.moved.get() + 1),
+            None => self.unwanted.borrow_mut().add(key, fingerprint),
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, key: &Bytes, known: (EntryHash, &Record)) -> Result<Record, OwnerAnswer> {
+        let _permit = self.records.one_by_one().await?;
+        let deadline = Instant::now() + self.record_max;
+        match self.owners.fetch(self.server, key.clone(), known, deadline).await? {
+            Copy::Whole(record) => Ok(record),
+            Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
+        }
+    }
+
+    async fn merge(&self, key: &Bytes, record: &Bytes) -> Result<(), OwnerAnswer> {
+        let _permit = self.records.one_by_one().await?;
+        let deadline = Instant::now() + self.record_max;
+        let merged = self.owners.merge(self.server, key.clone(), record.clone(), Terms::BACKGROUND, deadline);
+        merged.await.map(drop)
+    }
+
+    async fn merge_many(&self, entries: &[Entry]) -> Result<(), OwnerAnswer> {
+        let _permit = self.records.one_by_one().await?;
+        let deadline = Instant::now() + self.record_max;
+        self.owners.merge_many(self.server, entries.to_vec(), Terms::BACKGROUND, deadline).await.map(drop)
+    }
+
+    /// Also returns how many of the keys the answer is about.
+    async fn fetch_many(&self, keys: &[Bytes]) -> Result<(Vec<Entry>, usize), OwnerAnswer> {
+        let _permit = self.records.one_by_one().await?;
+        let deadline = Instant::now() + self.record_max;
+        let answer = self.owners.peers.ask(self.server, Ask::FetchMany(keys.to_vec()), deadline).await?;
+        let ReplicaAnswer::Many { entries, keys } = answer else { return Err(another_question()) };
+        Ok((entries, usize::try_from(keys).unwrap_or(usize::MAX)))
+    }
+
+    /// Repeats an attempt while the other server has no room. From then on records go one by one. `None` when
+    /// the other server refuses for good.
+    pub(super) async fn patiently<A, F>(&self, attempt: impl Fn() -> F) -> Result<Option<A>, Halt>
+    where
+        F: Future<Output = Result<A, OwnerAnswer>>,
+    {
+        for _ in 0..CAPACITY_TRIES {
+            match attempt().await {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(OwnerAnswer::Refused(Refusal::Overloaded)) => {
+                    self.records.is_narrow.set(true);
+                    sleep(CAPACITY_PAUSE).await;
+                }
+                Err(OwnerAnswer::Refused(
+                    Refusal::Invalid(_) | Refusal::TooLong { .. } | Refusal::Damaged,
+                )) => {
+                    self.has_left_out.set(true);
+                    return Ok(None);
+                }
+                Err(other) => return Err(Halt::NotAnswered(other)),
+            }
+        }
+        Err(Halt::NotAnswered(OwnerAnswer::Refused(Refusal::Overloaded)))
+    }
+}
+
+/// The cost of these records for the pace.
+fn cost(entries: &[Entry]) -> usize {
+    entries.iter().map(|entry| RECORD_LEN + entry.record.len()).sum()
+}

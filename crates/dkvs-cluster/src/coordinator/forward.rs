@@ -1,0 +1,99 @@
+//! Passes a put to an owner of its key, if this server is none.
+//!
+//! The put goes to the first owner that shows a sign of life. It goes to a second owner only when the first
+//! will not begin it any more. Otherwise the put could be done twice, and the second time after newer writes.
+
+use dkvs_core::quorum::Answer as Part;
+use dkvs_core::quorum::route::{End, Route, RouteReply};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Answered, CallError, CallOptions, Lease, Socket};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put};
+use dkvs_proto::message::{Answer, Refusal, Request};
+use dkvs_storage::Store;
+use tokio::time::Instant;
+
+use super::{Coordinator, Times, missed};
+use crate::peers::no_answer;
+
+/// The report on a put that no owner has coordinated.
+pub(super) struct InVain {
+    pub(super) failure: Failure,
+    pub(super) end: End,
+}
+
+impl<S: Socket, T: Store> Coordinator<S, T> {
+    /// Passes a put to the owners, beginning with those that answered lately. A sloppy put goes to those
+    /// only.
+    pub(super) async fn forward(
+        &self,
+        put: &Put,
+        owners: &[ServerIndex],
+        times: Times,
+        lease: &Lease,
+    ) -> Result<ClientAnswer, InVain> {
+        if put.forwarded {
+            return Err(InVain { failure: Failure::Refused(Refusal::NotOwner), end: End::NotDone });
+        }
+        let peers = &self.owners.peers;
+        let silence = Some(times.impatient - times.start);
+        let mut candidates = peers.by_liveness(owners);
+        candidates.retain(|&owner| !put.sloppy || peers.is_up(owner));
+        let last = candidates.last().copied();
+        let mut route = Route::new(candidates, true);
+        let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
+        while let Some(owner) = route.next_server() {
+            let left = times.deadline.saturating_duration_since(Instant::now());
+            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+            let request = ClientRequest::Put(Put { timeout_ms, forwarded: true, ..put.clone() });
+            let within = Some(lease.clone());
+            let options = CallOptions { silence, within, ..CallOptions::until(times.deadline) };
+            let began = peers.begin();
+            let answer = match peers.addresses.current(owner) {
+                Ok(to) => {
+                    peers
+                        .endpoint
+                        .ask(to, &Request::Client(request), options)
+                        .with_failover(Some(owner) != last)
+                        .await
+                }
+                Err(error) => Err(CallError::NoAddress(error)),
+            };
+            if answer.is_ok() {
+                // Only an answer counts. A call may also fail because the owner waits for other servers.
+                peers.learn(owner, began, None);
+            }
+            let (reply, maybe_done_before, part) = match answer {
+                Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
+                    let (reply, part) = match &answer {
+                        ClientAnswer::Failed(Failure::Refused(refusal)) => {
+                            (RouteReply::Refused, OwnerAnswer::Refused(refusal.clone()))
+                        }
+                        ClientAnswer::Put(_) | ClientAnswer::Failed(Failure::Quorum(_)) => {
+                            (RouteReply::Coordinated, OwnerAnswer::Ok)
+                        }
+                        ClientAnswer::Get(_)
+                        | ClientAnswer::Copy(_)
+                        | ClientAnswer::List(_)
+                        | ClientAnswer::Copies(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
+                    };
+                    if route.heard(reply, maybe_done_before) {
+                        return Ok(answer);
+                    }
+                    tried.push((owner, part));
+                    continue;
+                }
+                Ok(Answered { answer: Answer::Replica(_) | Answer::Admin(_), maybe_done_before, .. }) => {
+                    (RouteReply::Nonsense, maybe_done_before, OwnerAnswer::TimedOut)
+                }
+                Err(error) => {
+                    let (maybe_done, may_begin) = (!error.nothing_was_done(), error.may_begin_later());
+                    (RouteReply::Unanswered { maybe_done, may_begin }, false, no_answer(&error))
+                }
+            };
+            route.heard(reply, maybe_done_before);
+            tried.push((owner, part));
+        }
+        let parts = tried.iter().map(|(owner, part)| (*owner, Part::Failed(part)));
+        Err(InVain { failure: missed(put.w, parts, Vec::new(), times), end: route.end() })
+    }
+}

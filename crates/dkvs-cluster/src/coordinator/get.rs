@@ -1,0 +1,231 @@
+//! One get over the owners of a key.
+//!
+//! Most gets need no coordinator: the client asks R owners itself, and is done if their fingerprints are
+//! equal. If they differ, or too few owners answer, the client sends the get to a server, which coordinates
+//! it here. [`dkvs_core::quorum::read`] decides the steps.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::read::{Read, ReadStep};
+use dkvs_core::quorum::slots::Needed;
+use dkvs_core::quorum::{Answer, Progress, Quorum};
+use dkvs_core::ring::placement::copies_asked;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Gauge;
+use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
+use dkvs_proto::record;
+use dkvs_replica::client_view::{seen, values};
+use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
+use dkvs_storage::Store;
+use futures::StreamExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::{Coordinator, READ_BYTES_MAX, Times, missed, number, on_one_ring, stand_ins};
+use crate::owners::{Copy, told};
+
+/// The pause before a get looks again whether a copy was repaired.
+const REPAIR_PAUSE: Duration = Duration::from_millis(10);
+
+/// The result of one step.
+enum Event {
+    Fetched(ServerIndex, Result<Record, OwnerAnswer>),
+    HintsFetched { owner: ServerIndex, server: ServerIndex, hints: Result<Record, OwnerAnswer> },
+    Repaired(ServerIndex, Result<(), OwnerAnswer>),
+}
+
+impl<S: Socket, T: Store> Coordinator<S, T> {
+    /// Coordinates a get. If it needs a copy that was found damaged just now, it begins again, because the
+    /// other owners repair that copy within milliseconds.
+    pub(crate) async fn get(self: &Rc<Self>, get: Get) -> Result<ClientAnswer, Failure> {
+        let times = self.times(get.timeout_ms);
+        let needs_repair = |failure: &Failure| match failure {
+            Failure::Quorum(missed) => {
+                missed.owners.iter().any(|(_, part)| *part == OwnerAnswer::Refused(Refusal::Damaged))
+            }
+            Failure::Refused(_) => false,
+        };
+        let peers = &self.owners.peers;
+        loop {
+            let done = tokio::select! {
+                biased;
+                done = self.try_get(&get, times) => done,
+                () = peers.over.cancelled() => Err(peers.check().err().map_or_else(stopping, Failure::Refused)),
+            };
+            match done {
+                Err(failure) if needs_repair(&failure) && Instant::now() < times.impatient => {
+                    sleep(REPAIR_PAUSE).await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    async fn try_get(self: &Rc<Self>, get: &Get, times: Times) -> Result<ClientAnswer, Failure> {
+        let quorums = self.quorums(get.n, get.r, 1).map_err(Failure::Refused)?;
+        let slots = self.slots(&get.key, &quorums, get.sloppy);
+        let (owns, needed) = (slots.has(self.owners.peers.me), Needed::of(&quorums, Quorum::r));
+        let me = self.owners.peers.me;
+        let _in_use = self.owners.replica.in_use().begin(&get.key);
+        let mut read = Read::new(slots, needed, me);
+        let mut known = (EntryHash::ZERO, Record::new());
+        let mut is_slow = false;
+        if owns {
+            match timeout_at(times.impatient, self.owners.replica.fetch(&get.key)).await {
+                Ok(Ok(stored)) if stored.is_incomplete() => {
+                    read.failed(me, OwnerAnswer::Refused(Refusal::Damaged));
+                }
+                Ok(Ok(stored)) => {
+                    known = (stored.fingerprint(), stored.entry().record);
+                    read.replied(me, known.1.clone());
+                }
+                Ok(Err(error)) => read.failed(me, told(error)),
+                Err(_) => is_slow = true,
+            }
+        }
+        let len = known.1.value_len().min(READ_BYTES_MAX);
+        let _capacity =
+            Gauge::try_hold(&*self.read_bytes, len).ok_or(Failure::Refused(Refusal::Overloaded))?;
+        let terms = Terms { copies: copies_asked(&self.owners.peers.ring, &quorums), ..Terms::BACKGROUND };
+        self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, times).await;
+
+        let stand_ins = stand_ins(read.stand_ins());
+        let (Progress::Reached, Some(target)) = (read.progress(), read.target()) else {
+            return Err(missed(number(quorums[0].r()), read.answers(), stand_ins, times));
+        };
+        if !target.fits() {
+            return Err(Failure::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into())));
+        }
+        let answered = read.answers().filter(|(_, answer)| matches!(answer, Answer::Ok));
+        Ok(ClientAnswer::Get(GetDone {
+            values: values(target, self.owners.clock.now()),
+            context: seen(&self.owners.peers.endpoint.keys().contexts(), &get.key, target.vv()),
+            answered: answered.map(|(server, _)| server).collect(),
+            stand_ins,
+        }))
+    }
+
+    /// Carries out the steps of a get until it can be answered.
+    async fn agree(
+        self: &Rc<Self>,
+        key: &Bytes,
+        terms: Terms,
+        read: &mut Read<OwnerAnswer>,
+        known: &Rc<(EntryHash, Record)>,
+        is_slow: bool,
+        times: Times,
+    ) {
+        let mut under_way = FuturesUnordered::new();
+        if is_slow {
+            // The other owners may answer before this server's disk.
+            under_way.push(self.fetch(key, self.owners.peers.me, known, times));
+        }
+        let mut time = Box::pin(sleep_until(times.impatient));
+        let mut is_patient = true;
+        loop {
+            match read.next(|server| self.owners.peers.is_up(server)) {
+                ReadStep::Answer => return,
+                ReadStep::Fetch(server) => under_way.push(self.fetch(key, server, known, times)),
+                ReadStep::FetchHints { owner, server } => {
+                    under_way.push(self.fetch_hints(key, owner, server, times));
+                }
+                ReadStep::Repair(server) => match read.target().filter(|target| target.fits()) {
+                    Some(target) => {
+                        under_way.push(self.repair(key, server, record::to_vec(target).into(), terms, times));
+                    }
+                    // The merge exceeds the layout of a record, so no owner could take it. The get is
+                    // refused.
+                    None => return,
+                },
+                ReadStep::Wait => tokio::select! {
+                    biased;
+                    Some(event) = under_way.next() => match event {
+                        Event::Fetched(owner, Ok(record)) => read.replied(owner, record),
+                        Event::Repaired(owner, Ok(())) => read.repaired(owner),
+                        Event::Fetched(owner, Err(reason)) | Event::Repaired(owner, Err(reason)) => {
+                            read.failed(owner, reason);
+                        }
+                        Event::HintsFetched { owner, server, hints: Ok(record) } => {
+                            read.stood_in(owner, server, record);
+                        }
+                        Event::HintsFetched { owner, server, hints: Err(_) } => {
+                            read.stand_in_failed(owner, server);
+                        }
+                    },
+                    () = &mut time => {
+                        if std::mem::take(&mut is_patient) {
+                            read.impatient();
+                            time.as_mut().reset(times.deadline);
+                        } else {
+                            read.time_is_up();
+                        }
+                    }
+                },
+            }
+        }
+    }
+
+    fn fetch(
+        self: &Rc<Self>,
+        key: &Bytes,
+        server: ServerIndex,
+        known: &Rc<(EntryHash, Record)>,
+        times: Times,
+    ) -> LocalBoxFuture<'static, Event> {
+        let (coordinator, key, known) = (self.clone(), key.clone(), known.clone());
+        Box::pin(async move {
+            let known = (known.0, &known.1);
+            let fetch = || coordinator.owners.fetch(server, key.clone(), known, times.deadline);
+            let copy = on_one_ring(times.deadline, fetch).await;
+            let record = copy.and_then(|copy| match copy {
+                Copy::Whole(record) => Ok(record),
+                Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
+            });
+            Event::Fetched(server, record)
+        })
+    }
+
+    fn fetch_hints(
+        self: &Rc<Self>,
+        key: &Bytes,
+        owner: ServerIndex,
+        server: ServerIndex,
+        times: Times,
+    ) -> LocalBoxFuture<'static, Event> {
+        let (coordinator, key) = (self.clone(), key.clone());
+        Box::pin(async move {
+            let fetch = || coordinator.owners.fetch_hints(server, key.clone(), times.deadline);
+            let hints = on_one_ring(times.deadline, fetch).await;
+            Event::HintsFetched { owner, server, hints }
+        })
+    }
+
+    fn repair(
+        self: &Rc<Self>,
+        key: &Bytes,
+        server: ServerIndex,
+        record: Bytes,
+        terms: Terms,
+        times: Times,
+    ) -> LocalBoxFuture<'static, Event> {
+        let (coordinator, key) = (self.clone(), key.clone());
+        Box::pin(async move {
+            let merge = || {
+                let (key, record) = (key.clone(), record.clone());
+                coordinator.owners.merge(server, key, record, terms, times.deadline)
+            };
+            Event::Repaired(server, on_one_ring(times.deadline, merge).await.map(drop))
+        })
+    }
+}
+
+fn stopping() -> Failure {
+    Failure::Refused(Refusal::Stopping)
+}

@@ -1,0 +1,462 @@
+//! One put or delete over the owners of a key (DeCandia et al. 2007, §4.5–4.6).
+//!
+//! ```text
+//!   event here ──> record to the other owners ──> W copies are durable ──┬──> answer
+//!         │                                                              └──> second event, again to all
+//!         └──> own commit, at the same time
+//! ```
+//! A put without a context needs the second event if its coordinator had missed values.
+//!
+//! The record travels while this server's own commit is under way: several disks then write at the same time.
+//! This is safe for two reasons. No server acknowledges before its own commit. And a server that has lost a
+//! commit never gives the same dot to another event.
+//!
+//! The task goes on after the answer, until every owner has the record or this server keeps a hint for it. If servers
+//! come or go meanwhile, the record goes to the owners on the new ring, and their copies are counted anew.
+//! [`dkvs_core::quorum::write`] decides the steps.
+
+use std::future::pending;
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Body;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::quorum::route::End;
+use dkvs_core::quorum::slots::{Needed, Slots};
+use dkvs_core::quorum::write::{Write, WriteStep};
+use dkvs_core::quorum::{Answer as Part, Progress, Quorum};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::placement::copies_asked;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::{Gauge, Held};
+use dkvs_net::{Lease, Socket};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, OwnerAnswer, Put, PutBody, PutDone, Token};
+use dkvs_proto::message::replica::Cause;
+use dkvs_replica::{ClientWrite, Made, ReplicaError, Target, Terms, UnderWay};
+use dkvs_storage::{Store, StoreError};
+use futures::StreamExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::time::{sleep_until, timeout_at};
+
+use super::forward::InVain;
+use super::{Coordinator, Times, missed, number, on_one_ring, stand_ins};
+use crate::metrics::ClientReply;
+use crate::owners::{read_record, told};
+
+/// Memory that a call takes beside the key and the values, for its task and its entries in tables.
+const CALL_LEN: usize = 1_024;
+
+/// The result of one step.
+enum Event {
+    OwnCopy(Result<(), StoreError>),
+    Merged(ServerIndex, Result<Vec<Dot>, OwnerAnswer>),
+    StoodIn { owner: ServerIndex, server: ServerIndex, merged: Result<Vec<Dot>, OwnerAnswer> },
+}
+
+/// How the work on a put has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Spread {
+    /// Every owner has the record, or a hint.
+    Done,
+    /// The server is on another ring, where the key has other owners.
+    Moved,
+}
+
+/// A put that this server coordinates.
+pub(super) struct Coordinated {
+    pub(super) key: Bytes,
+    pub(super) write: ClientWrite,
+    /// The numbers that the client has sent.
+    asked: (u16, u16),
+    /// Copies that the put waits for.
+    w: u16,
+    is_sloppy: bool,
+    pub(super) terms: Terms,
+    /// The hint in which the events are made, if this server does not own the key.
+    hint_for: Option<Target>,
+    pub(super) lease: Lease,
+    /// The ring that the client knows. The answer names servers by their numbers there.
+    ring: Arc<Ring>,
+}
+
+/// The client, until it is answered.
+type Client = Option<ClientReply>;
+
+/// A put whose event was made. Its record is on the way to the owners.
+pub(super) struct Sent {
+    pub(super) put: Coordinated,
+    pub(super) made: Made,
+    pub(super) write: Write<OwnerAnswer>,
+    pub(super) times: Times,
+    client: Client,
+    /// Memory for the copies that owners lacked when the client was answered.
+    capacity: Option<Held<Shared>>,
+    _in_use: UnderWay,
+}
+
+impl Sent {
+    pub(super) fn new(
+        (put, made): (Coordinated, Made),
+        write: Write<OwnerAnswer>,
+        times: Times,
+        client: Client,
+        in_use: UnderWay,
+    ) -> Self {
+        Self { put, made, write, times, client, capacity: None, _in_use: in_use }
+    }
+}
+
+impl<S: Socket, T: Store> Coordinator<S, T> {
+    /// Coordinates a put, or passes it to an owner.
+    pub(super) async fn put_alone(self: Rc<Self>, put: Put, lease: Lease, reply: ClientReply, times: Times) {
+        let mut client = Some(reply);
+        if let Err(failure) = self.try_put(put, lease, &mut client, times).await {
+            answer(&mut client, ClientAnswer::Failed(failure));
+        }
+    }
+
+    async fn try_put(
+        self: &Rc<Self>,
+        put: Put,
+        lease: Lease,
+        client: &mut Client,
+        times: Times,
+    ) -> Result<(), Failure> {
+        let quorums = self.quorums(put.n, 1, put.w).map_err(Failure::Refused)?;
+        let me = self.owners.peers.me;
+        let mut slots = self.slots(&put.key, &quorums, put.sloppy);
+        let (mut hint_for, mut in_vain) = (None, None);
+        if !slots.has(me) {
+            let owners: Vec<ServerIndex> = slots.owners().collect();
+            let passing = self.stopping.run_until_cancelled(self.forward(&put, &owners, times, &lease));
+            let unknown = || missed(put.w, std::iter::empty(), Vec::new(), times);
+            match passing.await.ok_or_else(unknown)? {
+                Ok(done) => {
+                    answer(client, done);
+                    return Ok(());
+                }
+                Err(InVain { failure, end }) => match end {
+                    End::NotDone | End::MaybeDone if put.sloppy && !put.forwarded => {
+                        hint_for = slots.take_over(me).map(|owner| self.owners.peers.target(owner));
+                        in_vain = (end == End::MaybeDone).then_some(failure);
+                    }
+                    End::NotDone | End::MaybeDone | End::MayBegin => return Err(failure),
+                },
+            }
+        }
+        let put = self.checked(put, &quorums, lease, hint_for).map_err(Failure::Refused)?;
+        match self.coordinate(put, (slots, Needed::of(&quorums, Quorum::w)), client, times).await {
+            // The refusal is true for this server only: an owner may have done the put.
+            Err(Failure::Refused(_)) if in_vain.is_some() => Err(in_vain.expect("it was looked at")),
+            done => done,
+        }
+    }
+
+    /// Checks the value, the context and the expiry of a put.
+    pub(super) fn checked(
+        &self,
+        put: Put,
+        quorums: &[Quorum],
+        lease: Lease,
+        hint_for: Option<Target>,
+    ) -> Result<Coordinated, Refusal> {
+        let is_allowed = match put.expires {
+            None => true,
+            Some(Expiry::After(ttl_ms)) => (1..=TTL_MS_MAX).contains(&ttl_ms),
+            Some(Expiry::At(time)) => time <= EXPIRES_MAX,
+        };
+        if !is_allowed || (put.expires.is_some() && put.body == PutBody::Tombstone) {
+            let allowed = format!("after 1 to {TTL_MS_MAX} ms, or at most {EXPIRES_MAX} ms after 1970");
+            return Err(Refusal::Invalid(format!("only a value expires, {allowed}")));
+        }
+        let (body, cause) = match put.body {
+            PutBody::Value(value) if value.len() > self.value_len_max => {
+                let (len, len_max) = (value.len() as u64, self.value_len_max as u64);
+                return Err(Refusal::TooLong { what: "value".into(), len, len_max });
+            }
+            PutBody::Value(value) => (Body::Value(value), Cause::Put),
+            PutBody::Tombstone => (Body::Tombstone, Cause::Background),
+        };
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        let seen = put.context.map(|token| contexts.decode(&put.key, &token.0)).transpose();
+        let context = seen.map_err(|_| Refusal::BadContext)?;
+        let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
+        let peers = &self.owners.peers;
+        let (w, copies) = (number(quorums[0].w()), copies_asked(&peers.ring, quorums));
+        let terms = Terms { durability: put.durability, cause, copies };
+        let (asked, is_sloppy, ring) = ((put.n, put.w), put.sloppy, peers.ring.clone());
+        Ok(Coordinated { key: put.key, write, asked, w, is_sloppy, terms, hint_for, lease, ring })
+    }
+
+    /// Makes the event, and brings its record to every owner.
+    async fn coordinate(
+        self: &Rc<Self>,
+        put: Coordinated,
+        (slots, needed): (Slots, Needed),
+        client: &mut Client,
+        times: Times,
+    ) -> Result<(), Failure> {
+        let in_use = self.owners.replica.in_use().begin(&put.key);
+        // Until an event is made, a refusal means that nothing was done.
+        let made = match timeout_at(times.deadline, self.make_event(&put)).await {
+            Ok(made) => made.map_err(|error| Failure::Refused(error.refusal()))?,
+            Err(_) => return Err(self.too_late(&put, times)),
+        };
+        let write = Write::new(slots, needed, self.owners.peers.me, put.write.context.is_none());
+        self.clone().finish(Sent::new((put, made), write, times, client.take(), in_use), None).await;
+        Ok(())
+    }
+
+    fn too_late(&self, put: &Coordinated, times: Times) -> Failure {
+        missed(put.w, std::iter::once((self.owners.peers.me, Part::Waiting)), Vec::new(), times)
+    }
+
+    /// Goes on with a put until every owner has its record, or a hint. `next` is a step that was decided and not
+    /// taken yet. Owners that were asked and have not answered are asked again.
+    pub(super) async fn finish(self: Rc<Self>, mut sent: Sent, mut next: Option<WriteStep>) {
+        let mut coordinator = self;
+        let mut own_copy = coordinator.own_copy(sent.made.commit);
+        while coordinator.spread(&mut sent, own_copy, next.take()).await == Spread::Moved {
+            let next = coordinator.next.borrow().clone();
+            let Some(next) = next else { break };
+            coordinator = next;
+            let Sent { put, made, write, times, .. } = &mut sent;
+            let quorums = coordinator.quorums_again(put.asked);
+            put.terms.copies = copies_asked(&coordinator.owners.peers.ring, &quorums);
+            let (slots, me) =
+                (coordinator.slots(&put.key, &quorums, put.is_sloppy), coordinator.owners.peers.me);
+            // The event may be in a hint, and this server may own the key now.
+            own_copy =
+                if slots.has(me) { coordinator.merge(put, made, me, *times) } else { Box::pin(pending()) };
+            write.moved(slots, Needed::of(&quorums, Quorum::w), me);
+        }
+        if sent.client.is_some() {
+            let failure = coordinator.too_late(&sent.put, sent.times);
+            answer(&mut sent.client, ClientAnswer::Failed(failure));
+        }
+    }
+
+    /// Carries out the steps of a put until every owner has its record, or a hint.
+    async fn spread(
+        self: &Rc<Self>,
+        sent: &mut Sent,
+        own_copy: LocalBoxFuture<'static, Event>,
+        mut decided: Option<WriteStep>,
+    ) -> Spread {
+        let peers = &self.owners.peers;
+        let times = sent.times;
+        let mut under_way = FuturesUnordered::new();
+        under_way.push(own_copy);
+        for owner in sent.write.awaited() {
+            under_way.push(self.merge(&sent.put, &sent.made, owner, times));
+        }
+        let mut hints = FuturesUnordered::new();
+        let mut time = Box::pin(sleep_until(times.impatient));
+        let (mut is_patient, mut is_over) = (true, false);
+        let spread = loop {
+            let next = decided.take().unwrap_or_else(|| sent.write.next(|server| peers.is_up(server)));
+            let Sent { put, made, write, .. } = &mut *sent;
+            match next {
+                WriteStep::Merge(owner) => under_way.push(self.merge(put, made, owner, times)),
+                WriteStep::StandIn { owner, server } => {
+                    under_way.push(self.stand_in(put, made, owner, server, times));
+                }
+                WriteStep::SecondEvent(missed) => match self.supersede(put, made, &missed).await {
+                    Ok(second) => {
+                        *made = second;
+                        under_way = FuturesUnordered::new();
+                        // After a change of servers, the events may be in a hint at an owner of the key.
+                        under_way.push(if put.hint_for.is_some() && write.has_owner(peers.me) {
+                            self.merge(put, made, peers.me, times)
+                        } else {
+                            self.own_copy(made.commit)
+                        });
+                        write.second_event_made();
+                    }
+                    Err(_) if peers.check().is_err() => break Spread::Moved,
+                    Err(error) => write.second_event_failed(told(error)),
+                },
+                WriteStep::Answer => {
+                    if !self.try_answer(sent) {
+                        // There is no room for more background work. So this client waits until the hints are
+                        // written, and sends no new request meanwhile.
+                        let done = self.done(sent);
+                        sent.write.time_is_up();
+                        while let WriteStep::Hint(owner) = sent.write.next(|_| false) {
+                            self.keep_now(&sent.put, &sent.made, owner).await;
+                        }
+                        answer(&mut sent.client, done);
+                    }
+                }
+                WriteStep::Hint(owner) => hints.push(self.clone().keep(put, made, owner)),
+                WriteStep::Done => break Spread::Done,
+                WriteStep::Wait => tokio::select! {
+                    biased;
+                    () = peers.over.cancelled() => break Spread::Moved,
+                    Some(event) = under_way.next() => match event {
+                        Event::OwnCopy(done) => write.own_copy(done.map_err(|error| told(error.into()))),
+                        Event::Merged(owner, Ok(missed)) => write.acked(owner, &missed),
+                        Event::Merged(owner, Err(reason)) => write.failed(owner, reason),
+                        Event::StoodIn { owner, server, merged: Ok(missed) } => {
+                            write.stood_in(owner, server, &missed);
+                        }
+                        Event::StoodIn { owner, server, merged: Err(_) } => write.stand_in_failed(owner, server),
+                    },
+                    () = self.stopping.cancelled(), if !is_over => {
+                        is_over = true;
+                        write.time_is_up();
+                    }
+                    () = &mut time, if !is_over => {
+                        if std::mem::take(&mut is_patient) {
+                            write.impatient();
+                            time.as_mut().reset(times.deadline);
+                        } else {
+                            is_over = true;
+                            write.time_is_up();
+                        }
+                    }
+                },
+            }
+        };
+        while hints.next().await.is_some() {}
+        spread
+    }
+
+    /// Answers the client. Returns false if there is no room for the copies that owners still lack.
+    pub(super) fn try_answer(&self, sent: &mut Sent) -> bool {
+        let len = CALL_LEN + sent.put.key.len() + 2 * sent.made.record.len();
+        let capacity =
+            Gauge::try_hold(Shared(self.background_bytes.clone()), sent.write.awaited().count() * len);
+        sent.capacity = capacity;
+        if sent.capacity.is_some() {
+            let done = self.done(sent);
+            answer(&mut sent.client, done);
+        }
+        sent.capacity.is_some()
+    }
+
+    /// The answer to the client.
+    fn done(&self, Sent { put, made, write, times, .. }: &Sent) -> ClientAnswer {
+        let servers = self.owners.peers.ring.servers();
+        let is_same = put.ring.id() == self.owners.peers.ring.id();
+        let in_clients_ring = |server: ServerIndex| {
+            if is_same { Some(server) } else { put.ring.servers().position(&servers[server].name) }
+        };
+        let both = |(owner, server)| Some((in_clients_ring(owner)?, in_clients_ring(server)?));
+        let stand_ins = stand_ins(write.stand_ins().filter_map(both));
+        if write.progress() != Progress::Reached {
+            let parts = write.answers().filter_map(|(server, part)| Some((in_clients_ring(server)?, part)));
+            return ClientAnswer::Failed(missed(put.w, parts, stand_ins, *times));
+        }
+        let acked = write.answers().filter(|(_, part)| matches!(part, Part::Ok));
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        ClientAnswer::Put(PutDone {
+            acked: acked.filter_map(|(server, _)| in_clients_ring(server)).collect(),
+            context: Token(contexts.encode(&put.key, &made.event.seen)),
+            stand_ins,
+        })
+    }
+
+    async fn make_event(
+        &self,
+        Coordinated { key, write, terms, hint_for, lease, .. }: &Coordinated,
+    ) -> Result<Made, ReplicaError> {
+        let replica = &self.owners.replica;
+        let still = || self.owners.peers.check().map_err(ReplicaError::Refused);
+        match hint_for {
+            None => {
+                replica.load(key).await?;
+                still()?;
+                replica.put(key, write.clone(), *terms, lease)
+            }
+            Some(target) => {
+                replica.load_hints(Some(*target), key).await?;
+                still()?;
+                replica.put_in_hint(*target, key, write.clone(), *terms, lease)
+            }
+        }
+    }
+
+    async fn supersede(
+        &self,
+        Coordinated { key, terms, hint_for, lease, .. }: &Coordinated,
+        first: &Made,
+        missed: &dkvs_core::causal::version::VersionVector,
+    ) -> Result<Made, ReplicaError> {
+        let replica = &self.owners.replica;
+        let still = || self.owners.peers.check().map_err(ReplicaError::Refused);
+        match hint_for {
+            None => {
+                replica.load(key).await?;
+                still()?;
+                replica.supersede(key, &first.event, missed, *terms, lease)
+            }
+            Some(target) => {
+                let record = read_record(&first.record)?;
+                replica.load_hints(Some(*target), key).await?;
+                still()?;
+                replica.supersede_in_hint(*target, key, (&first.event, &record), missed, *terms, lease)
+            }
+        }
+    }
+
+    fn own_copy(&self, commit: u64) -> LocalBoxFuture<'static, Event> {
+        let replica = self.owners.replica.clone();
+        Box::pin(async move { Event::OwnCopy(replica.done(commit).await) })
+    }
+
+    fn merge(
+        &self,
+        put: &Coordinated,
+        made: &Made,
+        owner: ServerIndex,
+        times: Times,
+    ) -> LocalBoxFuture<'static, Event> {
+        let (owners, key, record, terms) =
+            (self.owners.clone(), put.key.clone(), made.record.clone(), put.terms);
+        Box::pin(async move {
+            let merge = || owners.merge(owner, key.clone(), record.clone(), terms, times.deadline);
+            Event::Merged(owner, on_one_ring(times.deadline, merge).await)
+        })
+    }
+
+    fn stand_in(
+        &self,
+        put: &Coordinated,
+        made: &Made,
+        owner: ServerIndex,
+        server: ServerIndex,
+        times: Times,
+    ) -> LocalBoxFuture<'static, Event> {
+        let (owners, key, record, terms) =
+            (self.owners.clone(), put.key.clone(), made.record.clone(), put.terms);
+        Box::pin(async move {
+            let stand_in =
+                || owners.stand_in(server, owner, key.clone(), record.clone(), terms, times.deadline);
+            let merged = on_one_ring(times.deadline, stand_in).await;
+            Event::StoodIn { owner, server, merged }
+        })
+    }
+}
+
+/// A gauge of which each task holds a part.
+struct Shared(Rc<Gauge>);
+
+impl Deref for Shared {
+    type Target = Gauge;
+
+    fn deref(&self) -> &Gauge {
+        &self.0
+    }
+}
+
+fn answer(client: &mut Client, answer: ClientAnswer) {
+    if let Some(reply) = client.take() {
+        reply.send(answer);
+    }
+}

@@ -1,0 +1,268 @@
+//! Puts that arrive in one turn travel together.
+//!
+//! A message between servers costs far more than one more record in it, and so does a task. So the puts of a turn share
+//! them:
+//!
+//! ```text
+//!   puts of one turn ──events──┬──> one commit here
+//!                              ├──> owner B: messages with several records each
+//!                              └──> owner C: the same
+//! ```
+//! Each put keeps a [`Write`](dkvs_core::quorum::write::Write) of its own, so the rules are those of a single put. It is
+//! answered as soon as W owners have its record. If anything unusual happens, a put leaves the others and
+//! [goes on alone](Coordinator::finish): an owner fails or is silent, or knows a value that one of the records lacks.
+//!
+//! A put whose entry is not in memory waits for the disk, and then travels with the puts of that later turn.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+
+use dkvs_core::causal::version::Dot;
+use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::slots::Needed;
+use dkvs_core::quorum::write::{Write, WriteStep};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Lease, Socket};
+use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
+use dkvs_proto::message::client::{ClientAnswer, Failure, OwnerAnswer, Put};
+use dkvs_proto::message::replica::Entry;
+use dkvs_replica::{ReplicaError, Terms};
+use dkvs_storage::{Store, StoreError};
+use futures::StreamExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::put::Sent;
+use super::{Coordinator, Times};
+use crate::metrics::ClientReply;
+use crate::owners::told;
+
+/// Bytes of records in one message. With its headers, it fits the shortest usual datagram.
+const RECORDS_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 120;
+
+/// Bytes of an entry beside its key and its record.
+const ENTRY_LEN: usize = 4;
+
+/// A put that has arrived in this turn.
+pub(super) struct Arrived {
+    put: Put,
+    lease: Lease,
+    reply: ClientReply,
+    times: Times,
+    /// Whether it has waited for the disk to return its key's entry.
+    has_waited: bool,
+}
+
+/// Puts that travel together, each until it is done or goes on alone.
+type Group = Vec<Option<Box<Sent>>>;
+
+/// The result of one step, for some puts of the group.
+enum Event {
+    OwnCopies(Result<(), StoreError>),
+    Merged { owner: ServerIndex, puts: Vec<usize>, merged: Result<Vec<Dot>, OwnerAnswer> },
+}
+
+impl<S: Socket, T: Store> Coordinator<S, T> {
+    /// Takes a put. It begins when all requests of this turn have arrived.
+    pub(crate) fn put(self: &Rc<Self>, put: Put, lease: Lease, reply: ClientReply) {
+        let times = self.times(put.timeout_ms);
+        self.arrive(Arrived { put, lease, reply, times, has_waited: false });
+    }
+
+    fn arrive(self: &Rc<Self>, put: Arrived) {
+        let is_first = {
+            let arrived = &mut *self.arrived.borrow_mut();
+            arrived.push(put);
+            arrived.len() == 1
+        };
+        if is_first {
+            // It leaves hints when the server stops.
+            drop(self.tasks.spawn_local(self.clone().put_all()));
+        }
+    }
+
+    async fn put_all(self: Rc<Self>) {
+        let mut groups: Vec<(Terms, Group)> = Vec::new();
+        for arrived in self.arrived.take() {
+            let Some(sent) = self.begin(arrived) else { continue };
+            let terms = sent.put.terms;
+            match groups.iter_mut().find(|(others, _)| *others == terms) {
+                Some((_, group)) => group.push(Some(sent)),
+                None => groups.push((terms, vec![Some(sent)])),
+            }
+        }
+        // Usually there is one group. It needs no task of its own.
+        let Some((terms, last)) = groups.pop() else { return };
+        for (terms, group) in groups {
+            drop(self.tasks.spawn_local(self.clone().send_together(terms, group)));
+        }
+        self.send_together(terms, last).await;
+    }
+
+    /// Reads the entry of a put's key. The disk returns many entries at once, so their puts arrive together again.
+    async fn read_first(self: Rc<Self>, arrived: Arrived) {
+        // If the disk fails or is slow, the put goes on alone and deals with that.
+        let _ = timeout_at(arrived.times.impatient, self.owners.replica.load(&arrived.put.key)).await;
+        self.arrive(Arrived { has_waited: true, ..arrived });
+    }
+
+    /// Makes the event of a put, if that takes nothing but memory. Other puts wait for the disk, or go on alone.
+    fn begin(self: &Rc<Self>, arrived: Arrived) -> Option<Box<Sent>> {
+        let (replica, me, put) = (&self.owners.replica, self.owners.peers.me, &arrived.put);
+        let quorums = self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy);
+        let planned = quorums.map(|quorums| (self.slots(&put.key, &quorums, false), quorums));
+        let planned = planned.filter(|(slots, _)| slots.has(me));
+        let is_at_hand = replica.is_at_hand(&put.key);
+        if planned.is_some() && !is_at_hand && !arrived.has_waited {
+            drop(self.tasks.spawn_local(self.clone().read_first(arrived)));
+            return None;
+        }
+        let Arrived { put, lease, reply, times, .. } = arrived;
+        let Some((slots, quorums)) = planned.filter(|_| is_at_hand) else {
+            drop(self.tasks.spawn_local(self.clone().put_alone(put, lease, reply, times)));
+            return None;
+        };
+        let in_use = replica.in_use().begin(&put.key);
+        let made = self.owners.peers.check().and_then(|()| {
+            let put = self.checked(put, &quorums, lease, None)?;
+            let made = replica.put(&put.key, put.write.clone(), put.terms, &put.lease);
+            made.map(|made| (put, made)).map_err(ReplicaError::refusal)
+        });
+        match made {
+            Ok((put, made)) => {
+                let write =
+                    Write::new(slots, Needed::of(&quorums, Quorum::w), me, put.write.context.is_none());
+                Some(Box::new(Sent::new((put, made), write, times, Some(reply), in_use)))
+            }
+            Err(refusal) => {
+                reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
+                None
+            }
+        }
+    }
+
+    /// Brings the records of a group to their owners.
+    async fn send_together(self: Rc<Self>, terms: Terms, mut group: Group) {
+        let peers = &self.owners.peers;
+        let sent = || group.iter().flatten();
+        let deadline = sent().map(|sent| sent.times.deadline).min().unwrap_or_else(Instant::now);
+        let commit = sent().map(|sent| sent.made.commit).max().unwrap_or_default();
+        let mut under_way = FuturesUnordered::new();
+        under_way.push(self.own_copies(commit));
+        let mut time = pin!(sleep_until(deadline));
+        let (mut moved, mut stopping) = (pin!(peers.over.cancelled()), pin!(self.stopping.cancelled()));
+        let mut news: Vec<usize> = (0..group.len()).collect();
+        loop {
+            let mut wanted: BTreeMap<ServerIndex, Vec<usize>> = BTreeMap::new();
+            for place in news.drain(..) {
+                self.go_on(&mut group, place, |owner| wanted.entry(owner).or_default().push(place));
+            }
+            for (owner, puts) in wanted {
+                self.merge_together((&group, &puts), owner, (terms, deadline), |call| under_way.push(call));
+            }
+            if group.iter().all(Option::is_none) {
+                return;
+            }
+            let event = tokio::select! {
+                biased;
+                () = &mut moved => None,
+                () = &mut stopping => None,
+                event = under_way.next() => event,
+                () = &mut time => None,
+            };
+            match event {
+                Some(Event::OwnCopies(done)) => {
+                    for (place, sent) in group.iter_mut().enumerate() {
+                        if let Some(sent) = sent {
+                            sent.write.own_copy(done.clone().map_err(|error| told(error.into())));
+                            news.push(place);
+                        }
+                    }
+                }
+                // If several records lacked something, nobody knows which one. So each put asks again.
+                Some(Event::Merged { owner, puts, merged: Ok(missed) })
+                    if missed.is_empty() || puts.len() == 1 =>
+                {
+                    for &place in &puts {
+                        group[place].iter_mut().for_each(|sent| sent.write.acked(owner, &missed));
+                    }
+                    news = puts;
+                }
+                Some(Event::Merged { puts, .. }) => {
+                    puts.iter().for_each(|&place| self.leave(&mut group[place], None));
+                }
+                None => group.iter_mut().for_each(|sent| self.leave(sent, None)),
+            }
+        }
+    }
+
+    /// Takes the next steps of a put. `merge` has an owner merge its record.
+    fn go_on(self: &Rc<Self>, group: &mut Group, place: usize, mut merge: impl FnMut(ServerIndex)) {
+        while let Some(sent) = &mut group[place] {
+            match sent.write.next(|server| self.owners.peers.is_up(server)) {
+                WriteStep::Merge(owner) => merge(owner),
+                WriteStep::Answer if self.try_answer(sent) => {}
+                WriteStep::Wait => return,
+                WriteStep::Done => group[place] = None,
+                step @ (WriteStep::Answer
+                | WriteStep::StandIn { .. }
+                | WriteStep::SecondEvent(_)
+                | WriteStep::Hint(_)) => self.leave(&mut group[place], Some(step)),
+            }
+        }
+    }
+
+    /// A put leaves the group, and goes on alone with this step.
+    fn leave(self: &Rc<Self>, sent: &mut Option<Box<Sent>>, next: Option<WriteStep>) {
+        if let Some(sent) = sent.take() {
+            drop(self.tasks.spawn_local(self.clone().finish(*sent, next)));
+        }
+    }
+
+    fn own_copies(&self, commit: u64) -> LocalBoxFuture<'static, Event> {
+        let replica = self.owners.replica.clone();
+        Box::pin(async move { Event::OwnCopies(replica.done(commit).await) })
+    }
+
+    /// Sends an owner the records of these puts, as many in a message as fit a datagram.
+    fn merge_together(
+        &self,
+        (group, puts): (&Group, &[usize]),
+        owner: ServerIndex,
+        (terms, deadline): (Terms, Instant),
+        mut call: impl FnMut(LocalBoxFuture<'static, Event>),
+    ) {
+        let (mut message, mut len) = (Vec::new(), 0);
+        for &place in puts {
+            let Some(Sent { put, made, .. }) = group[place].as_deref() else { continue };
+            let entry = Entry { key: put.key.clone(), record: made.record.clone() };
+            let entry_len = ENTRY_LEN + entry.key.len() + entry.record.len();
+            if len + entry_len > RECORDS_LEN_MAX && !message.is_empty() {
+                call(self.one_message(std::mem::take(&mut message), owner, terms, deadline));
+                len = 0;
+            }
+            len += entry_len;
+            message.push((place, entry));
+        }
+        if !message.is_empty() {
+            call(self.one_message(message, owner, terms, deadline));
+        }
+    }
+
+    fn one_message(
+        &self,
+        message: Vec<(usize, Entry)>,
+        owner: ServerIndex,
+        terms: Terms,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'static, Event> {
+        let owners = self.owners.clone();
+        let (puts, entries): (Vec<usize>, Vec<Entry>) = message.into_iter().unzip();
+        Box::pin(async move {
+            let merged = owners.merge_many(owner, entries, terms, deadline).await;
+            Event::Merged { owner, puts, merged }
+        })
+    }
+}

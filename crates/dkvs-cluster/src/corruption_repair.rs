@@ -1,0 +1,114 @@
+//! Repairs records that were damaged here, from the other owners.
+//!
+//! Perhaps only this server and W - 1 others had acknowledged the lost write, and this server cannot tell
+//! which. So a record counts as repaired only when *all* other owners have sent their records, and all are
+//! merged here. While one of them is down the key waits, and reads get their quorums from the others. Servers
+//! that do not own the key are asked too if they are up: requests with a larger N may have left copies there.
+//!
+//! An owner that has lost its own record sends the writes since then. It will never know more, so two such
+//! owners do not wait for each other. But if *no* owner has kept its record, this server refuses reads of the
+//! key until the next write. Otherwise a client would hear that the lost value never existed.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::placement;
+use dkvs_core::ring::position::Partition;
+use dkvs_net::Socket;
+use dkvs_replica::{ReplicaError, key_at};
+use dkvs_storage::{Store, StoreError};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout};
+
+use crate::owners::{Copy, Owners};
+
+/// How long the other owners of one key may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Pause before keys whose owners did not all answer are tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Repairs damaged records, again and again.
+pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
+    let replica = &owners.replica;
+    loop {
+        if let Err(error) = all(&owners).await {
+            tracing::warn!(%error, "cannot repair damaged records; trying again");
+        }
+        let [_, _, waiting] = replica.damage();
+        if waiting == 0 {
+            replica.damage_news.notified().await;
+        } else {
+            // Retry even if nothing new was found.
+            let _ = timeout(RETRY, replica.damage_news.notified()).await;
+        }
+    }
+}
+
+async fn all<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>) -> Result<(), StoreError> {
+    let mut after = None;
+    loop {
+        let places = owners.replica.damaged_places(after).await?;
+        let Some(last) = places.last().cloned() else { return Ok(()) };
+        for key in places.iter().filter_map(key_at) {
+            if let Err(error) = one(owners, key).await {
+                tracing::warn!(%error, "cannot repair a damaged record; trying again");
+            }
+        }
+        after = Some(last);
+    }
+}
+
+/// Asks all other owners of a key, and merges their records with the writes since this server lost its own.
+async fn one<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>, key: Bytes) -> Result<(), ReplicaError> {
+    let Owners { peers, replica, .. } = &**owners;
+    let _in_use = replica.in_use().begin(&key);
+    let [_, again, _] = replica.damage();
+    let deadline = Instant::now() + ANSWER_MAX;
+    let others = placement::other_holders(&peers.ring, peers.me, Partition::of_key(&key));
+    let nothing = Record::new();
+    let ask = |server| {
+        let fetched = owners.fetch(server, key.clone(), (EntryHash::ZERO, &nothing), deadline);
+        async move { (server, fetched.await) }
+    };
+    let asked = peers.others().filter(|server| others.contains(server) || peers.is_up(*server));
+    let mut copies: FuturesUnordered<_> = asked.map(ask).collect();
+    let (mut theirs, mut beyond) = (Record::new(), Record::new());
+    let (mut is_whole_somewhere, mut is_lost_elsewhere) = (false, false);
+    while let Some((server, copy)) = copies.next().await {
+        match (copy, others.contains(&server)) {
+            (Ok(Copy::Whole(record) | Copy::Incomplete(record)), false) => beyond.merge(&record),
+            (Err(_), false) => {}
+            (Ok(Copy::Whole(record)), true) => {
+                is_whole_somewhere = true;
+                theirs.merge(&record);
+            }
+            (Ok(Copy::Incomplete(record)), true) => {
+                is_lost_elsewhere = true;
+                theirs.merge(&record);
+            }
+            (Err(reason), true) => {
+                tracing::debug!(?server, ?reason, "a damaged record waits for another owner");
+                return Ok(());
+            }
+        }
+    }
+    replica.load(&key).await?;
+    let is_written_anew = !theirs.vv().is_empty() || !replica.committed(&key).entry().record.vv().is_empty();
+    if !is_whole_somewhere && !is_written_anew {
+        return Ok(());
+    }
+    if is_lost_elsewhere {
+        let key = String::from_utf8_lossy(&key);
+        tracing::warn!(
+            ?key,
+            "the record was damaged on several owners: writes that only damaged copies had are lost"
+        );
+    }
+    theirs.merge(&beyond);
+    replica.repair(&key, &theirs, again)
+}

@@ -1,0 +1,54 @@
+//! Merges records that other servers send, one or many in a message.
+//!
+//! The answer waits for the commit that has the last of them. It names the values that any of the records lacked.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use dkvs_net::{Lease, Responder, Socket};
+use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
+use dkvs_replica::throttle::PIECE_LEN;
+use dkvs_replica::{Merged, ReplicaError, Terms};
+use dkvs_storage::Store;
+
+use super::{Dispatcher, answer, check_key};
+use crate::owners::Merging;
+
+impl<S: Socket, T: Store> Dispatcher<S, T> {
+    /// Merges these records, and answers.
+    pub(super) fn merge_all(
+        self: &Rc<Self>,
+        from: SocketAddr,
+        entries: Vec<Entry>,
+        terms: Terms,
+        lease: Lease,
+        reply: Responder,
+    ) {
+        if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
+            return answer(reply, Err(refusal));
+        }
+        if terms.cause == Cause::Put {
+            self.owners.replica.pieces.client_asked();
+        }
+        // Only background work sends more. It is done piece by piece.
+        if entries.len() < PIECE_LEN && entries.iter().all(|entry| self.owners.replica.is_at_hand(&entry.key))
+        {
+            return self.merged(self.owners.merge_at_hand(from, &entries, terms, &lease), reply);
+        }
+        let dispatcher = self.clone();
+        self.spawn(async move {
+            dispatcher.merged(dispatcher.owners.merge_received(from, entries, terms, &lease).await, reply);
+        });
+    }
+
+    /// Answers when the commit is done.
+    pub(super) fn merged(&self, merged: Merging, reply: Responder) {
+        match merged {
+            Ok(Merged { missed, commit }) => self.owners.replica.after(commit, move |done| {
+                let merged = done.map(|()| ReplicaAnswer::Merged { missed });
+                answer(reply, merged.map_err(|error| ReplicaError::from(error).refusal()));
+            }),
+            Err(error) => answer(reply, Err(error.refusal())),
+        }
+    }
+}

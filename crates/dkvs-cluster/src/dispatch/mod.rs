@@ -1,0 +1,415 @@
+//! Every request enters here, and is checked once.
+//!
+//! ```text
+//!   read, merge, fetch, ping ──at hand?──> answered within the turn
+//!                                 └─no──> a task waits for the disk, then answers
+//!   put, get, list, comparisons, forgetting ──> a task
+//! ```
+//! The answer to a merge waits for its commit, whether it leaves by datagram or by stream.
+//!
+//! A [`Dispatcher`] belongs to one ring. When servers come or go, another gate takes its place ([`crate::dispatch::current`]), and
+//! the old one refuses everything. Work that has waited for the disk checks again that its gate is still open.
+
+pub(crate) mod current;
+mod merge;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_auth::Role;
+use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Arrived, Lease, Responder, Socket};
+use dkvs_proto::limits::COPIES_LEN_MAX;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::client::{
+    ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
+};
+use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::{Answer, Refusal, Request};
+use dkvs_proto::record;
+use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::client_view::own_copy;
+use dkvs_replica::{ReplicaError, Stored, Target, Terms};
+use dkvs_storage::Store;
+
+use crate::coordinator::Coordinator;
+use crate::membership::Membership;
+use crate::metrics::{ClientReply, Metrics};
+use crate::owners::{Merging, Owners};
+use crate::status::Status;
+use crate::tombstone_gc::take_step;
+
+/// Where requests enter one server, while it is on one ring.
+pub(crate) struct Dispatcher<S: Socket, T> {
+    pub(crate) owners: Rc<Owners<S, T>>,
+    pub(crate) coordinator: Rc<Coordinator<S, T>>,
+    pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) membership: Rc<Membership<S, T>>,
+    pub(crate) status: Status<S, T>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl<S: Socket, T: Store> Dispatcher<S, T> {
+    pub(crate) fn handle(self: &Rc<Self>, Arrived { from, role, request, lease }: Arrived, reply: Responder) {
+        if let Err(refusal) = permit(role, &request) {
+            tracing::debug!(%from, %role, "a caller exceeds its role");
+            return self.refuse(&request, refusal, reply);
+        }
+        match request {
+            Request::Client(request) => self.client(request, lease, reply),
+            Request::Replica(request) => self.replica(from, request, lease, reply),
+            Request::Admin(request) => {
+                if let AdminRequest::Explain { ring, key } = &request
+                    && !key.is_empty()
+                    && let Err(refusal) = self.check(*ring, key)
+                {
+                    return reply.send(&Answer::Admin(AdminAnswer::Refused(refusal)));
+                }
+                let dispatcher = self.clone();
+                self.spawn(
+                    async move { reply.send(&Answer::Admin(dispatcher.status.answer(request).await)) },
+                );
+            }
+        }
+    }
+}
+
+/// Checks what the credential of a caller allows.
+fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
+    let needed = match request {
+        Request::Client(
+            ClientRequest::Get(_)
+            | ClientRequest::Read(_)
+            | ClientRequest::List(_)
+            | ClientRequest::ReadMany(_),
+        )
+        | Request::Admin(AdminRequest::Ring | AdminRequest::Scan { .. }) => Role::Read,
+        Request::Client(ClientRequest::Put(_)) => Role::Write,
+        Request::Admin(
+            AdminRequest::Status
+            | AdminRequest::Explain { .. }
+            | AdminRequest::Cluster
+            | AdminRequest::Change(_)
+            | AdminRequest::Recover { .. },
+        ) => Role::Admin,
+        Request::Replica(_) => Role::Server,
+    };
+    let refusal = || Refusal::Invalid(format!("this takes a credential with the role {needed}, not {role}"));
+    if role >= needed { Ok(()) } else { Err(refusal()) }
+}
+
+impl<S: Socket, T: Store> Dispatcher<S, T> {
+    fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
+        match request {
+            Request::Client(request) => ClientReply::new(reply, request, &self.metrics)
+                .send(ClientAnswer::Failed(Failure::Refused(refusal))),
+            Request::Replica(_) => answer(reply, Err(refusal)),
+            Request::Admin(_) => reply.send(&Answer::Admin(AdminAnswer::Refused(refusal))),
+        }
+    }
+
+    /// Checks that a request was made for the ring that this server is on.
+    fn check_ring(&self, ring: RingId) -> Result<(), Refusal> {
+        self.owners.peers.check_ring(ring)
+    }
+
+    fn check(&self, ring: RingId, key: &[u8]) -> Result<(), Refusal> {
+        self.check_ring(ring)?;
+        check_key(key)
+    }
+
+    // ---------------------------------------------------------------------------------------------- clients
+
+    fn client(self: &Rc<Self>, mut request: ClientRequest, lease: Lease, reply: Responder) {
+        // A client that knows only `servers.txt` may have this server coordinate, as all votes are on this ring then.
+        if let ClientRequest::Put(Put { ring, forwarded: false, .. }) | ClientRequest::Get(Get { ring, .. }) =
+            &mut request
+            && Some(*ring) == self.owners.peers.first_id
+        {
+            *ring = self.owners.peers.ring.id();
+        }
+        self.owners.replica.pieces.client_asked();
+        let reply = ClientReply::new(reply, &request, &self.metrics);
+        let refuse = |reply: ClientReply, refusal| {
+            reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
+        };
+        let checked = match &request {
+            ClientRequest::Put(put) => self.check(put.ring, &put.key),
+            ClientRequest::Get(get) => self.check(get.ring, &get.key),
+            ClientRequest::Read(read) => self.check(read.ring, &read.key),
+            ClientRequest::List(list) => self.check_ring(list.ring),
+            ClientRequest::ReadMany(read) => self.check_ring(read.ring),
+        };
+        if let Err(refusal) = checked {
+            return refuse(reply, refusal);
+        }
+        match request {
+            ClientRequest::Put(put) => self.coordinator.put(put, lease, reply),
+            ClientRequest::Get(get) => {
+                let coordinator = self.coordinator.clone();
+                self.spawn(async move {
+                    let answer = coordinator.get(get).await.unwrap_or_else(ClientAnswer::Failed);
+                    reply.send(answer);
+                });
+            }
+            ClientRequest::Read(Read { owner, .. })
+            | ClientRequest::List(List { owner, .. })
+            | ClientRequest::ReadMany(ReadMany { owner, .. })
+                if owner != self.owners.peers.me =>
+            {
+                refuse(reply, Refusal::AnotherServer);
+            }
+            ClientRequest::Read(read) => {
+                if let Some(stored) = self.owners.replica.committed_at_hand(&read.key) {
+                    return reply.send(self.read(&read, &stored));
+                }
+                let dispatcher = self.clone();
+                self.spawn(async move {
+                    let answer = match dispatcher.owners.replica.fetch(&read.key).await {
+                        Ok(stored) => match dispatcher.owners.peers.check() {
+                            Ok(()) => dispatcher.read(&read, &stored),
+                            Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
+                        },
+                        Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
+                    };
+                    reply.send(answer);
+                });
+            }
+            ClientRequest::ReadMany(read) => {
+                reply.send(ClientAnswer::Copies(self.copies(&read)));
+            }
+            ClientRequest::List(request) => {
+                let dispatcher = self.clone();
+                self.spawn(async move {
+                    let answer = match dispatcher.owners.replica.list(request).await {
+                        Ok(listed) => ClientAnswer::List(listed),
+                        Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
+                    };
+                    reply.send(answer);
+                });
+            }
+        }
+    }
+
+    fn read(&self, Read { key, with_values, .. }: &Read, stored: &Stored) -> ClientAnswer {
+        if stored.is_incomplete() {
+            return ClientAnswer::Failed(Failure::Refused(Refusal::Damaged));
+        }
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
+    }
+
+    /// The copies of several keys, as far as they are at hand and fit a datagram.
+    fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany) -> Vec<Option<OwnCopy>> {
+        let (now, mut copies, mut len) = (self.owners.clock.now(), Vec::with_capacity(keys.len()), 0);
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        for key in keys {
+            let stored = check_key(key).ok().and_then(|()| self.owners.replica.committed_at_hand(key));
+            let stored = stored.filter(|stored| !stored.is_incomplete());
+            let copy = stored.map(|stored| own_copy(key, &stored, *with_values, now, &contexts));
+            len += copy.as_ref().map_or(1, OwnCopy::len_max);
+            if len > COPIES_LEN_MAX {
+                break;
+            }
+            copies.push(copy);
+        }
+        copies
+    }
+
+    // ---------------------------------------------------------------------------------------------- servers
+
+    fn replica(
+        self: &Rc<Self>,
+        address: SocketAddr,
+        request: ReplicaRequest,
+        lease: Lease,
+        reply: Responder,
+    ) {
+        let ReplicaRequest { ring, from, to, ask } = request;
+        if !ask.is_for_any_ring()
+            && let Err(refusal) = self.check_servers(ring, from, to)
+        {
+            return answer(reply, Err(refusal));
+        }
+        let replica = &self.owners.replica;
+        match ask {
+            Ask::Ping => answer(reply, Ok(ReplicaAnswer::Alive)),
+            Ask::Merge { key, record, durability, cause } => {
+                let terms = Terms { durability, cause, copies: 0 };
+                self.merge_all(address, vec![Entry { key, record }], terms, lease, reply);
+            }
+            Ask::Fetch { key, known } => {
+                if let Err(refusal) = check_key(&key) {
+                    return answer(reply, Err(refusal));
+                }
+                if replica.is_at_hand(&key) {
+                    return answer(reply, Ok(copy_for(&replica.committed(&key), known)));
+                }
+                let dispatcher = self.clone();
+                self.spawn(async move {
+                    let stored = dispatcher.owners.replica.fetch(&key).await;
+                    let stored = stored.and_then(|stored| dispatcher.still().map(|()| stored));
+                    let copy = stored.map(|stored| copy_for(&stored, known));
+                    answer(reply, copy.map_err(ReplicaError::refusal));
+                });
+            }
+            Ask::MergeHint { key, record, owner, durability, cause } => {
+                let dispatcher = self.clone();
+                self.spawn(async move {
+                    let terms = Terms { durability, cause, copies: 0 };
+                    let merging = dispatcher.stand_in(address, &key, &record, owner, terms, &lease);
+                    let merged = merging.await;
+                    dispatcher.merged(merged, reply);
+                });
+            }
+            Ask::FetchHints { key } => self.later(reply, async move |dispatcher| {
+                check_key(&key)?;
+                let record =
+                    dispatcher.owners.replica.fetch_hints(&key).await.map_err(ReplicaError::refusal)?;
+                dispatcher.owners.peers.check()?;
+                let is_empty = record.vv().is_empty();
+                Ok(ReplicaAnswer::Record(if is_empty {
+                    Bytes::new()
+                } else {
+                    record::to_vec(&record).into()
+                }))
+            }),
+            Ask::Repair(compare) => self.later(reply, async move |dispatcher| {
+                let answered =
+                    dispatcher.anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;
+                answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
+            }),
+            Ask::MergeMany { entries, durability, cause } => {
+                self.merge_all(address, entries, Terms { durability, cause, copies: 0 }, lease, reply);
+            }
+            Ask::MergeExtra { entries, durability, cause, copies } => {
+                self.merge_all(address, entries, Terms { durability, cause, copies }, lease, reply);
+            }
+            Ask::FetchMany(keys) => self.later(reply, async move |dispatcher| {
+                keys.iter().try_for_each(|key| check_key(key))?;
+                let read = dispatcher.owners.replica.fetch_many(&keys).await;
+                let (entries, keys) = read.map_err(ReplicaError::refusal)?;
+                Ok(ReplicaAnswer::Many { entries, keys: u32::try_from(keys).unwrap_or(u32::MAX) })
+            }),
+            Ask::View { epoch, name } => self.later(reply, async move |dispatcher| {
+                dispatcher.membership.answer(epoch, &name).await.map_err(ReplicaError::refusal)
+            }),
+            Ask::Join(view) => self.later(reply, async move |dispatcher| {
+                dispatcher.membership.join(&view).await.map_err(ReplicaError::refusal)
+            }),
+            Ask::Vote { ballot, view } => self.later(reply, async move |dispatcher| {
+                dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
+            }),
+            Ask::Count => self.later(reply, async move |dispatcher| {
+                let (disk, count) =
+                    dispatcher.membership.views.count().await.map_err(ReplicaError::refusal)?;
+                Ok(ReplicaAnswer::Count { disk, count })
+            }),
+            Ask::Counts(counts) => self.later(reply, async move |dispatcher| {
+                dispatcher.membership.views.note_counts(&counts).await.map_err(ReplicaError::refusal)?;
+                Ok(ReplicaAnswer::Alive)
+            }),
+            Ask::CountOf(disk) => {
+                answer(reply, Ok(ReplicaAnswer::Count { disk, count: self.membership.views.count_of(disk) }));
+            }
+            Ask::Reap { round, step, keys } => self.later(reply, async move |dispatcher| {
+                keys.iter().try_for_each(|asked| check_key(&asked.key))?;
+                let passed = take_step(&dispatcher.owners, from, round, step, &keys, &lease).await;
+                passed.map(ReplicaAnswer::Reap).map_err(ReplicaError::refusal)
+            }),
+        }
+    }
+
+    /// Checks that this server is still on the ring, after work has waited.
+    fn still(&self) -> Result<(), ReplicaError> {
+        self.owners.peers.check().map_err(ReplicaError::Refused)
+    }
+
+    /// Checks that a request comes from another server of the ring, and is meant for this one.
+    fn check_servers(&self, ring: RingId, from: ServerIndex, to: ServerIndex) -> Result<(), Refusal> {
+        self.check_ring(ring)?;
+        let peers = &self.owners.peers;
+        if to != peers.me {
+            return Err(Refusal::AnotherServer);
+        }
+        if from == peers.me || from.as_usize() >= peers.ring.servers().len() {
+            return Err(Refusal::Invalid("the sender is no other server of the ring".into()));
+        }
+        Ok(())
+    }
+
+    /// Keeps a record for an owner for which this server stands in.
+    async fn stand_in(
+        &self,
+        address: SocketAddr,
+        key: &Bytes,
+        record: &Bytes,
+        owner: ServerIndex,
+        terms: Terms,
+        lease: &Lease,
+    ) -> Merging {
+        let target = self.check_stand_in(key, owner).map_err(ReplicaError::Refused)?;
+        let record = self.owners.received(address, record)?;
+        let Owners { peers, replica, .. } = &*self.owners;
+        replica.load_hints(Some(target), key).await?;
+        self.still()?;
+        let merged = replica.stand_in(target, key, &record, terms, lease)?;
+        let peers = peers.clone();
+        replica.after(merged.commit, move |_| peers.work(owner).hinted_handoff.notify_one());
+        Ok(merged)
+    }
+
+    fn check_stand_in(&self, key: &[u8], owner: ServerIndex) -> Result<Target, Refusal> {
+        check_key(key)?;
+        let peers = &self.owners.peers;
+        if owner == peers.me || owner.as_usize() >= peers.ring.servers().len() {
+            return Err(Refusal::Invalid("there is no other server of this number to stand in for".into()));
+        }
+        Ok(peers.target(owner))
+    }
+
+    /// Does some work in a task, unless the server stops first.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + 'static) {
+        let stopping = self.coordinator.stopping.clone();
+        self.coordinator.tasks.spawn_local(stopping.run_until_cancelled_owned(work));
+    }
+
+    /// Answers another server from a task.
+    fn later(
+        self: &Rc<Self>,
+        reply: Responder,
+        work: impl AsyncFnOnce(Rc<Self>) -> Result<ReplicaAnswer, Refusal> + 'static,
+    ) {
+        let dispatcher = self.clone();
+        self.spawn(async move { answer(reply, work(dispatcher).await) });
+    }
+}
+
+pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
+    if key.is_empty() {
+        return Err(Refusal::Invalid("the key is empty; it must have at least 1 byte".into()));
+    }
+    if key.len() > KEY_LEN_MAX {
+        let (len, len_max) = (key.len() as u64, KEY_LEN_MAX as u64);
+        return Err(Refusal::TooLong { what: "key".into(), len, len_max });
+    }
+    Ok(())
+}
+
+/// This server's copy, for one that has the copy with this fingerprint.
+fn copy_for(stored: &Stored, known: EntryHash) -> ReplicaAnswer {
+    match stored.is_incomplete() {
+        true => ReplicaAnswer::Incomplete(stored.record_bytes()),
+        false if stored.fingerprint() == known => ReplicaAnswer::Same,
+        false => ReplicaAnswer::Record(stored.record_bytes()),
+    }
+}
+
+fn answer(reply: Responder, answer: Result<ReplicaAnswer, Refusal>) {
+    reply.send(&Answer::Replica(answer.unwrap_or_else(ReplicaAnswer::Refused)));
+}

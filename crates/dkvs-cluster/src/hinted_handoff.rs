@@ -1,0 +1,204 @@
+//! Sends other servers the records that they have missed, as soon as they answer (DeCandia et al. 2007,
+//! §4.6).
+//!
+//! Each hint is sent as a merge, and deleted once its target has acknowledged it.
+//!
+//! After a change of servers, the target of a hint may own the key no more, or may have left. Then the hint may have
+//! the only copy of a write, and it goes to all owners of the key.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::placement::hint_receivers;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::record;
+use dkvs_replica::{Hint, ReplicaError, Target, Terms};
+use dkvs_storage::Store;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::owners::Owners;
+
+/// Hints under way to one target. When the target has no room or does not answer, hints go one by one. Each
+/// acknowledgement then allows one more at a time. Otherwise the first hints would always take the room from
+/// the rest.
+const IN_FLIGHT_MAX: usize = 16;
+
+/// How long a target may take to acknowledge a hint.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Pause of a hint for which the target, or this server, had no room.
+const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Pause before hints that were not acknowledged are sent again, if the target answers at all.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The longest pause before refused hints are sent again. The first pause is [`RETRY`]. Each try takes room
+/// at the target for a moment, so the pauses grow.
+const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Hands over the hints for servers that are not on the ring any more, until dropped.
+pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
+    let Owners { peers, replica, .. } = &*owners;
+    let members: Vec<Target> = peers.others().map(|server| peers.target(server)).collect();
+    let mut in_flight_max = IN_FLIGHT_MAX;
+    loop {
+        for target in replica.hint_targets().into_iter().filter(|target| !members.contains(target)) {
+            if let Err(error) = all(&owners, None, target, &mut in_flight_max).await {
+                tracing::warn!(%error, "cannot hand over the hints for a server that has left; trying again");
+            }
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// Hands one server its hints whenever it answers, until dropped.
+pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: ServerIndex) {
+    let Owners { peers, replica, .. } = &*owners;
+    let target = peers.target(server);
+    let may_go = || peers.is_up(server) || !peers.ring.stays(server);
+    let news = &peers.work(server).hinted_handoff;
+    let mut in_flight_max = IN_FLIGHT_MAX;
+    let mut refused_retry = RETRY;
+    loop {
+        if replica.hints_for(target).hints == 0 || !may_go() {
+            // The notification is lost if the writing task is cancelled, so poll as well.
+            let _ = timeout(RETRY, news.notified()).await;
+            continue;
+        }
+        let pass = all(&owners, Some(server), target, &mut in_flight_max).await.unwrap_or_else(|error| {
+            tracing::warn!(server = %peers.name(server), %error, "cannot deliver hints; trying again");
+            Pass::Stuck
+        });
+        match pass {
+            Pass::Delivered => refused_retry = RETRY,
+            Pass::Refused => {
+                let _ = timeout(refused_retry, news.notified()).await;
+                refused_retry = (refused_retry * 2).min(REFUSED_RETRY_MAX);
+            }
+            Pass::Stuck => sleep(RETRY).await,
+        }
+    }
+}
+
+/// The result of sending all hints of a target.
+enum Pass {
+    /// All were acknowledged.
+    Delivered,
+    /// All were acknowledged but for some that the target refuses for good.
+    Refused,
+    /// There were none, or some could not be delivered now.
+    Stuck,
+}
+
+/// Sends all hints of a target once.
+async fn all<S: Socket, T: Store>(
+    owners: &Rc<Owners<S, T>>,
+    server: Option<ServerIndex>,
+    target: Target,
+    in_flight_max: &mut usize,
+) -> Result<Pass, ReplicaError> {
+    let mut after = None;
+    let (mut pass, mut has_any) = (Pass::Delivered, false);
+    loop {
+        let hints = owners.replica.hints_after(target, after.as_ref()).await?;
+        let Some((last, _)) = hints.last() else { return Ok(if has_any { pass } else { Pass::Stuck }) };
+        (after, has_any) = (Some(last.clone()), true);
+        let mut hints = hints.into_iter();
+        let mut in_flight = FuturesUnordered::new();
+        let mut goes_on = true;
+        loop {
+            while goes_on
+                && in_flight.len() < *in_flight_max
+                && let Some((key, hint)) = hints.next()
+            {
+                in_flight.push(one(owners, server, target, key, hint));
+            }
+            match in_flight.next().await {
+                None => break,
+                Some(done) => match done? {
+                    Delivery::Done => *in_flight_max = (*in_flight_max + 1).min(IN_FLIGHT_MAX),
+                    Delivery::Refused if matches!(pass, Pass::Delivered) => pass = Pass::Refused,
+                    Delivery::Refused => {}
+                    Delivery::NoCapacity => (pass, *in_flight_max) = (Pass::Stuck, 1),
+                    Delivery::GiveUp => (goes_on, *in_flight_max) = (false, 1),
+                },
+            }
+        }
+        if !goes_on {
+            return Ok(Pass::Stuck);
+        }
+    }
+}
+
+/// The result of sending one hint.
+enum Delivery {
+    Done,
+    /// The target refuses it for good. It is kept, and others may be delivered.
+    Refused,
+    /// The target has too much to do for this one now.
+    NoCapacity,
+    /// The target does not answer, so the rest waits.
+    GiveUp,
+}
+
+async fn one<S: Socket, T: Store>(
+    owners: &Rc<Owners<S, T>>,
+    server: Option<ServerIndex>,
+    target: Target,
+    key: Bytes,
+    hint: Option<Hint>,
+) -> Result<Delivery, ReplicaError> {
+    let Owners { peers, replica, .. } = &**owners;
+    let _in_use = replica.in_use().begin(&key);
+    let Some(Hint { record, durability, .. }) = hint else {
+        tracing::error!(
+            key = format_args!("{:?}", String::from_utf8_lossy(&key)),
+            "a hint is damaged: a comparison with its server will copy the write instead"
+        );
+        replica.load_hints(Some(target), &key).await?;
+        let commit = replica.hint_delivered(target, &key, None, Terms::BACKGROUND.durability)?;
+        replica.done(commit).await?;
+        server.iter().for_each(|&server| peers.work(server).compare.notify_one());
+        return Ok(Delivery::Done);
+    };
+    let fingerprint = EntryHash::of(&key, &record);
+    let terms = Terms { durability, ..Terms::BACKGROUND };
+    let bytes = Bytes::from(record::to_vec(&record));
+    let mut receivers = hint_receivers(&peers.ring, server, &key);
+    if !peers.ring.is_first_layout() && receivers.last().is_some_and(|&last| !peers.ring.owns(last, &key)) {
+        // The target may have lost the key in a change. It gets an extra copy only if a put has asked for one.
+        let copies = replica.fetch(&key).await?.entry().copies;
+        receivers.retain(|&to| {
+            peers.ring.owns(to, &key) || peers.ring.owners_of_key(&key, copies.into()).contains(&to)
+        });
+    }
+    // One after the other: with little room, copies of one hint would take it from each other in every attempt.
+    for to in receivers {
+        let merged = owners.merge(to, key.clone(), bytes.clone(), terms, Instant::now() + ANSWER_MAX);
+        let Err(reason) = merged.await else { continue };
+        tracing::debug!(?server, ?reason, "a hint was not acknowledged");
+        return Ok(match reason {
+            OwnerAnswer::Refused(Refusal::Overloaded) => {
+                sleep(CAPACITY_PAUSE).await;
+                Delivery::NoCapacity
+            }
+            OwnerAnswer::Refused(Refusal::Invalid(_) | Refusal::TooLong { .. }) => Delivery::Refused,
+            OwnerAnswer::Refused(_)
+            | OwnerAnswer::TimedOut
+            | OwnerAnswer::NoStream { .. }
+            | OwnerAnswer::Closed
+            | OwnerAnswer::Ok => Delivery::GiveUp,
+        });
+    }
+    replica.load_hints(Some(target), &key).await?;
+    let commit = replica.hint_delivered(target, &key, Some(fingerprint), durability)?;
+    replica.done(commit).await?;
+    Ok(Delivery::Done)
+}

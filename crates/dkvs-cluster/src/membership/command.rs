@@ -1,0 +1,157 @@
+//! An operator's commands: each is checked, and becomes the next view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use dkvs_core::membership::view::{ChangeError, Layout, View};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::position::{PARTITIONS, Partition};
+use dkvs_core::ring::servers::{NameError, ServerName};
+use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::{AdminAnswer, Change};
+use dkvs_proto::message::replica::Ask;
+use dkvs_proto::message::view::NameReport;
+use dkvs_replica::ReplicaError;
+use dkvs_storage::Store;
+use tokio::time::Instant;
+
+use super::disks::Standings;
+use super::{ANSWER_MAX, Membership, Undecided};
+
+impl<S: Socket, T: Store> Membership<S, T> {
+    /// Returns the view, if the operator has seen its epoch.
+    fn seen(&self, epoch: u64) -> Result<Rc<View>, Refusal> {
+        let view = self.views.view();
+        if epoch > view.epoch {
+            // This server has not heard of the latest change, or has left. Others know more.
+            return Err(Refusal::WrongRing { ring: self.owners.peers.ring.id() });
+        }
+        // The view that names the first disks comes by itself, and changes nothing that the operator has seen.
+        if epoch < view.epoch && !view.is_first_layout() {
+            let now = view.epoch;
+            let reason = format!("the epoch is {now}, and you have seen {epoch}: look at `cluster status`");
+            return Err(Refusal::Invalid(reason));
+        }
+        Ok(view)
+    }
+
+    /// Carries out an operator's command.
+    pub(crate) async fn command(&self, Change { epoch, goal, lost }: Change) -> AdminAnswer {
+        let refused = |reason| AdminAnswer::Refused(Refusal::Invalid(reason));
+        let view = match self.seen(epoch) {
+            Ok(view) => view,
+            Err(refusal) => return AdminAnswer::Refused(refusal),
+        };
+        let next = match goal {
+            None => view.aborted().map_err(|error| error.to_string()),
+            Some(goal) => match Layout::try_from(&goal) {
+                Ok(goal) => match names(&lost) {
+                    Ok(lost) => self.changed(&view, goal, lost).await,
+                    Err(reason) => Err(reason),
+                },
+                Err(reason) => Err(reason),
+            },
+        };
+        let decided = match next {
+            Ok(next) if next == *view => Ok((true, view.epoch)),
+            Ok(next) => self.decide(next.clone()).await.map(|decided| (decided == next, decided.epoch)),
+            Err(reason) => return refused(reason),
+        };
+        match decided {
+            Ok((true, epoch)) => AdminAnswer::Changed { epoch },
+            Ok((false, epoch)) => refused(format!(
+                "another command came first, and has led to epoch {epoch}: look at `cluster status`"
+            )),
+            Err(Undecided { agreed, voters }) => {
+                let count = |servers: usize| u16::try_from(servers).unwrap_or(u16::MAX);
+                AdminAnswer::Undecided { agreed: count(agreed), voters: count(voters) }
+            }
+        }
+    }
+
+    /// Goes on without servers that are lost. The others have no vote on it, and enter the view when they hear of it.
+    pub(crate) async fn recover(&self, epoch: u64, lost: &[NameReport]) -> AdminAnswer {
+        match self.try_recover(epoch, lost).await {
+            Ok(epoch) => AdminAnswer::Changed { epoch },
+            Err(refusal) => AdminAnswer::Refused(refusal),
+        }
+    }
+
+    async fn try_recover(&self, epoch: u64, lost: &[NameReport]) -> Result<u64, Refusal> {
+        let view = self.seen(epoch)?;
+        let next = view.recovered(&names(lost).map_err(Refusal::Invalid)?, BTreeMap::new());
+        let next = next.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let (next, standings) =
+            self.with_disks(&view, next, &BTreeSet::new()).await.map_err(Refusal::Invalid)?;
+        let newest = standings.values().map(|standing| standing.view.epoch).max().unwrap_or(epoch);
+        if newest > view.epoch {
+            let reason = format!("one of the servers knows epoch {newest} already: try again in a second");
+            return Err(Refusal::Invalid(reason));
+        }
+        let epoch = next.epoch;
+        self.views.learn(next).await.map_err(ReplicaError::refusal)?;
+        Ok(epoch)
+    }
+
+    /// The next view if the servers change to `goal`. It is the same view if the command only asks to replace
+    /// disks that are replaced already.
+    pub(super) async fn changed(
+        &self,
+        view: &View,
+        goal: Layout,
+        said_lost: BTreeSet<ServerName>,
+    ) -> Result<View, String> {
+        let mut lost = BTreeSet::new();
+        for name in &said_lost {
+            if !(goal.has(name) && view.disks.contains_key(name) && self.serves(name).await) {
+                lost.insert(name.clone());
+            }
+        }
+        let next = match view.changed(goal, &lost, BTreeMap::new()) {
+            Err(ChangeError::Same) if lost != said_lost => return Ok(view.clone()),
+            next => next.map_err(|error| error.to_string())?,
+        };
+        let (next, standings) = self.with_disks(view, next, &lost).await?;
+        if (&next.new, &next.lost, &next.disks) == (&view.new, &view.lost, &view.disks) {
+            return Ok(view.clone());
+        }
+        check_space(view, &next, &standings)?;
+        Ok(next)
+    }
+
+    /// Whether a server serves on this ring, and so has the disk that the view names.
+    async fn serves(&self, name: &ServerName) -> bool {
+        let peers = &self.owners.peers;
+        let Some(server) = peers.ring.servers().position(name) else { return false };
+        server == peers.me || peers.ask(server, Ask::Ping, Instant::now() + ANSWER_MAX).await.is_ok()
+    }
+}
+
+fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, String> {
+    let name = |NameReport(name): &NameReport| name.parse().map_err(|error: NameError| error.to_string());
+    reports.iter().map(name).collect()
+}
+
+/// Checks that new servers have room for their part of the data.
+fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), String> {
+    let ring = Ring::of(next).map_err(|error| error.to_string())?;
+    let new = ring.layouts().last().expect("a ring has a layout");
+    let stored = view.old.servers.iter().filter_map(|entry| standings.get(&entry.name));
+    let stored: u64 = stored.map(|standing| standing.bytes).sum();
+    let all = stored / view.old.copies as u64;
+    let has_nothing =
+        |name: &ServerName| view.old.servers.position(name).is_none() || next.lost.contains(name);
+    for entry in next.goal().servers.iter().filter(|entry| has_nothing(&entry.name)) {
+        let free = standings.get(&entry.name).and_then(|standing| standing.free);
+        let (Some(server), Some(free)) = (ring.servers().position(&entry.name), free) else { continue };
+        let owns = |partition: &Partition| new.owners(*partition, new.copies()).any(|owner| owner == server);
+        let part = Partition::all().filter(owns).count();
+        let coming = u128::from(all) * part as u128 / PARTITIONS as u128;
+        if coming > free.into() {
+            let (name, free, coming) = (&entry.name, free >> 20, coming >> 20);
+            return Err(format!("{name} has room for {free} MiB, and {coming} MiB would come"));
+        }
+    }
+    Ok(())
+}

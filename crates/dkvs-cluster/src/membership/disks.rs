@@ -1,0 +1,207 @@
+//! Which disk each server has in the next view, and the replacement of an empty one.
+//!
+//! ```text
+//!   C starts empty ──> it hears the view, and serves nobody ──> all others are up: a change gives the old disk up
+//!                      the others fill C, which counts in the new layout only ──> the change ends
+//! ```
+//! This is the change that `cluster replace --lost C C` begins. It waits for that command if a second disk may be lost:
+//! the old disk may then have the only copy of an acknowledged write.
+//!
+//! Invariant: a disk enters a view empty, or in epoch 1. So one that was given up brings no value back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::replica::{ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::view::Standing;
+use dkvs_proto::message::{Answer, Request};
+use dkvs_storage::Store;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{ANSWER_MAX, LOOK, Membership};
+
+/// A new host name has so many pauses to get an address.
+const LOOKUP_TRIES: u32 = 20;
+const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
+
+/// The answers of servers about their views and disks.
+pub(super) type Standings = BTreeMap<ServerName, Standing>;
+
+impl<S: Socket, T: Store> Membership<S, T> {
+    /// Gives a server with an empty disk its place again, until dropped.
+    pub(super) async fn replace_empty_disks(&self) {
+        let peers = &self.owners.peers;
+        loop {
+            sleep(LOOK).await;
+            let Some(server) = peers.others().find(|&server| peers.is_excluded(server)) else { continue };
+            if self.is_first()
+                && let Err(reason) = self.try_replace(server).await
+            {
+                tracing::debug!(server = %peers.name(server), reason, "cannot replace a disk now");
+            }
+        }
+    }
+
+    async fn try_replace(&self, server: ServerIndex) -> Result<(), String> {
+        let (peers, view) = (&self.owners.peers, self.views.view());
+        let name = peers.name(server);
+        let is_ready = |other: ServerIndex, standing: Standing| {
+            let is_known = view.disks.get(peers.name(other)) == Some(&standing.disk);
+            // In this view the empty server serves nobody, so it stays empty.
+            standing.view.epoch == view.epoch
+                && if other == server {
+                    !is_known && standing.entries == 0
+                } else {
+                    is_known && peers.is_up(other)
+                }
+        };
+        let ask = async |other| self.meet(other).await.is_some_and(|standing| is_ready(other, standing));
+        let are_ready = join_all(peers.others().map(ask)).await;
+        if are_ready.contains(&false) || view.lost.iter().any(|lost| lost != name) {
+            return Err("it is not empty, or not the only server that is away".into());
+        }
+        let next = self.changed(&view, view.goal().clone(), BTreeSet::from([name.clone()])).await?;
+        if next != *view {
+            tracing::warn!(server = %name, "another server has an empty disk: the old one is given up");
+            self.decide(next).await.map_err(|undecided| format!("{undecided:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// Asks the servers of the next view for their disks, and completes the view with them. Also returns the answers.
+    /// The servers in `lost` need new disks.
+    pub(super) async fn with_disks(
+        &self,
+        view: &View,
+        mut next: View,
+        lost: &BTreeSet<ServerName>,
+    ) -> Result<(View, Standings), String> {
+        let (ring, peers) = (Ring::of(&next).map_err(|error| error.to_string())?, &self.owners.peers);
+        let addresses = peers.addresses.follow(peers.ring.servers(), ring.servers());
+        let counts = |server: &ServerIndex| ring.layouts().iter().any(|layout| layout.has(*server));
+        let ask = |server: ServerIndex| {
+            let (name, addresses) = (ring.servers()[server].name.clone(), &addresses);
+            async move {
+                let mut tries = LOOKUP_TRIES;
+                while addresses.current(server).is_err() && tries > 0 {
+                    (tries, ()) = (tries - 1, sleep(LOOKUP_PAUSE).await);
+                }
+                let standing = match addresses.current(server) {
+                    _ if name == self.views.name => self.standing().await.ok(),
+                    Ok(address) => self.standing_at(address).await,
+                    Err(_) => None,
+                };
+                (name, standing)
+            }
+        };
+        let mut standings = Standings::new();
+        for (name, standing) in join_all(ring.servers().indices().filter(counts).map(ask)).await {
+            let disk = disk_of(view, &next, &name, lost.contains(&name), standing.as_ref())?;
+            next.disks.insert(name.clone(), disk);
+            standings.extend(standing.map(|standing| (name, standing)));
+        }
+        Ok((next, standings))
+    }
+
+    /// Asks a server that need not be on the ring.
+    async fn standing_at(&self, address: std::net::SocketAddr) -> Option<Standing> {
+        let peers = &self.owners.peers;
+        let (ring, me) = (peers.ring.id(), peers.me);
+        let request = Request::Replica(ReplicaRequest { ring, from: me, to: me, ask: self.question() });
+        match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + ANSWER_MAX)).await {
+            Ok(Answer::Replica(ReplicaAnswer::View(standing))) => Some(*standing),
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
+
+/// The disk of a server in the next view. `is_lost` says whether the command gives its present disk up.
+///
+/// # Errors
+/// The reason why the server cannot be in it.
+fn disk_of(
+    view: &View,
+    next: &View,
+    name: &ServerName,
+    is_lost: bool,
+    standing: Option<&Standing>,
+) -> Result<DiskId, String> {
+    let known = view.disks.get(name);
+    let is_settled = view.old.has(name) && !view.lost.contains(name);
+    // This change has brought the server's disk, which may have copies already.
+    let is_filling = !is_settled && view.goal().has(name);
+    let has_known_disk = standing.is_none_or(|standing| known == Some(&standing.disk));
+    let stays = if is_lost { is_filling && has_known_disk } else { is_settled || is_filling };
+    match (standing, known) {
+        (Some(Standing { protocol, .. }), _) if *protocol < view.protocol => Err(format!(
+            "{name} speaks only protocol {protocol}, and the cluster uses {}: install the release of the others there",
+            view.protocol
+        )),
+        // A member may be down, or on the wrong disk, which is the same to this command.
+        (_, Some(disk)) if stays => Ok(*disk),
+        (Some(Standing { disk, .. }), None) if stays => Ok(*disk),
+        (None, _) if stays => Err(format!(
+            "{name} does not answer: the first change needs an answer of every server, or --lost for one that is gone"
+        )),
+        (None, _) => Err(format!("{name} does not answer: start it first")),
+        (Some(Standing { entries: entries @ 1.., .. }), _) => Err(format!(
+            "{name} has data already (records: {entries}): a server joins with an empty data directory"
+        )),
+        (Some(Standing { view: theirs, disk, .. }), _) => {
+            let is_elsewhere = View::try_from(theirs).is_ok_and(|theirs| {
+                let is_alone = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
+                // The `servers.txt` of a member may be outdated.
+                theirs.disks.get(name) == Some(disk) || !is_alone && theirs.epoch == 0 && !view.lists(name)
+            });
+            if is_elsewhere { Err(format!("{name} is in another cluster")) } else { Ok(*disk) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::membership::view::{FIRST_PROTOCOL, Layout};
+    use dkvs_core::ring::servers::parse;
+    use dkvs_proto::message::view::ViewReport;
+
+    use super::*;
+
+    #[test]
+    fn a_server_with_a_new_disk_stays_when_the_goal_changes() {
+        let layout = |text| Layout::new(parse(text, "test").unwrap());
+        let before = layout("10.0.0.1 1 8\n10.0.0.1 2 8\n10.0.0.1 3 8\n");
+        let numbered = before.servers.iter().zip(1..);
+        let disks = numbered.map(|(entry, bits)| (entry.name.clone(), DiskId::from_bits(bits))).collect();
+        let name = ServerName::new("10.0.0.1", 3).unwrap();
+        let lost = BTreeSet::from([name.clone()]);
+        let view = View::first(before.clone()).changed(before, &lost, disks).unwrap();
+        let goal = layout("10.0.0.1 1 8\n10.0.0.1 2 8\n10.0.0.1 3 4\n");
+        let next = view.changed(goal, &BTreeSet::new(), BTreeMap::new()).unwrap();
+        let standing = |bits, entries| Standing {
+            view: ViewReport::from(&view),
+            disk: DiskId::from_bits(bits),
+            entries,
+            is_done: false,
+            left: 0,
+            protocol: FIRST_PROTOCOL,
+            bytes: 0,
+            free: None,
+        };
+        let disk = |is_lost, standing: Option<Standing>| {
+            disk_of(&view, &next, &name, is_lost, standing.as_ref()).map(DiskId::bits)
+        };
+        for is_lost in [false, true] {
+            assert_eq!(disk(is_lost, Some(standing(3, 6))), Ok(3));
+            assert_eq!(disk(is_lost, None), Ok(3), "it may be down");
+        }
+        assert_eq!(disk(false, Some(standing(4, 6))), Ok(3), "the wrong disk holds no command up");
+        assert_eq!(disk(true, Some(standing(4, 0))), Ok(4), "the new disk can be lost too");
+        let refused = disk(true, Some(standing(4, 6))).unwrap_err();
+        assert!(refused.contains("has data already"), "{refused}");
+    }
+}

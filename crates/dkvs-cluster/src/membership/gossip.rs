@@ -1,0 +1,156 @@
+//! Spreads views from server to server.
+//!
+//! A server on another ring refuses requests. Then one of the two has not heard of a change, and they ask each other
+//! for their views. A member takes a newer view only from a server of its own ring that it has asked itself.
+//!
+//! A new server knows nobody, and one on the wrong disk may know the wrong servers. So members tell them the view.
+
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::view::{Standing, ViewReport};
+use dkvs_replica::ReplicaError;
+use dkvs_replica::membership::Seat;
+use dkvs_storage::Store;
+use tokio::time::Instant;
+
+use super::{ANSWER_MAX, Membership};
+use crate::exclusion::Exclusion;
+
+impl<S: Socket, T: Store> Membership<S, T> {
+    pub(super) fn question(&self) -> Ask {
+        Ask::View { epoch: self.views.view().epoch, name: self.views.name.to_string() }
+    }
+
+    async fn standing_of(&self, server: ServerIndex) -> Option<Standing> {
+        match self.owners.peers.ask(server, self.question(), Instant::now() + ANSWER_MAX).await {
+            Ok(ReplicaAnswer::View(standing)) => Some(*standing),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Asks a server for its standing. This server soon enters the other's view if that is newer. The server that ended
+    /// a change may have left with it, and tell nobody.
+    pub(super) async fn followed(&self, server: ServerIndex) -> Option<Standing> {
+        let standing = self.standing_of(server).await?;
+        if standing.view.epoch > self.views.view().epoch {
+            self.owners.peers.is_elsewhere(server);
+        }
+        Some(standing)
+    }
+
+    /// Exchanges views with another server. Returns its standing.
+    pub(crate) async fn meet(&self, server: ServerIndex) -> Option<Standing> {
+        let peers = &self.owners.peers;
+        let standing = self.standing_of(server).await?;
+        let theirs = View::try_from(&standing.view).ok()?;
+        let (ours, name) = (self.views.view(), peers.name(server));
+        let known = ours.disks.get(name);
+        // Another cluster may have taken over the address.
+        let is_other_disk = known.is_some_and(|disk| *disk != standing.disk);
+        if is_other_disk {
+            peers.has_other_disk(server);
+        }
+        let is_new = known.is_some() && standing.entries == 0 && !ours.is_first_layout();
+        // Servers that no command has changed have had the same list from the start.
+        let is_other_list = theirs.is_first_layout() && theirs.old.servers != ours.old.servers;
+        let met = if theirs.epoch > ours.epoch && !is_other_disk && !is_other_list {
+            self.views.learn(theirs).await.map_err(|error| error.to_string())
+        } else if theirs.epoch < ours.epoch && (is_new || is_other_disk) {
+            let (began, join) = (peers.begin(), Ask::Join(Box::new(ViewReport::from(&*ours))));
+            let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
+            if joined.is_ok() && !is_other_disk {
+                peers.learn(server, began, None);
+            }
+            joined.map(drop).map_err(|reason| format!("{reason:?}"))
+        } else {
+            Ok(())
+        };
+        if let Err(reason) = met {
+            tracing::debug!(%name, reason, "cannot exchange views now");
+        }
+        Some(standing)
+    }
+
+    /// Answers a server that asks for the view. If its own is newer, or it may be on an empty disk, this one asks back.
+    pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, ReplicaError> {
+        let (peers, own) = (&self.owners.peers, self.views.view().epoch);
+        if (epoch > own || epoch == 0 && own > 0)
+            && let Ok(name) = name.parse::<ServerName>()
+            && let Some(server) = peers.ring.servers().position(&name).filter(|server| *server != peers.me)
+        {
+            peers.is_elsewhere(server);
+        }
+        self.greeted.notify_one();
+        Ok(ReplicaAnswer::View(Box::new(self.standing().await?)))
+    }
+
+    pub(super) async fn standing(&self) -> Result<Standing, ReplicaError> {
+        let disk = self.views.disk().await?;
+        let (is_done, left) = self.progress();
+        let (view, replica) = (ViewReport::from(&*self.views.view()), &self.owners.replica);
+        let (bytes, free) = (replica.totals().bytes, replica.capacity());
+        let (entries, protocol) = (self.entries(), self.protocol);
+        Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
+    }
+
+    /// Records and hints on this server's disk. Given keys are never forgotten, so they can bring no value back.
+    fn entries(&self) -> u64 {
+        let replica = &self.owners.replica;
+        let (totals, targets) = (replica.totals(), replica.hint_targets());
+        let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();
+        (totals.keys + totals.tombstones).saturating_sub(self.given) + hints
+    }
+
+    /// Takes the view that a member has told, if this server has nothing to lose by it.
+    pub(crate) async fn join(&self, view: &ViewReport) -> Result<ReplicaAnswer, ReplicaError> {
+        let invalid = |reason: &str| ReplicaError::Refused(Refusal::Invalid(reason.into()));
+        let view = View::try_from(view).map_err(|reason| invalid(&reason))?;
+        let (disk, name, peers) = (self.views.disk().await?, &self.views.name, &self.owners.peers);
+        let (ours, is_empty) = (self.views.view(), self.entries() == 0);
+        if view.epoch <= ours.epoch {
+            return Ok(ReplicaAnswer::Alive);
+        }
+        if view.disks.get(name) == Some(&disk) {
+            if !is_empty {
+                return Err(invalid("the disk is not empty"));
+            }
+        } else {
+            let shares_server =
+                ours.old.servers.iter().any(|entry| entry.name != *name && view.lists(&entry.name));
+            let is_alone = ours.epoch == 0 && ours.old.servers.len() == 1;
+            if !view.lists(name) || !(shares_server || is_alone) {
+                return Err(invalid("the view is that of another cluster"));
+            }
+            let has_no_place = peers.over.is_cancelled() && peers.exclusion.get().is_some();
+            if !(has_no_place || is_empty && ours.epoch == 0) {
+                // The stored view stays. The other servers may be the ones that run on the wrong disks.
+                self.exclude(Exclusion::OtherDisk);
+                return Err(invalid("the view names another disk"));
+            }
+        }
+        self.views.learn(view).await?;
+        Ok(ReplicaAnswer::Alive)
+    }
+
+    /// This server has no place on the ring `next`.
+    pub(crate) fn leave(&self, place: Seat, next: RingId) {
+        self.owners.peers.end(next);
+        self.exclude(match place {
+            Seat::OtherDisk if self.entries() == 0 => Exclusion::EmptyDisk,
+            Seat::OtherDisk => Exclusion::OtherDisk,
+            Seat::Member(_) | Seat::Outside => Exclusion::Left,
+        });
+    }
+
+    /// Serves nobody from now on.
+    pub(crate) fn exclude(&self, why: Exclusion) {
+        let exclusion = &self.owners.peers.exclusion;
+        if exclusion.get() != Some(Exclusion::OlderCopy) && exclusion.replace(Some(why)) != Some(why) {
+            why.log(&self.views.name);
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Brings a change of servers to its end, and keeps this server in the newest view.
+//!
+//! ```text
+//!   command ──> decide on a view with two layouts ──> all servers enter it
+//!                 old servers compare all that they hold with the new owners ──> they confirm
+//!   all have confirmed ──> decide on a view with the new layout alone
+//! ```
+//! A change has no coordinator. The next step follows from the view and from the answers of the servers. The first
+//! old server that is up takes it. If that one stops, the next one goes on, and two at a time do no harm: the vote
+//! gives both the same view.
+
+mod command;
+
+mod disks;
+
+mod gossip;
+
+mod hand_over;
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dkvs_core::membership::paxos::{Ballot, chosen};
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::{ClusterReport, MemberState};
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
+use dkvs_replica::ReplicaError;
+use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::membership::Views;
+use dkvs_storage::Store;
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::metrics::Metrics;
+use crate::owners::Owners;
+
+/// Time between two looks for a change that is due.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Time between two looks at a change under way. Until it ends, a new disk counts in no quorum.
+const FINISH_LOOK: Duration = Duration::from_millis(250);
+
+/// The shortest time between two attempts at the first view.
+const GREETING_PAUSE: Duration = Duration::from_millis(50);
+
+/// A vote without an outcome for so long is taken up by another server, after one to two times this.
+const TAKE_UP_MS: u64 = 5_000;
+const TAKE_UP: Duration = Duration::from_millis(TAKE_UP_MS);
+
+/// How long a server may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// The same for a vote, which has to be on the disk first.
+const VOTE_MAX: Duration = Duration::from_secs(5);
+
+/// The time to decide on a view: some voters may have to enter the present one first. The pauses between attempts
+/// differ, so that two rivals do not disturb each other again and again.
+const DECIDE_MAX: Duration = Duration::from_secs(20);
+const DECIDE_PAUSE_MS: u64 = 100;
+
+/// Too few old servers have voted.
+#[derive(Debug)]
+struct Undecided {
+    agreed: usize,
+    voters: usize,
+}
+
+/// This server's part in changes, while it is on one ring.
+pub(crate) struct Membership<S: Socket, T> {
+    pub(crate) owners: Rc<Owners<S, T>>,
+    pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) views: Rc<Views<T>>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// The newest protocol that this server speaks.
+    pub(crate) protocol: u16,
+    /// The keys that this server was given at its start. A disk with nothing else counts as empty.
+    pub(crate) given: u64,
+    /// Another server has asked for the view. It may be the last one that the first view waits for.
+    pub(crate) greeted: Notify,
+    /// Whether the new servers have all that comparisons leave out; see [`hand_over`].
+    pub(crate) has_handed_over: Cell<bool>,
+}
+
+impl<S: Socket, T: Store> Membership<S, T> {
+    /// Meets servers on other rings, and ends a change when all have confirmed it, until dropped. It also names
+    /// the first disks, replaces an empty one, and has the cluster use a newer protocol once all servers speak it. No
+    /// record may travel for longer than `message_max`.
+    pub(crate) async fn run(self: Rc<Self>, message_max: Duration) {
+        let peers = &self.owners.peers;
+        self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
+        self.metrics.is_changing.store(peers.ring.is_changing(), Ordering::Relaxed);
+        if peers.ring.epoch() > 0 {
+            // Some of them may not have heard of this view.
+            join_all(peers.others().map(|server| self.meet(server))).await;
+        }
+        let meet = async {
+            loop {
+                peers.elsewhere_news.notified().await;
+                join_all(peers.take_elsewhere().into_iter().map(|server| self.meet(server))).await;
+            }
+        };
+        let finish = async {
+            while peers.ring.is_changing() {
+                self.metrics.to_compare.store(self.progress().1.into(), Ordering::Relaxed);
+                sleep(FINISH_LOOK).await;
+                self.try_finish().await;
+            }
+            self.metrics.to_compare.store(0, Ordering::Relaxed);
+            while self.views.view().upgraded(self.protocol).is_some() {
+                self.try_upgrade().await;
+                // Servers that both think they are first must not wake each other without end.
+                sleep(GREETING_PAUSE).await;
+                let _ = timeout(LOOK, self.greeted.notified()).await;
+            }
+        };
+        let hand_over = async {
+            hand_over::run(&self.owners, &self.views, message_max.min(VOTE_MAX)).await;
+            self.has_handed_over.set(true);
+        };
+        tokio::join!(meet, hand_over, finish, self.replace_empty_disks(), self.take_up_votes());
+    }
+
+    /// Ends votes that others have begun. The only server that knew the outcome may be lost.
+    async fn take_up_votes(&self) {
+        loop {
+            let accepted = self.views.accepted();
+            // Several servers may take up the same vote, and should not do so at the same time.
+            sleep(TAKE_UP + Duration::from_millis(self.views.random() % TAKE_UP_MS)).await;
+            if let Some(view) = accepted.filter(|view| self.views.accepted().as_ref() == Some(view))
+                && let Err(undecided) = self.decide(view).await
+            {
+                tracing::debug!(?undecided, "cannot end the vote of another server now");
+            }
+        }
+    }
+
+    // --------------------------------------------------------------------------------------------- finishing
+
+    /// Whether the old layout may end, as far as this server knows, and the partitions that it still has to compare
+    /// with new owners.
+    fn progress(&self) -> (bool, u32) {
+        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let [old, new] = peers.ring.layouts() else { return (true, 0) };
+        if !old.has(peers.me) {
+            return (true, 0);
+        }
+        let pairs =
+            peers.others().filter(|&server| new.has(server)).map(|server| self.anti_entropy.with(server));
+        let open = pairs.filter(|pair| !pair.is_settled.get());
+        let left: usize = open.map(|pair| pair.shared.len()).sum();
+        // A server that leaves must not take a hint with it.
+        let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
+        let is_done = left == 0 && !has_hints && self.has_handed_over.get();
+        (is_done && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
+    }
+
+    /// Ends the change if all servers have confirmed, and this one has to do it.
+    async fn try_finish(&self) {
+        let (peers, view) = (&self.owners.peers, self.views.view());
+        let Some(next) = view.finished() else { return };
+        if !self.is_first() || !self.progress().0 {
+            return;
+        }
+        let standings = join_all(peers.others().map(|server| self.followed(server))).await;
+        let has_confirmed = |standing: &Option<Standing>| {
+            standing.as_ref().is_some_and(|standing| standing.is_done && standing.view.epoch == view.epoch)
+        };
+        if standings.iter().all(has_confirmed)
+            && let Err(undecided) = self.decide(next).await
+        {
+            tracing::debug!(?undecided, "cannot end the change of servers now");
+        }
+    }
+
+    /// Whether this server has to take the next step: it is the first old one that is up.
+    fn is_first(&self) -> bool {
+        let peers = &self.owners.peers;
+        let old = &peers.ring.layouts()[0];
+        let mut olds = peers.ring.servers().indices().filter(|&server| old.has(server));
+        olds.find(|&server| server == peers.me || peers.is_up(server)) == Some(peers.me)
+    }
+
+    /// Names the disks, or has the cluster use a newer protocol, if all servers answer and this one has to do it.
+    async fn try_upgrade(&self) {
+        let view = self.views.view();
+        if !self.is_first() {
+            return;
+        }
+        let standings = join_all(self.owners.peers.others().map(|server| self.followed(server))).await;
+        let ours = ViewReport::from(&*view);
+        let is_on_ring = |standing: &Standing| {
+            standing.view.epoch == view.epoch && standing.view.old.servers == ours.old.servers
+        };
+        let standings = standings.into_iter().map(|standing| standing.filter(is_on_ring));
+        let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return };
+        let spoken = standings.iter().map(|standing| standing.protocol);
+        let Some(mut next) = view.upgraded(spoken.fold(self.protocol, u16::min)) else { return };
+        // In epoch 0 each server has the number of copies from its own settings.
+        let copies = standings.iter().map(|standing| standing.view.old.copies.into());
+        next.old.copies = copies.fold(next.old.copies, usize::max).min(next.old.servers.len());
+        let upgraded = match self.with_disks(&view, next, &BTreeSet::new()).await {
+            Ok((next, _)) => self.decide(next).await.map(drop).map_err(|undecided| format!("{undecided:?}")),
+            Err(reason) => Err(reason),
+        };
+        if let Err(reason) = upgraded {
+            tracing::debug!(reason, "cannot name the disks or change to a newer protocol now");
+        }
+    }
+
+    // ---------------------------------------------------------------------------------------------- deciding
+
+    /// Has the old servers decide on the next view. It may be another one than `own`, if somebody else has been
+    /// faster. If it fails, the outcome is unknown.
+    async fn decide(&self, own: View) -> Result<View, Undecided> {
+        let peers = &self.owners.peers;
+        let old = &peers.ring.layouts()[0];
+        let voters: Vec<_> = peers.ring.servers().indices().filter(|&server| old.has(server)).collect();
+        let (mut ballot, mut agreed, present) = (self.views.next_ballot(), 0, self.views.view());
+        // A view that was accepted before needs only a majority. Its proposer may be lost.
+        let is_taken_up = self.views.accepted().as_ref() == Some(&own);
+        let is_enough = |votes| present.is_decided_by(votes, &own) || is_taken_up && old.is_decided_by(votes);
+        let deadline = Instant::now() + DECIDE_MAX;
+        while Instant::now() < deadline && self.views.view().epoch < own.epoch {
+            let (mut promises, mut later) = (Vec::new(), Ballot::default());
+            for answer in self.ask_voters(&voters, ballot, None, is_enough).await {
+                match answer {
+                    VoteAnswer::Promised(accepted) => promises.push(accepted),
+                    VoteAnswer::TooLate(promised) => later = later.max(promised),
+                    VoteAnswer::Accepted => {}
+                }
+            }
+            agreed = promises.len();
+            if is_enough(agreed) {
+                let view_of =
+                    |(ballot, view): (Ballot, ViewReport)| Some((ballot, View::try_from(&view).ok()?));
+                let accepted =
+                    promises.into_iter().map(|accepted| accepted.and_then(|accepted| view_of(*accepted)));
+                let view = chosen(accepted, own.clone());
+                let answers = self.ask_voters(&voters, ballot, Some(&view), is_enough).await;
+                agreed = answers.iter().filter(|answer| **answer == VoteAnswer::Accepted).count();
+                if is_enough(agreed) {
+                    if self.views.learn(view.clone()).await.is_err() {
+                        break;
+                    }
+                    return Ok(view);
+                }
+            }
+            sleep(Duration::from_millis(self.views.random() % DECIDE_PAUSE_MS)).await;
+            ballot = later.max(ballot).next(self.views.random());
+        }
+        Err(Undecided { agreed, voters: old.servers() })
+    }
+
+    /// Asks all voters, and waits no longer than until enough have agreed.
+    async fn ask_voters(
+        &self,
+        voters: &[ServerIndex],
+        ballot: Ballot,
+        view: Option<&View>,
+        is_enough: impl Fn(usize) -> bool,
+    ) -> Vec<VoteAnswer> {
+        let peers = &self.owners.peers;
+        let ask = |&server: &ServerIndex| async move {
+            if server == peers.me {
+                return self.views.vote(&peers.ring, ballot, view.cloned()).await.ok();
+            }
+            let view = view.map(|view| Box::new(ViewReport::from(view)));
+            match peers.ask(server, Ask::Vote { ballot, view }, Instant::now() + VOTE_MAX).await {
+                Ok(ReplicaAnswer::Vote(answer)) => Some(answer),
+                Ok(_) | Err(_) => None,
+            }
+        };
+        let mut asked: FuturesUnordered<_> = voters.iter().map(ask).collect();
+        let (mut answers, mut agreed) = (Vec::new(), 0);
+        while !is_enough(agreed)
+            && let Some(answer) = asked.next().await
+        {
+            agreed += usize::from(matches!(answer, Some(VoteAnswer::Promised(_) | VoteAnswer::Accepted)));
+            answers.extend(answer);
+        }
+        answers
+    }
+
+    /// Votes for another server.
+    pub(crate) async fn vote(
+        &self,
+        ballot: Ballot,
+        view: Option<&ViewReport>,
+    ) -> Result<ReplicaAnswer, ReplicaError> {
+        let view = view.map(View::try_from).transpose();
+        let view = view.map_err(|reason| ReplicaError::Refused(Refusal::Invalid(reason)))?;
+        Ok(ReplicaAnswer::Vote(self.views.vote(&self.owners.peers.ring, ballot, view).await?))
+    }
+
+    // ------------------------------------------------------------------------------------------------ report
+
+    /// How far a change is.
+    pub(crate) async fn report(&self) -> ClusterReport {
+        let (servers, view) = (self.owners.peers.ring.servers(), self.views.view());
+        let members = join_all(servers.indices().map(|server| self.state_of(server, &view))).await;
+        ClusterReport { view: ViewReport::from(&*view), members }
+    }
+
+    async fn state_of(&self, server: ServerIndex, view: &View) -> MemberState {
+        let peers = &self.owners.peers;
+        if server == peers.me {
+            let (is_done, left) = self.progress();
+            return MemberState::Follows { is_done, left };
+        }
+        let Some(standing) = self.followed(server).await else {
+            let (_, since) = peers.shown(server);
+            return MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) };
+        };
+        let epoch = standing.view.epoch;
+        // An older copy has the number of the right disk.
+        let is_older_copy = peers.is_excluded(server) && epoch == view.epoch && standing.entries > 0;
+        if is_older_copy || view.disks.get(peers.name(server)).is_some_and(|disk| *disk != standing.disk) {
+            MemberState::OtherDisk
+        } else if epoch < view.epoch {
+            MemberState::Behind { epoch }
+        } else {
+            MemberState::Follows { is_done: standing.is_done, left: standing.left }
+        }
+    }
+}

@@ -1,0 +1,453 @@
+//! Where keys live: consistent hashing with virtual nodes, answered from a table.
+//!
+//! Keys must be spread over servers so that everybody computes the same place without asking, a larger server gets
+//! more, and a server that joins or leaves moves only its own share. Consistent hashing does that (Karger et al.
+//! 1997, *Consistent Hashing and Random Trees*): servers and keys are hashed onto one circle, and a key belongs to
+//! the servers met first when walking clockwise from it. Each server stands at many places, its virtual nodes, so
+//! that shares even out and a lost server's load falls on all the others (DeCandia et al. 2007, *Dynamo*, §4.2).
+//!
+//! Node `i` of a server, `i` in 1..=COUNT, stands at its *token*, the SHA-1 of `IP PORT i`. The distinct servers in
+//! the order of the walk are a key's *preference list*: the first N are its owners, the rest its fallbacks.
+//!
+//! ```text
+//!   token     25  48  60  83  96  128  170  188  224        a ring of 256, servers A to E
+//!   server     A   B   C   B   A   D    A    E    C
+//!                ^
+//!                key at 32: meets B C (B) A D (A) E   ──>   preference list  B C A D E,  N = 4: B C A D
+//! ```
+//!
+//! # Zones
+//! Servers of one *zone* may fail together, so the copies of a key should stand in different zones. The walk
+//! passes over a server whose zone has a copy already, until all zones have one. Then it takes second servers, and
+//! so on. A server without a zone is a zone of its own, and is never passed over.
+//!
+//! ```text
+//!   the walk meets     A  B  C  D  E         A and B are in zone 1, C and D in zone 2, E in none
+//!   preference list    A  C  E  B  D
+//! ```
+//!
+//! # Two layouts
+//! While servers come and go, two layouts are in force ([`crate::membership::view`]), and each has its own preference lists. A
+//! [`ServerIndex`] counts in the list of all servers. Where one layout is asked for, it is the new one, except in
+//! [`Ring::settled_owners`].
+//!
+//! # By partition
+//! The walk starts at the first token whose own partition is at or after the key's, so all keys of a [`Partition`]
+//! have one preference list, and hash trees, hints and transfers can be kept per partition. (Dynamo, §6.2: tokens
+//! as in its strategy 1, equal partitions as in its strategy 3.)
+//!
+//! # The table
+//! There are at most 65,536 different walks, so all are taken when the ring is built, and a lookup is a hash and
+//! two reads. Taking them one by one would be slow; going round once *backwards* is not: the list that starts at
+//! a node is the list that starts at the next one, with this node's server moved to the front.
+//!
+//! ```text
+//!   from 224 (C)   C A B D E
+//!   from 188 (E)   E C A B D
+//!   from 170 (A)   A E C B D
+//!   from 128 (D)   D A E C B       and so on back to 25
+//! ```
+//!
+//! # Invariants
+//! A ring is a function of its [`View`] alone: equal views give equal rings, with equal [`RingId`]s, on every
+//! machine. Each preference list names each server of its layout once. The owners for N are the first of the owners
+//! for N + 1.
+//! A server that joins without a zone is inserted into the lists and changes nothing else in them.
+//!
+//! # Limits
+//! - *Failures.* A server that is down keeps its place. The coordinator chooses the server that stands in for
+//!   it.
+//! - *Several nodes in one partition.* Only the first of them in digest order decides where the partition's walk
+//!   starts, so keys behind a token in its partition live as if they were before it. All that is lost is fineness:
+//!   beyond some tens of thousands of nodes, more of them balance no better.
+//! - *Integrity.* SHA-1 places nodes and keys, no more (see [`crate::ring::position`]). The [`RingId`] is SHA-256.
+
+pub mod placement;
+pub mod position;
+pub mod servers;
+mod table;
+
+use std::fmt::{self, Write as _};
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use self::table::Table;
+use crate::membership::view::{Layout, View, is_enough};
+pub use crate::ring::position::{PARTITIONS, Partition, Position};
+pub use crate::ring::servers::ServerIndex;
+use crate::ring::servers::{SERVERS_MAX, ServerEntry, ServerList, ServersError};
+
+/// The name and version of the placement rule, part of every [`RingId`]: two builds that would place keys
+/// differently must not take their rings for equal.
+const PLACEMENT_RULE: &str = "dkvs ring 1\n";
+
+/// The same for a ring of a later epoch.
+const VIEW_RULE: &str = "dkvs view 1\n";
+
+const _: () =
+    assert!(PARTITIONS * SERVERS_MAX * size_of::<ServerIndex>() <= 64 << 20, "a full table is 64 MiB");
+
+/// One virtual node: a place on the ring and the server that stands there. Nodes are in ring order; if two had one
+/// token, which SHA-1 does not let happen by chance, the server listed first would come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Node {
+    /// Where it stands.
+    pub token: Position,
+    /// Its server.
+    pub server: ServerIndex,
+}
+
+/// A fingerprint of a whole ring: servers, counts, and the rule that places them. Rings with one id agree on every
+/// owner of every key and on the meaning of every [`ServerIndex`]. The first 8 bytes of a SHA-256; it detects
+/// servers that were started with different lists, not forgeries.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RingId(u64);
+
+impl RingId {
+    /// The id with these bits.
+    #[must_use]
+    pub const fn from_bits(bits: u64) -> Self {
+        Self(bits)
+    }
+
+    /// Its 64 bits.
+    #[must_use]
+    pub const fn bits(self) -> u64 {
+        self.0
+    }
+
+    /// Over the canonical text of the list, and the nodes where they do not follow from it.
+    fn of(servers: &ServerList, placed_by_hand: &[Node]) -> Self {
+        let mut hash = Sha256::new();
+        hash.update(PLACEMENT_RULE);
+        hash.update(servers.to_string());
+        for node in placed_by_hand {
+            hash.update(node.token.as_bytes());
+            hash.update(node.server.number().to_be_bytes());
+        }
+        Self::first_bytes(hash)
+    }
+
+    /// Over everything in the view. In epoch 0 that is the list of servers.
+    fn of_view(view: &View) -> Self {
+        if view.epoch == 0 {
+            return Self::of(&view.old.servers, &[]);
+        }
+        let mut hash = Sha256::new();
+        hash.update(VIEW_RULE);
+        let mut line = |text: &dyn fmt::Display| hash.update(format!("{text}\n"));
+        line(&view.epoch);
+        for layout in std::iter::once(&view.old).chain(&view.new) {
+            line(&format_args!("{} {}\n{}", layout.copies, layout.servers.len(), layout.servers));
+        }
+        view.disks.iter().for_each(|(name, disk)| line(&format_args!("{name} {disk:?}")));
+        view.lost.iter().for_each(|name| line(name));
+        line(&view.protocol);
+        Self::first_bytes(hash)
+    }
+
+    fn first_bytes(hash: Sha256) -> Self {
+        let digest: [u8; 32] = hash.finalize().into();
+        let [a, b, c, d, e, f, g, h, ..] = digest;
+        Self(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+    }
+}
+
+/// 16 hexadecimal digits.
+impl fmt::Display for RingId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Debug for RingId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Servers on a circle, and for every partition the order in which they are preferred. Immutable; share it.
+///
+/// Memory: 24 bytes a node, 128 KiB, and 2 bytes a server for each partition that holds a token. That is 5 MiB for
+/// 100 servers of 256 nodes.
+#[derive(Clone)]
+pub struct Ring {
+    id: RingId,
+    epoch: u64,
+    servers: ServerList,
+    /// The nodes of the new layout.
+    nodes: Box<[Node]>,
+    /// One layout, or the old and the new one.
+    layouts: Vec<Placed>,
+}
+
+/// The places of keys in one layout.
+#[derive(Clone)]
+pub struct Placed {
+    copies: usize,
+    table: Table,
+    /// Servers that lost their disks: they are in the lists, and do not count.
+    lost: Vec<ServerIndex>,
+}
+
+impl Placed {
+    /// Copies of a key, unless a request asks for another number.
+    #[must_use]
+    pub fn copies(&self) -> usize {
+        self.copies
+    }
+
+    /// How many servers the layout has.
+    #[must_use]
+    pub fn servers(&self) -> usize {
+        self.table.servers
+    }
+
+    /// Whether so many of its servers decide on the next view.
+    #[must_use]
+    pub fn is_decided_by(&self, votes: usize) -> bool {
+        is_enough(votes, self.servers(), self.lost.len())
+    }
+
+    /// Whether the layout has this server.
+    #[must_use]
+    pub fn has(&self, server: ServerIndex) -> bool {
+        self.table.list(Partition::new(0)).contains(&server) && !self.lost.contains(&server)
+    }
+
+    /// The servers that own this partition when keys have `n` copies, without those that lost their disks.
+    pub fn owners(&self, partition: Partition, n: usize) -> impl Iterator<Item = ServerIndex> {
+        let list = self.table.list(partition);
+        let first = &list[..n.min(list.len())];
+        first.iter().copied().filter(|server| !self.lost.contains(server))
+    }
+}
+
+impl Ring {
+    /// The ring of these servers, each with as many nodes as its COUNT says.
+    #[must_use]
+    pub fn new(servers: ServerList) -> Self {
+        Self::of_layout(Layout::new(servers))
+    }
+
+    /// The ring of one layout, in epoch 0.
+    #[must_use]
+    pub fn of_layout(layout: Layout) -> Self {
+        let (id, nodes) = (RingId::of(&layout.servers, &[]), nodes_of(&layout.servers));
+        Self::of_sorted(id, layout, nodes)
+    }
+
+    /// The ring of a view.
+    ///
+    /// # Errors
+    /// When the old and the new servers together are too many.
+    pub fn of(view: &View) -> Result<Self, ServersError> {
+        let servers = view.servers()?;
+        let mut all_nodes = Vec::new();
+        let mut layouts = Vec::new();
+        for layout in std::iter::once(&view.old).chain(&view.new) {
+            let place =
+                |entry: &ServerEntry| servers.position(&entry.name).expect("the list has all servers");
+            let places: Vec<ServerIndex> = layout.servers.iter().map(place).collect();
+            let mut nodes = nodes_of(&layout.servers);
+            let mut table = Table::new(&nodes, &layout.servers);
+            table.lists.iter_mut().for_each(|server| *server = places[server.as_usize()]);
+            nodes.iter_mut().for_each(|node| node.server = places[node.server.as_usize()]);
+            all_nodes = nodes;
+            let is_old = layouts.is_empty();
+            let lost =
+                view.lost.iter().filter(|_| is_old).filter_map(|name| servers.position(name)).collect();
+            layouts.push(Placed { copies: layout.copies, table, lost });
+        }
+        Ok(Self { id: RingId::of_view(view), epoch: view.epoch, servers, nodes: all_nodes.into(), layouts })
+    }
+
+    /// A ring whose nodes stand at given tokens instead of hashed ones: for examples, tests, and layouts that place
+    /// nodes by another rule. Its id covers the tokens. The nodes may come in any order.
+    ///
+    /// # Panics
+    /// If a server has not as many nodes as its COUNT says, or a node belongs to no listed server.
+    #[must_use]
+    pub fn with_tokens(servers: ServerList, mut nodes: Vec<Node>) -> Self {
+        let mut counts = vec![0; servers.len()];
+        for node in &nodes {
+            assert!(servers.get(node.server).is_some(), "{node:?} belongs to no server of the list");
+            counts[node.server.as_usize()] += 1;
+        }
+        let listed = servers.iter().map(|entry| entry.nodes);
+        assert!(
+            listed.eq(counts.iter().copied()),
+            "servers must have the nodes they list, but have {counts:?}"
+        );
+        nodes.sort_unstable();
+        Self::of_sorted(RingId::of(&servers, &nodes), Layout::new(servers), nodes)
+    }
+
+    fn of_sorted(id: RingId, Layout { copies, servers }: Layout, nodes: Vec<Node>) -> Self {
+        let placed = Placed { copies, table: Table::new(&nodes, &servers), lost: Vec::new() };
+        Self { id, epoch: 0, layouts: vec![placed], nodes: nodes.into(), servers }
+    }
+
+    /// The same ring, with another number of copies.
+    #[must_use]
+    pub fn with_copies(mut self, copies: usize) -> Self {
+        self.layouts.iter_mut().for_each(|layout| layout.copies = copies);
+        self
+    }
+
+    /// The fingerprint of the ring. Two rings with the same one are equal in every respect.
+    #[must_use]
+    pub fn id(&self) -> RingId {
+        self.id
+    }
+
+    /// The epoch of its view.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The servers, which every [`ServerIndex`] of this ring counts in.
+    #[must_use]
+    pub fn servers(&self) -> &ServerList {
+        &self.servers
+    }
+
+    /// The layouts in force: one, or the old and the new one.
+    #[must_use]
+    pub fn layouts(&self) -> &[Placed] {
+        &self.layouts
+    }
+
+    /// The layout that will be in force when a change has ended.
+    fn goal(&self) -> &Placed {
+        self.layouts.last().expect("a ring has a layout")
+    }
+
+    /// Copies of a key, unless a request asks for another number.
+    #[must_use]
+    pub fn copies(&self) -> usize {
+        self.goal().copies
+    }
+
+    /// Whether servers come or go at the moment.
+    #[must_use]
+    pub fn is_changing(&self) -> bool {
+        self.layouts.len() > 1
+    }
+
+    /// As [`View::is_first_layout`]: no key has had other owners yet.
+    #[must_use]
+    pub fn is_first_layout(&self) -> bool {
+        self.epoch <= 1 && !self.is_changing()
+    }
+
+    /// The id that this ring had in epoch 0, if it still has the first layout.
+    #[must_use]
+    pub fn first_id(&self) -> Option<RingId> {
+        self.is_first_layout().then(|| RingId::of(&self.servers, &[]))
+    }
+
+    /// Whether a server is in all layouts, with the same disk.
+    #[must_use]
+    pub fn stays(&self, server: ServerIndex) -> bool {
+        self.layouts.iter().all(|layout| layout.has(server))
+    }
+
+    /// Whether a server owns a key in one of the layouts, at its number of copies.
+    #[must_use]
+    pub fn owns(&self, server: ServerIndex, key: &[u8]) -> bool {
+        // Servers of a small cluster own all keys, and need no hash.
+        let owns_all = |layout: &Placed| layout.copies >= layout.servers() && layout.has(server);
+        self.layouts.iter().any(owns_all) || {
+            let partition = Partition::of_key(key);
+            self.layouts
+                .iter()
+                .any(|layout| layout.owners(partition, layout.copies).any(|owner| owner == server))
+        }
+    }
+
+    /// The owners of a partition in all layouts, at their numbers of copies.
+    #[must_use]
+    pub fn all_owners(&self, partition: Partition) -> Vec<ServerIndex> {
+        let mut owners: Vec<ServerIndex> = Vec::new();
+        for layout in &self.layouts {
+            let others: Vec<_> =
+                layout.owners(partition, layout.copies).filter(|owner| !owners.contains(owner)).collect();
+            owners.extend(others);
+        }
+        owners
+    }
+
+    /// All partitions in their order, in runs that have the same owners, and these owners in all layouts.
+    pub fn runs(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
+        let mut next = Some(0);
+        std::iter::from_fn(move || {
+            let first = next?;
+            let last = self.layouts.iter().map(|layout| layout.table.run_end(first)).min()?;
+            next = last.checked_add(1);
+            Some((first..=last, self.all_owners(Partition::new(first))))
+        })
+    }
+
+    /// The owners of a partition that have held its keys for long: those of the old layout.
+    #[must_use]
+    pub fn settled_owners(&self, partition: Partition, n: usize) -> Vec<ServerIndex> {
+        self.layouts[0].owners(partition, n).collect()
+    }
+
+    /// All nodes in ring order: by token, clockwise from 0.
+    #[must_use]
+    pub fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
+    /// The servers in the order in which they are preferred for this partition: the first n are its owners, the
+    /// rest its fallbacks.
+    #[must_use]
+    pub fn preference_list(&self, partition: Partition) -> &[ServerIndex] {
+        self.goal().table.list(partition)
+    }
+
+    /// The first `n` servers of the preference list; all of them if there are not so many.
+    #[must_use]
+    pub fn owners(&self, partition: Partition, n: usize) -> &[ServerIndex] {
+        let list = self.preference_list(partition);
+        &list[..n.min(list.len())]
+    }
+
+    /// The owners of a key when it is kept `n` times: one SHA-1 and two reads.
+    #[must_use]
+    pub fn owners_of_key(&self, key: &[u8], n: usize) -> &[ServerIndex] {
+        self.owners(Partition::of_key(key), n)
+    }
+}
+
+/// Without the table, which has tens of thousands of rows.
+impl fmt::Debug for Ring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (servers, nodes) = (self.servers.len(), self.nodes.len());
+        write!(f, "Ring {{ id: {}, servers: {servers}, nodes: {nodes} }}", self.id)
+    }
+}
+
+/// The nodes of all servers of a layout, in ring order.
+fn nodes_of(servers: &ServerList) -> Vec<Node> {
+    let nodes = servers.indices().zip(servers).flat_map(|(index, entry)| hashed_nodes(index, entry));
+    let mut nodes: Vec<Node> = nodes.collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+/// The nodes of one server, at the hashes of `IP PORT i`.
+fn hashed_nodes(server: ServerIndex, entry: &ServerEntry) -> impl Iterator<Item = Node> + use<> {
+    let mut text = entry.name.ring_text() + " ";
+    let stem = text.len();
+    (1..=entry.nodes).map(move |i| {
+        text.truncate(stem);
+        write!(text, "{i}").expect("a String takes any text");
+        Node { token: Position::of_key(text.as_bytes()), server }
+    })
+}

@@ -1,0 +1,136 @@
+//! Which servers hold the same keys, and how many of them a request needs.
+//!
+//! The ring lists the owners of a partition. For its background work a server needs the reverse: the
+//! partitions that it shares with each other server.
+//!
+//! ```text
+//!                  owners, n = 2                seen from B
+//!   partition 1    A  B                         shares 1 with A
+//!   partition 2    B  C                         shares 2 with C
+//!   partition 3    C  A                         shares nothing
+//! ```
+//! Two servers compare the partitions that both own. A server whose copy of a key is damaged asks all other
+//! servers that may hold the key.
+//!
+//! Invariant: sharing is mutual. Both servers of a pair find the same partitions.
+//!
+//! While two layouts are in force, the owners of both share a partition, so that all of them come to hold the
+//! same.
+//!
+//! A request may ask for more copies than the cluster's `n`. Comparisons leave these *extra copies* out. Their
+//! entries note the number, so that they can follow their key when the servers change.
+
+use crate::merkle::PartitionSet;
+use crate::quorum::{Quorum, QuorumError};
+use crate::ring::position::Partition;
+use crate::ring::servers::ServerIndex;
+use crate::ring::{Placed, Ring};
+
+/// The quorums of a request, one for each layout in force. Missing numbers get the defaults of the layout. While
+/// there are two, a number that is too large for the smaller one counts as all of its copies.
+///
+/// # Errors
+/// When no layout has so many servers or copies.
+pub fn quorums(
+    ring: &Ring,
+    n: Option<usize>,
+    r: Option<usize>,
+    w: Option<usize>,
+) -> Result<Vec<Quorum>, QuorumError> {
+    let layouts = ring.layouts();
+    let largest = |number: fn(&Placed) -> usize| layouts.iter().map(number).max().unwrap_or(0);
+    let copies = n.unwrap_or(largest(Placed::copies));
+    Quorum::with_defaults(largest(Placed::servers), Some(copies), r, w)?;
+    let quorum = |layout: &Placed| {
+        let n = n.map_or(layout.copies(), |n| n.min(layout.servers()));
+        let at_most = |number: Option<usize>| number.map(|number| number.min(n));
+        Quorum::with_defaults(layout.servers(), Some(n), at_most(r), at_most(w))
+    };
+    layouts.iter().map(quorum).collect()
+}
+
+/// The copies that a request with these quorums asks for, if they are more than a layout's number; otherwise 0.
+#[must_use]
+pub fn copies_asked(ring: &Ring, quorums: &[Quorum]) -> u16 {
+    let more = ring.layouts().iter().zip(quorums).filter(|(layout, quorum)| quorum.n() > layout.copies());
+    more.map(|(_, quorum)| u16::try_from(quorum.n()).unwrap_or(u16::MAX)).max().unwrap_or(0)
+}
+
+/// The fewest copies with which a key reaches `me` in each layout; 0 if `me` owns it anyway. A hint does not tell how
+/// many copies its put has asked for, but it has come here.
+#[must_use]
+pub fn copies_implied(ring: &Ring, me: ServerIndex, key: &[u8]) -> u16 {
+    if ring.owns(me, key) {
+        return 0;
+    }
+    let partition = Partition::of_key(key);
+    let fewest = |layout: &Placed| {
+        (1..=layout.servers()).find(|&copies| layout.owners(partition, copies).last() == Some(me))
+    };
+    ring.layouts()
+        .iter()
+        .filter_map(fewest)
+        .max()
+        .map_or(0, |copies| u16::try_from(copies).unwrap_or(u16::MAX))
+}
+
+/// For each server of the ring, the partitions that it owns together with `me`. The set of `me` itself is empty.
+#[must_use]
+pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
+    let mut shared = vec![PartitionSet::empty(); ring.servers().len()];
+    for (partitions, owners) in ring.runs().filter(|(_, owners)| owners.contains(&me)) {
+        for owner in owners.iter().filter(|&&owner| owner != me) {
+            shared[owner.as_usize()].add_run(&partitions);
+        }
+    }
+    shared
+}
+
+/// The partitions that `me` does not own in the old layout, or in the only one.
+#[must_use]
+pub fn partitions_of_others(ring: &Ring, me: ServerIndex) -> PartitionSet {
+    let mut others = PartitionSet::empty();
+    let owns = |first| ring.settled_owners(Partition::new(first), ring.layouts()[0].copies()).contains(&me);
+    for (partitions, _) in ring.runs().filter(|(partitions, _)| !owns(*partitions.start())) {
+        others.add_run(&partitions);
+    }
+    others
+}
+
+/// The other servers that may hold a key of this partition, if `me` holds it: all owners, and the servers before
+/// `me` in the preference list. If `me` is no owner, some request has asked for more copies, and they have them
+/// too.
+#[must_use]
+pub fn other_holders(ring: &Ring, me: ServerIndex, partition: Partition) -> Vec<ServerIndex> {
+    let mut holders = ring.all_owners(partition);
+    let before_me = ring.preference_list(partition).iter().copied().take_while(|&server| server != me);
+    if !holders.contains(&me) && ring.preference_list(partition).contains(&me) {
+        let others: Vec<_> = before_me.filter(|server| !holders.contains(server)).collect();
+        holders.extend(others);
+    }
+    holders.retain(|&server| server != me);
+    holders
+}
+
+/// The servers that must have a hint before it is deleted. `server` is its target, if that is on the ring. A target
+/// that is no owner comes last.
+#[must_use]
+pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> Vec<ServerIndex> {
+    if let Some(server) = server.filter(|_| ring.is_first_layout()) {
+        return vec![server];
+    }
+    let at = Partition::of_key(key);
+    let owns = |server| {
+        let mut layouts = ring.layouts().iter();
+        layouts.all(|layout| layout.owners(at, layout.copies()).any(|owner| owner == server))
+    };
+    match server {
+        Some(server) if owns(server) => vec![server],
+        Some(server) if ring.stays(server) => {
+            // A request has asked for more copies than the cluster's number.
+            let others = ring.all_owners(at).into_iter().filter(|owner| *owner != server);
+            others.chain([server]).collect()
+        }
+        Some(_) | None => ring.all_owners(at),
+    }
+}

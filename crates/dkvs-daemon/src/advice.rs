@@ -1,0 +1,33 @@
+//! What an operator can do about a storage error.
+
+use dkvs_storage::{DataDirError, StoreError};
+
+/// Suggests a solution if the error's own message has none.
+pub(crate) fn advice(error: &DataDirError) -> &'static str {
+    match error {
+        DataDirError::Io { .. } => "; check the path and its permissions, or choose another with --data-dir",
+        DataDirError::InUse { .. } => "; stop it, or choose another directory with --data-dir",
+        DataDirError::Garbage { .. } => "; restore the file, or start with an empty directory",
+        DataDirError::Store(error) => store_advice(error),
+        DataDirError::OwnedByOther { .. }
+        | DataDirError::NotADataDir { .. }
+        | DataDirError::NewerFormat { .. }
+        | DataDirError::OlderFormat { .. }
+        | DataDirError::NoDataDir { .. } => "",
+    }
+}
+
+pub(crate) fn store_advice(error: &StoreError) -> &'static str {
+    match error {
+        StoreError::Corrupt { .. } => {
+            "; keep the data directory for inspection, and start with an empty one: other servers have copies"
+        }
+        StoreError::Io { .. } if error.is_shortage() => "; make space on the disk, or allow more open files",
+        StoreError::Io { .. } => "; check the path and its permissions",
+        StoreError::InUse { .. } => "; stop the other process",
+        StoreError::Refused { .. }
+        | StoreError::Poisoned { .. }
+        | StoreError::Unknown { .. }
+        | StoreError::Closed => "",
+    }
+}

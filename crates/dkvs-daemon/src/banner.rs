@@ -1,0 +1,164 @@
+//! The text on stdout after a start: the servers, their data, and commands to try next.
+//!
+//! It is printed once, when all servers listen. A program that starts the server can wait for its last line.
+
+use std::fmt::{self, Display, Write as _};
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::mpsc;
+use std::thread;
+
+use dkvs_core::quorum::Quorum;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_storage::{Durability, Start};
+
+use crate::stderr;
+
+/// The contents of the banner.
+pub(crate) struct Banner {
+    /// The headline, such as "a local cluster of 3 servers".
+    pub(crate) what: String,
+    pub(crate) servers: Vec<Row>,
+    /// How to reach the doors, and how to get a credential. Each is a line.
+    pub(crate) hints: Vec<String>,
+    pub(crate) quorum: Quorum,
+    pub(crate) durability: Durability,
+    /// Number of initial pairs.
+    pub(crate) pairs: usize,
+    /// A warning about something that may surprise users.
+    pub(crate) note: Option<String>,
+}
+
+/// One server.
+pub(crate) struct Row {
+    pub(crate) name: ServerName,
+    pub(crate) listen: SocketAddr,
+    /// `None` in memory.
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) start: Start,
+}
+
+impl Banner {
+    /// Prints the banner and logs each server. If stdout is closed, the server runs all the same.
+    pub(crate) fn print(&self) {
+        for row in &self.servers {
+            let (name, listen, start) = (&row.name, row.listen, row.start);
+            let data_dir = row.data_dir.as_ref().map(|path| path.display().to_string());
+            tracing::info!(%name, %listen, data_dir, ?start, "serving");
+        }
+        print(self);
+    }
+
+    /// Prints that the stop was clean.
+    pub(crate) fn print_stopped(&self) {
+        let data = if self.in_memory() {
+            "the data was in memory and is gone"
+        } else {
+            "all acknowledged writes are on disk"
+        };
+        print(format_args!("Stopped cleanly: {data}.\n"));
+    }
+
+    fn in_memory(&self) -> bool {
+        self.servers.iter().all(|row| row.data_dir.is_none())
+    }
+
+    fn promise(&self) -> &'static str {
+        match self.durability {
+            _ if self.in_memory() => "in memory: all data is LOST when this stops",
+            Durability::Fsync => "on disk before a write is acknowledged",
+            Durability::Interval => {
+                "on disk a moment after a write is acknowledged; a power cut loses the last moment"
+            }
+            Durability::Memory => {
+                "on disk when the operating system writes it; a power cut loses the latest writes"
+            }
+        }
+    }
+}
+
+/// Prints behind the log's lines. Stdout may be the same pipe as stderr, so this waits for no reader that has stalled.
+fn print(text: impl Display) {
+    stderr::flush();
+    let (text, (printing, printed)) = (text.to_string(), mpsc::channel::<()>());
+    let _ = thread::Builder::new().name("banner".into()).spawn(move || {
+        let mut stdout = io::stdout().lock();
+        let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+        drop(printing);
+    });
+    let _ = printed.recv_timeout(stderr::STALL_MAX);
+}
+
+impl Display for Banner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "DKVS {}: {}\n", env!("CARGO_PKG_VERSION"), self.what)?;
+        let width = self.servers.iter().map(|row| row.to_string().len()).max().unwrap_or(0);
+        for row in &self.servers {
+            writeln!(f, "  {:width$}  {}", row.to_string(), row.data())?;
+        }
+        let (n, r, w) = (self.quorum.n(), self.quorum.r(), self.quorum.w());
+        writeln!(f)?;
+        writeln!(f, "  data    {}", self.promise())?;
+        writeln!(
+            f,
+            "  copies  {n} of each key; reads wait for {r}, writes for {w}  (n = {n}, r = {r}, w = {w})"
+        )?;
+        for hint in &self.hints {
+            writeln!(f, "  {hint}")?;
+        }
+        if self.pairs > 0 {
+            writeln!(f, "  pairs   {} from the command line", self.pairs)?;
+        }
+        if let Some(note) = &self.note {
+            writeln!(f, "  note    {note}")?;
+        }
+        let server = self.servers.first().map(client_flag).unwrap_or_default();
+        let client = client_command();
+        writeln!(f, "\nTry, in another terminal:\n")?;
+        for command in ["put color green", "get color", "status"] {
+            writeln!(f, "  {client}{server} {command}")?;
+        }
+        writeln!(f, "\nCtrl-C stops {}.", if self.servers.len() == 1 { "it" } else { "them" })
+    }
+}
+
+/// Shows the server's name, and its address if that differs.
+impl Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, listen) = (self.name.to_string(), self.listen.to_string());
+        f.write_str(&name)?;
+        if name != listen { write!(f, " (listening on {listen})") } else { Ok(()) }
+    }
+}
+
+impl Row {
+    fn data(&self) -> String {
+        let Some(data_dir) = &self.data_dir else { return "in memory".into() };
+        let mut text = data_dir.display().to_string();
+        let _ = match self.start {
+            Start::New => write!(text, "  (new)"),
+            Start::Clean => Ok(()),
+            Start::Unclean => write!(text, "  (was not stopped cleanly; recovered)"),
+        };
+        text
+    }
+}
+
+/// Returns the command that starts the client. If cargo started this server, the client is probably not on
+/// the path, and cargo starts it too.
+fn client_command() -> &'static str {
+    match (std::env::var_os("CARGO"), cfg!(debug_assertions)) {
+        (None, _) => "dkvs-client",
+        (Some(_), false) => "cargo run --release --bin dkvs-client --",
+        (Some(_), true) => "cargo run --bin dkvs-client --",
+    }
+}
+
+/// Returns the flag that leads the client to this server. The first server of a local cluster needs none.
+fn client_flag(row: &Row) -> String {
+    match row.name.to_string() {
+        name if name == "127.0.0.1:1234" => String::new(),
+        name => format!(" --connect {name}"),
+    }
+}

@@ -1,0 +1,101 @@
+//! `dkvs-server check`: looks for damage in the data of a stopped server.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::anyhow;
+use dkvs_replica::check::{Finding, Summary, check};
+use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
+
+use crate::advice::{advice, store_advice};
+use crate::migrate;
+
+/// Most findings in the list. Any more are only counted.
+const LISTED_MAX: u64 = 1_000;
+
+/// Checks the data and prints the findings.
+pub(crate) fn run(data_dir: &Path) -> ExitCode {
+    match look(data_dir) {
+        Ok(summary) if summary.findings == 0 => ExitCode::SUCCESS,
+        Ok(_) => ExitCode::FAILURE,
+        Err(error) => {
+            // If stderr is closed, the exit status must do.
+            let _ = writeln!(io::stderr(), "error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn look(path: &Path) -> anyhow::Result<Summary> {
+    let began = Instant::now();
+    let (dir, start, owner) =
+        DataDir::open_existing(path).map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+    // An older format is checked in a migrated copy, so that its release can still open the directory.
+    let copy = migrate::open(&dir)?.map(|old| migrate::stage(&dir, old)).transpose()?;
+    let store = DiskStore::open(copy.as_ref().unwrap_or(&dir.store_path()), &DiskConfig::default());
+    let store = store.map_err(|error| anyhow!("{error}{}", store_advice(&error)))?;
+    let mut out = io::stdout().lock();
+    let stop = match start {
+        Start::Clean => "stopped cleanly",
+        Start::New | Start::Unclean => "not stopped cleanly, or copied",
+    };
+    // If stdout is closed, the check goes on: the exit status counts, and the directory must be closed
+    // properly.
+    let _ = writeln!(out, "{}: data of {owner}, {stop}", path.display());
+    let mut listed = 0;
+    let tell = |finding: Finding| {
+        listed += 1;
+        if listed <= LISTED_MAX {
+            let _ = writeln!(out, "  {finding}");
+        }
+    };
+    let contents = store.contents()?;
+    let summary = check(&contents, tell)?;
+    drop(contents);
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    runtime.block_on(store.close())?;
+    drop(store);
+    dir.discard_staging()?;
+    if start == Start::Clean {
+        // Opening the directory has removed or outdated this mark.
+        dir.mark_clean()?;
+    }
+    match print(&summary, began, &mut out) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        Ok(()) | Err(_) => Ok(summary),
+    }
+}
+
+fn print(summary: &Summary, began: Instant, out: &mut impl Write) -> io::Result<()> {
+    let Summary { records, keys, keys_with_siblings, tombstones, bytes, partitions, .. } = summary;
+    let Summary { hints, identity, findings, .. } = summary;
+    if *findings > LISTED_MAX {
+        writeln!(out, "  and {} more", findings - LISTED_MAX)?;
+    }
+    writeln!(
+        out,
+        "  records    {records}: {keys} with a value ({keys_with_siblings} with several), {tombstones} deleted"
+    )?;
+    writeln!(out, "  bytes      {bytes} in {partitions} partitions")?;
+    writeln!(out, "  hints      {hints} for other servers")?;
+    match identity {
+        Some((incarnation, epoch)) => {
+            writeln!(
+                out,
+                "  identity   incarnation {incarnation:016x}, epoch {epoch} at the last clean stop"
+            )?;
+        }
+        None => writeln!(out, "  identity   none yet")?,
+    }
+    match findings {
+        0 => writeln!(out, "  problems   none")?,
+        findings => writeln!(
+            out,
+            "  problems   {findings}: start the server, and it repairs damaged records from the other servers. \
+             If it does not start, give it an empty directory, and the other servers fill it"
+        )?,
+    }
+    writeln!(out, "  took       {:.1} s", began.elapsed().as_secs_f64())
+}

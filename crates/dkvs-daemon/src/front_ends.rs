@@ -1,0 +1,279 @@
+//! The doors of this process: listeners for clients that speak another protocol.
+//!
+//! Each door has a thread of its own. It calls the servers by their normal ports, like any other client, also
+//! the servers of this process.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
+use dkvs_auth::Keys;
+use dkvs_metrics::Source;
+use dkvs_tls::Tls;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::listen;
+use crate::settings::Settings;
+use crate::stderr;
+
+/// The value of a setting that closes a door.
+const OFF: &str = "off";
+
+/// How many ports a local cluster tries for a door.
+const PORT_TRIES: u16 = 100;
+
+/// The protocols.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Redis,
+    Http,
+}
+
+impl Protocol {
+    /// The name of the setting, and of the thread.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::Http => "http",
+        }
+    }
+
+    /// The port in a local cluster, if it is free.
+    fn port(self) -> u16 {
+        match self {
+            Self::Redis => 6_379,
+            Self::Http => 8_080,
+        }
+    }
+}
+
+/// The names of this process's servers, with their numbers for monitoring.
+type ServerMetrics = Vec<(ServerName, Arc<dyn Source>)>;
+
+/// The parts from which a door is made.
+#[derive(Clone)]
+struct Setup {
+    /// The addresses of the servers in this process.
+    servers: String,
+    client: ClientConfig,
+    /// The credentials that clients may have.
+    credentials: Keys,
+    tls: Option<Tls>,
+    metrics: ServerMetrics,
+    /// The numbers of other doors, and of the log.
+    other_metrics: Vec<Arc<dyn Source>>,
+    redis: dkvs_redis::Config,
+    http_hosts: Vec<String>,
+    http_connections_max: usize,
+}
+
+impl Setup {
+    fn hint(&self, protocol: Protocol, address: SocketAddr) -> String {
+        let (ip, port, is_encrypted) = (address.ip(), address.port(), self.tls.is_some());
+        match protocol {
+            Protocol::Redis => {
+                let tls = if is_encrypted { " --tls" } else { "" };
+                let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
+                format!("redis   redis-cli -h {ip} -p {port}{tls}{password}")
+            }
+            Protocol::Http => format!("http    http{}://{address}", if is_encrypted { "s" } else { "" }),
+        }
+    }
+}
+
+/// The ports of doors that are still closed.
+pub(crate) struct Ports {
+    listeners: Vec<(Protocol, TcpListener)>,
+    is_local: bool,
+}
+
+/// Open doors. They close when this is dropped.
+pub(crate) struct FrontEnds(Vec<FrontEnd>);
+
+struct FrontEnd {
+    hint: String,
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Ports {
+    /// Binds the ports in the configuration. A local cluster has both doors unless they are switched off, and
+    /// takes the next free port if one is in use.
+    pub(crate) async fn bind(config: &Config, is_local: bool) -> anyhow::Result<Self> {
+        let mut ports = Vec::new();
+        for (protocol, setting) in [(Protocol::Redis, &config.redis), (Protocol::Http, &config.http)] {
+            let listener = match setting.as_deref() {
+                Some(OFF) => None,
+                Some(address) => Some(bind(protocol, address, config).await?),
+                None if is_local => next_free(protocol.port()),
+                None => None,
+            };
+            ports.extend(listener.map(|listener| (protocol, listener)));
+        }
+        Ok(Self { listeners: ports, is_local })
+    }
+
+    /// Whether there is a port for this protocol.
+    pub(crate) fn has(&self, protocol: Protocol) -> bool {
+        self.listeners.iter().any(|(bound, _)| *bound == protocol)
+    }
+
+    /// Opens the doors to the cluster of these servers, which run in this process.
+    pub(crate) async fn open(
+        self,
+        servers: &[SocketAddr],
+        metrics: ServerMetrics,
+        settings: &Settings,
+    ) -> anyhow::Result<FrontEnds> {
+        let has_redis = self.has(Protocol::Redis);
+        let Self { listeners, is_local } = self;
+        let servers: Vec<String> = servers.iter().map(|server| reachable(*server).to_string()).collect();
+        let endpoint = EndpointConfig {
+            keys: settings.front_end_keys(),
+            outgoing_streams_max: settings.connections.outgoing,
+            ..EndpointConfig::default()
+        };
+        let value_len_max = settings.config.value_len_max;
+        let redis = redis_settings(settings, is_local);
+        let mut other_metrics: Vec<Arc<dyn Source>> = vec![Arc::new(stderr::Metrics)];
+        if has_redis {
+            other_metrics.push(redis.metrics.clone());
+        }
+        let setup = Setup {
+            servers: servers.join(","),
+            client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
+            credentials: settings.keys().clone(),
+            tls: settings.tls.clone(),
+            metrics,
+            other_metrics,
+            redis,
+            http_hosts: settings.config.http_hosts.clone(),
+            http_connections_max: settings.connections.http,
+        };
+        let mut front_ends = FrontEnds(Vec::new());
+        for (protocol, listener) in listeners {
+            let front_end = FrontEnd::open(protocol, listener, setup.clone()).await;
+            front_ends
+                .0
+                .push(front_end.with_context(|| format!("cannot open the {} door", protocol.name()))?);
+        }
+        Ok(front_ends)
+    }
+}
+
+impl FrontEnds {
+    /// A line for each door that says how to reach it.
+    pub(crate) fn hints(&self) -> Vec<String> {
+        self.0.iter().map(|front_end| front_end.hint.clone()).collect()
+    }
+}
+
+impl FrontEnd {
+    async fn open(protocol: Protocol, listener: TcpListener, setup: Setup) -> anyhow::Result<Self> {
+        let (hint, stop) = (setup.hint(protocol, listener.local_addr()?), CancellationToken::new());
+        let (ready, is_ready) = tokio::sync::oneshot::channel();
+        let stopping = stop.clone();
+        let serve = move || {
+            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime,
+                // The receiver waits for the answer.
+                Err(error) => return drop(ready.send(Err(anyhow!(error)))),
+            };
+            runtime.block_on(async {
+                let opened = async {
+                    let listener = tokio::net::TcpListener::from_std(listener)?;
+                    anyhow::Ok((listener, Client::connect_with(&setup.servers, setup.client.clone()).await?))
+                };
+                match opened.await {
+                    Ok((listener, client)) => {
+                        let _ = ready.send(Ok(()));
+                        match protocol {
+                            Protocol::Redis => {
+                                dkvs_redis::serve(listener, client, setup.redis, stopping).await;
+                            }
+                            Protocol::Http => {
+                                let config = dkvs_http::Config {
+                                    client,
+                                    servers: setup.metrics,
+                                    front_ends: setup.other_metrics,
+                                    hosts: setup.http_hosts,
+                                    value_len_max: setup.client.value_len_max,
+                                    credentials: setup.credentials,
+                                    tls: setup.tls,
+                                    connections_max: setup.http_connections_max,
+                                };
+                                dkvs_http::serve(listener, config, stopping).await;
+                            }
+                        }
+                    }
+                    Err(error) => drop(ready.send(Err(error))),
+                }
+            });
+        };
+        let thread = thread::Builder::new().name(protocol.name().into()).spawn(serve)?;
+        is_ready.await.context("its thread has ended")??;
+        Ok(Self { hint, stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for FrontEnd {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        if let Some(thread) = self.thread.take() {
+            // A panic has been reported already.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// The settings of the Redis door. A local cluster is for trials, so its keys may be deleted all at once.
+fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
+    let config = &settings.config;
+    dkvs_redis::Config {
+        credentials: settings.keys().clone(),
+        tls: settings.tls.clone(),
+        connections_max: settings.connections.redis,
+        idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
+        request_bytes_max: config.redis_request_bytes_max,
+        flush: config.redis_flush.unwrap_or(is_local),
+        ..dkvs_redis::Config::default()
+    }
+}
+
+async fn bind(protocol: Protocol, address: &str, config: &Config) -> anyhow::Result<TcpListener> {
+    let name = protocol.name();
+    let address = listen::address(address).await.with_context(|| format!("the setting {name}"))?;
+    listen::check_front_end(address, config)?;
+    match listener(address) {
+        Ok(listener) => Ok(listener),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            bail!("{address} is in use: stop the program that has it, or choose another port with --{name}")
+        }
+        Err(error) => Err(error).with_context(|| format!("cannot listen on {address} for --{name}")),
+    }
+}
+
+fn next_free(first: u16) -> Option<TcpListener> {
+    (first..first + PORT_TRIES).find_map(|port| listener((Ipv4Addr::LOCALHOST, port).into()).ok())
+}
+
+fn listener(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// An address at which this machine reaches a server that listens on all interfaces.
+fn reachable(server: SocketAddr) -> SocketAddr {
+    let ip = match server.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip @ (IpAddr::V4(_) | IpAddr::V6(_)) => ip,
+    };
+    SocketAddr::new(ip, server.port())
+}

@@ -1,0 +1,144 @@
+//! `dkvs-server keygen`: makes the secrets of a cluster, and credentials from them.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use dkvs_auth::Secrets;
+
+use crate::args::Keygen;
+use crate::config::check_path;
+
+const FILE_DEFAULT: &str = "cluster.key";
+
+const NEXT: &str = "Next: copy it to every server, and have the server read it: pkill -HUP dkvs-server";
+
+/// Does what the command line asks for.
+pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
+    let Keygen { file: named, client, role, open, add, first, drop } = plan;
+    let file = named.as_deref().unwrap_or(Path::new(FILE_DEFAULT));
+    check_path("FILE", file, Path::new(""))?;
+    let shown = file.display();
+    if let (Some(client), Some(role)) = (client, role) {
+        let credential = Secrets::read(file)?.credential(*role, client);
+        return print(&format!("{}\n", *credential.line()));
+    }
+    if !add && first.is_none() && drop.is_none() {
+        let make = if *open { Secrets::beside_open } else { Secrets::new };
+        let secrets = make(rand::random());
+        if named.is_none() || file == Path::new("-") || is_stdout(file) {
+            return print(&secrets.text());
+        }
+        create(file, &secrets)?;
+        // On stderr, so that `keygen FILE > OTHER` leaves nothing in OTHER that looks like a key.
+        let next = format!("Next: copy it to every server, and start each with --cluster-key {shown}");
+        return Ok(writeln!(io::stderr(), "{shown} has a new key. {next}")?);
+    }
+    let mut secrets = Secrets::read(file)?;
+    if *add {
+        let number = secrets.add(rand::random());
+        let number =
+            number.with_context(|| format!("{shown} has no room for another secret: drop one first"))?;
+        replace(file, &secrets)?;
+        return print(&format!("{shown} has secret {number} now. {NEXT}\n"));
+    }
+    if let Some(number) = *first {
+        ensure!(secrets.use_first(number), "{shown} has no secret {number}");
+        replace(file, &secrets)?;
+        return print(&format!("{shown} uses secret {number} now. {NEXT}\n"));
+    }
+    if let Some(number) = *drop {
+        ensure!(
+            secrets.drop_unused(number),
+            "{shown} has no secret {number}, or uses it: --use another one first"
+        );
+        replace(file, &secrets)?;
+        // The file does not tell whether somebody still has a credential from it.
+        return print(&format!(
+            "{shown} has no secret {number} any more. Look at dkvs-client status first: if it still shows secret \
+             {number}, some callers would be refused. {NEXT}\n"
+        ));
+    }
+    Ok(())
+}
+
+/// Writes a new file of secrets. An existing one stays: all credentials of its cluster depend on it.
+fn create(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
+    let shown = path.display();
+    let mut file = match private().create_new(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            bail!(
+                "{shown} exists, and was left as it is: choose another name, or add a secret to it with --add"
+            )
+        }
+        opened => opened.with_context(|| format!("cannot create {shown}"))?,
+    };
+    let written = file.write_all(secrets.text().as_bytes()).and_then(|()| file.sync_all());
+    // Half a file would make the next attempt fail.
+    written.inspect_err(|_| drop(fs::remove_file(path))).with_context(|| format!("cannot write {shown}"))
+}
+
+/// Whether the output goes to this file, which is empty, as in `keygen FILE > FILE`.
+#[cfg(unix)]
+fn is_stdout(path: &Path) -> bool {
+    let (Ok(file), Ok(out)) = (rustix::fs::stat(path), rustix::fs::fstat(io::stdout())) else { return false };
+    (file.st_dev, file.st_ino, file.st_size) == (out.st_dev, out.st_ino, 0)
+}
+
+#[cfg(not(unix))]
+fn is_stdout(_: &Path) -> bool {
+    false
+}
+
+/// Writes a file of secrets in one step, so that no crash leaves half of it.
+fn replace(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
+    let write = || -> io::Result<()> {
+        // A symbolic link stays, because servers may read the file behind it.
+        let path = fs::canonicalize(path)?;
+        let new = path.with_extension("new");
+        let mut file = create_private(&new)?;
+        file.write_all(secrets.text().as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, path)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Creates a file that only its owner can read.
+fn create_private(path: &Path) -> io::Result<File> {
+    let file = private().create(true).truncate(true).open(path)?;
+    make_private(&file)?;
+    Ok(file)
+}
+
+fn private() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+/// Prints a secret. If the output goes to a file, as in `> cluster.key`, nobody else can read it from now on.
+fn print(text: &str) -> anyhow::Result<()> {
+    let mut out = io::stdout().lock();
+    make_private(&out).context("cannot protect the output")?;
+    out.write_all(text.as_bytes())?;
+    Ok(out.flush()?)
+}
+
+#[cfg(unix)]
+fn make_private(file: &impl std::os::fd::AsFd) -> io::Result<()> {
+    use rustix::fs::{FileType, Mode, fchmod, fstat};
+
+    if FileType::from_raw_mode(fstat(file)?.st_mode) == FileType::RegularFile {
+        fchmod(file, Mode::RUSR | Mode::WUSR)?;
+    }
+    Ok(())
+}
+
+#[cfg(not(unix))]
+fn make_private<T>(_: &T) -> io::Result<()> {
+    Ok(())
+}

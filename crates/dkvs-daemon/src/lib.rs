@@ -1,0 +1,196 @@
+//! The DKVS server. It reads its configuration, starts one or more servers, and runs until a signal.
+//!
+//! Without a server's name it starts a [`local`] cluster in one process, and with a name a [`single`] server.
+//! Both return a list of [`running`] servers and a [`banner`] that describes them.
+//!
+//! ```text
+//!   args ──┐                      ┌─> local  ─┐
+//!          ├─> config ─> settings ┤           ├─> listen ─> running (data directory, store, server) ─> banner
+//!   file ──┘                      └─> single ─┘                                                          │
+//!                                                      stop, mark the data directory clean <─ signals <──┘
+//! ```
+//!
+//! All ports are bound before a data directory is touched, so a failed start leaves no traces. The banner
+//! appears when all servers listen, and then clients may send. SIGHUP has the process [`reload`] its keys.
+//!
+//! `dkvs-server check` looks for damage in the data of a stopped server, and `dkvs-server keygen` makes secrets and
+//! credentials. They run no server.
+//!
+//! Exit status: 0 after a clean stop, 1 after a failure, 2 for a wrong command line, 130 if a second signal
+//! cut the stop short.
+
+mod args;
+
+mod config;
+
+mod settings;
+
+mod descriptors;
+
+mod logging;
+
+mod stderr;
+
+mod local;
+
+mod join;
+
+mod single;
+
+mod remembered;
+
+mod listen;
+
+mod front_ends;
+
+mod running;
+
+mod migrate;
+
+mod advice;
+
+mod banner;
+
+mod signals;
+
+mod reload;
+
+mod check;
+
+mod keygen;
+
+mod manual;
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::Parser;
+use dkvs_core::limits::KEY_LEN_MAX;
+
+use crate::args::{Args, Flags, LocalPlan, Plan, SinglePlan};
+use crate::config::Config;
+use crate::descriptors::Process;
+use crate::front_ends::{Ports, Protocol};
+use crate::reload::Reload;
+use crate::running::Running;
+use crate::settings::Settings;
+
+/// The hint to clients of a cluster with a key.
+const KEY_HINT: &str = "key     clients need a credential: dkvs-server keygen --client NAME --role ROLE";
+
+const _: () = assert!(KEY_LEN_MAX == 32_768, "the help says how long a key may be");
+
+/// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
+    end_at_any_panic();
+    // All files that this program creates hold users' data.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    let (flags, plan) = Args::parse().into_plan().unwrap_or_else(|error| error.exit());
+    let ended = match plan {
+        Plan::Check(data_dir) => return check::run(&data_dir),
+        Plan::Keygen(keygen) => keygen::run(&keygen),
+        Plan::Completions(shell) => manual::completions(shell).map_err(anyhow::Error::from),
+        Plan::Man => manual::man().map_err(anyhow::Error::from),
+        Plan::Local(local) => run(&flags, Servers::Local(local)),
+        Plan::Single(single) => run(&flags, Servers::Single(single)),
+    };
+    let status = match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            stderr::last_line(&format!("error: {error:#}"));
+            ExitCode::FAILURE
+        }
+    };
+    stderr::flush();
+    status
+}
+
+/// The servers to run.
+enum Servers {
+    Local(LocalPlan),
+    Single(SinglePlan),
+}
+
+fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
+    let mut config = match &flags.config {
+        Some(path) => Config::read(path)?,
+        None => Config::default(),
+    };
+    flags.override_in(&mut config);
+    logging::start(flags.log.as_deref(), &config)?;
+    config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
+    let mut settings = Settings::new(config)?;
+
+    // Each server has its own thread and runtime. This runtime waits for signals.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the runtime")?;
+    let result = runtime.block_on(async {
+        let is_local = matches!(servers, Servers::Local(_));
+        let front_ends = Ports::bind(&settings.config, is_local).await?;
+        let process = Process {
+            servers: match &servers {
+                Servers::Local(local) => local.servers.into(),
+                Servers::Single(_) => 1,
+            },
+            has_stores: settings.store.is_some(),
+            has_redis: front_ends.has(Protocol::Redis),
+            has_http: front_ends.has(Protocol::Http),
+        };
+        settings.connections = process.claim(settings.connections);
+        let (servers, mut banner) = match servers {
+            Servers::Local(local) => local::start(&local, &settings).await?,
+            Servers::Single(single) => single::start(single, &settings).await?,
+        };
+        let addresses: Vec<_> = servers.iter().map(Running::local_addr).collect();
+        let names = banner.servers.iter().map(|row| row.name.clone());
+        let metrics = names.zip(servers.iter().map(Running::metrics)).collect();
+        let front_ends = front_ends.open(&addresses, metrics, &settings).await?;
+        banner.hints = front_ends.hints();
+        if settings.keys().has_secrets() {
+            banner.hints.push(KEY_HINT.into());
+        }
+        let reload = Reload { config: flags.config.clone(), settings };
+        reload.warn_if_open();
+        running::until_signal(servers, front_ends, &banner, &reload).await
+    });
+    // All servers have stopped. Do not wait for the remaining tasks.
+    runtime.shutdown_background();
+    result
+}
+
+/// Tokio would catch the panic of a task, and the server would go on.
+fn end_at_any_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        // The report blocks if stderr is full.
+        let _ = std::thread::Builder::new().spawn(|| {
+            std::thread::sleep(2 * stderr::STALL_MAX);
+            std::process::abort();
+        });
+        report(panic);
+        stderr::flush();
+        // After a panic the state in memory may be wrong. It is safer to end: a restart loses nothing.
+        std::process::abort();
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    /// Tells the test that it runs as its own child process.
+    const CHILD: &str = "DKVS_TEST_PANICS";
+
+    #[tokio::test]
+    async fn a_panic_in_a_task_ends_the_process() {
+        if std::env::var_os(CHILD).is_some() {
+            super::end_at_any_panic();
+            return drop(tokio::spawn(async { panic!("half of a change") }).await);
+        }
+        // The child may leave a core dump in its directory.
+        let directory = tempfile::tempdir().unwrap();
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.args(["a_panic_in_a_task", "--nocapture"]).env(CHILD, "1").current_dir(&directory);
+        let ended = child.output().unwrap();
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("half of a change"), "{ended:?}");
+        assert!(!ended.status.success());
+    }
+}

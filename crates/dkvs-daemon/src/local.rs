@@ -1,0 +1,265 @@
+//! A local cluster: several servers in one process, on loopback. Each is a real server with its own port and
+//! store, as durable as in production.
+//!
+//! ```text
+//!   dkvs-data/local/
+//!     RING              the first servers; they have to be among those that start
+//!     127.0.0.1-1234/   a data directory for each server
+//!     127.0.0.1-1235/
+//!     127.0.0.1-1236/
+//! ```
+//! More servers than before grow the cluster. Each new one starts alone, and is then added like any other server.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, bail};
+use dkvs_cluster::ServerConfig;
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName, parse};
+use dkvs_net::Bound;
+use dkvs_storage::{LOST_AND_FOUND, create_dir, make_private};
+use tokio::task::JoinSet;
+
+use crate::args::LocalPlan;
+use crate::banner::{Banner, Row};
+use crate::join;
+use crate::listen;
+use crate::remembered;
+use crate::running::{Data, Running, directory_name};
+use crate::settings::Settings;
+use crate::single::RING_FILE_DEFAULT;
+
+/// Virtual nodes of each server. With 64, the shares of a few servers differ by some tenths, and the ring is
+/// still short enough to read.
+const NODES: u32 = 64;
+
+const DATA_DIR_DEFAULT: &str = "./dkvs-data/local";
+
+/// Attempts to find consecutive free ports.
+const PORT_TRIES: usize = 64;
+
+const REMEDY: &str = "choose other ports with --base-port";
+
+/// Starts all servers of the cluster.
+pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
+    let ports = bind(plan)?;
+    let addresses: Vec<SocketAddr> = ports.iter().map(Bound::local_addr).collect();
+    let servers = ServerList::new(addresses.iter().copied().map(entry).collect::<Result<_, _>>()?)?;
+    let root = settings.config.data_dir.clone().unwrap_or_else(|| DATA_DIR_DEFAULT.into());
+    let directory = |name: &ServerName| root.join(directory_name(name));
+
+    // Check everything before anything is created.
+    let all = Arc::new(Ring::new(servers.clone()));
+    let ServerConfig { mut quorum, durability, .. } =
+        settings.server(&all, ServerIndex::new(0), addresses.clone(), None)?;
+    let first = match settings.store {
+        Some(_) => Arc::new(Ring::new(claim(&root, &servers)?)),
+        None => all,
+    };
+
+    let mut running = Vec::new();
+    let mut rows = Vec::new();
+    let data = open_all(&servers, settings, directory).await?;
+    for ((port, data), entry) in ports.into_iter().zip(data).zip(&servers) {
+        let (start, data_dir) = (data.start(), data.path().map(Path::to_path_buf));
+        let is_new = first.servers().position(&entry.name).is_none();
+        let ring =
+            if is_new { Arc::new(Ring::new(ServerList::new(vec![entry.clone()])?)) } else { first.clone() };
+        // The directory may later serve a single server, which compares its ring with this one.
+        data_dir.iter().try_for_each(|path| remembered::remember(path, ring.servers()))?;
+        let me = ring.servers().position(&entry.name).context("each server is on its own ring")?;
+        let on_ring = |address: &&SocketAddr| {
+            let is_it = |entry: &ServerEntry| entry.name.port() == address.port();
+            ring.servers().iter().any(is_it)
+        };
+        let on_ring: Vec<SocketAddr> = addresses.iter().filter(on_ring).copied().collect();
+        let configure = if is_new { Settings::server_alone } else { Settings::server };
+        let mut config = configure(settings, &ring, me, on_ring, data_dir.as_ref())?;
+        if let Some(view) = data.view().await? {
+            config.quorum = settings.quorum_in(&view)?;
+            quorum = config.quorum;
+        }
+        let server = Running::start(port, data, Vec::new(), config).await?;
+        rows.push(Row { name: entry.name.clone(), listen: server.local_addr(), data_dir, start });
+        running.push(server);
+    }
+    let note = if first.servers().len() < servers.len() { grow(&servers, settings).await? } else { None };
+    let what = match running.len() {
+        1 => "a local cluster of 1 server".into(),
+        servers => format!("a local cluster of {servers} servers"),
+    };
+    Ok((
+        running,
+        Banner {
+            what,
+            servers: rows,
+            hints: Vec::new(),
+            quorum,
+            durability,
+            pairs: 0,
+            note: note.or_else(|| other_list(&servers)),
+        },
+    ))
+}
+
+/// Adds the servers that are not in the cluster yet. Returns a note for people if there were any.
+async fn grow(servers: &ServerList, settings: &Settings) -> anyhow::Result<Option<String>> {
+    let names = servers.iter().map(|entry| &entry.name);
+    let first = names.clone().next().context("a cluster has a server")?.to_string();
+    let (added, _) = join::join(&first, names, Some(NODES), settings).await?;
+    Ok((added > 0)
+        .then(|| format!("new servers: {added}. They get their keys now: see `dkvs-client cluster status`")))
+}
+
+fn entry(address: SocketAddr) -> anyhow::Result<ServerEntry> {
+    Ok(ServerEntry::new(ServerName::new(&address.ip().to_string(), address.port())?, NODES))
+}
+
+/// Binds consecutive ports. So the first port is enough to ask for the same ones again.
+fn bind(plan: &LocalPlan) -> anyhow::Result<Vec<Bound>> {
+    if plan.base_port != 0 {
+        return bind_run(plan.base_port, plan.servers);
+    }
+    let mut tries = PORT_TRIES;
+    loop {
+        tries -= 1;
+        let first = listen::bind(loopback(0), REMEDY)?;
+        let base_port = first.local_addr().port();
+        let rest = match base_port.checked_add(1) {
+            Some(second) if base_port.checked_add(plan.servers - 1).is_some() => {
+                bind_run(second, plan.servers - 1)
+            }
+            _ => continue,
+        };
+        match rest {
+            Ok(rest) => return Ok(std::iter::once(first).chain(rest).collect()),
+            Err(error) if tries == 0 => return Err(error),
+            Err(_) => {}
+        }
+    }
+}
+
+fn bind_run(base_port: u16, servers: u16) -> anyhow::Result<Vec<Bound>> {
+    let mut ports = Vec::new();
+    for number in 0..servers {
+        ports.push(listen::bind(loopback(base_port + number), REMEDY)?);
+    }
+    Ok(ports)
+}
+
+fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+/// Opens the data of all servers at the same time.
+async fn open_all(
+    servers: &ServerList,
+    settings: &Settings,
+    directory: impl Fn(&ServerName) -> PathBuf,
+) -> anyhow::Result<Vec<Data>> {
+    let Some(store) = &settings.store else { return Ok(servers.iter().map(|_| Data::Memory).collect()) };
+    let mut opening = JoinSet::new();
+    for (place, entry) in servers.iter().enumerate() {
+        let opened = Data::open(directory(&entry.name), entry.name.ring_text(), store.clone());
+        opening.spawn(async move { anyhow::Ok((place, opened.await?)) });
+    }
+    let mut data = Vec::new();
+    while let Some(opened) = opening.join_next().await {
+        data.push(opened??);
+    }
+    data.sort_by_key(|(place, _)| *place);
+    Ok(data.into_iter().map(|(_, data)| data).collect())
+}
+
+/// Warns about a `servers.txt` of another cluster. Clients started in this directory use it.
+fn other_list(servers: &ServerList) -> Option<String> {
+    let text = fs::read_to_string(RING_FILE_DEFAULT).ok()?;
+    let is_this_ring = parse(&text, RING_FILE_DEFAULT).is_ok_and(|listed| listed == *servers);
+    (!is_this_ring).then(|| {
+        format!(
+            "clients read {RING_FILE_DEFAULT} in this directory, which describes another cluster: \
+             start them in another directory, or with --connect"
+        )
+    })
+}
+
+/// Claims the directory `root` for this cluster, and returns its first servers. Fails if a server with data would not
+/// start.
+fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
+    match remembered::recall(root)? {
+        Some(first)
+            if with_data(root, &first)?.iter().all(|entry| servers.position(&entry.name).is_some()) =>
+        {
+            return Ok(first);
+        }
+        Some(first) => bail!(
+            "{root} holds the data of a local cluster of {}. A cluster of {} would not find its keys. \
+             Start the same servers as before{}, choose another directory with --data-dir, or delete {root}",
+            describe(&with_data(root, &first)?),
+            describe(servers),
+            command(&with_data(root, &first)?),
+            root = root.display(),
+        ),
+        None => {}
+    }
+    let create = || -> std::io::Result<Option<String>> {
+        create_dir(root)?;
+        for entry in fs::read_dir(root)? {
+            let name = entry?.file_name();
+            if name != remembered::TEMPORARY && name != LOST_AND_FOUND {
+                return Ok(Some(name.to_string_lossy().into_owned()));
+            }
+        }
+        Ok(None)
+    };
+    let root_shown = root.display();
+    let found = create().map_err(|error| {
+        anyhow!(
+            "cannot create {root_shown}: {error}; check the path and its permissions, \
+             or choose another with --data-dir"
+        )
+    })?;
+    if let Some(found) = found {
+        bail!(
+            "{root_shown} is not the data directory of a local cluster, and not empty (it holds \"{found}\"): \
+             choose an empty or a missing one with --data-dir"
+        );
+    }
+    make_private(root);
+    remembered::remember(root, servers)?;
+    Ok(servers.clone())
+}
+
+/// The first servers, and those that came later.
+fn with_data(root: &Path, first: &ServerList) -> anyhow::Result<ServerList> {
+    let mut all: Vec<ServerEntry> = first.iter().cloned().collect();
+    for found in fs::read_dir(root).with_context(|| format!("cannot read {}", root.display()))? {
+        let found = found?.file_name();
+        let port = found.to_str().and_then(|name| name.strip_prefix("127.0.0.1-")?.parse().ok());
+        let entry = port.map(|port| entry(loopback(port))).transpose()?;
+        all.extend(entry.filter(|entry| first.position(&entry.name).is_none()));
+    }
+    Ok(ServerList::new(all)?)
+}
+
+fn describe(servers: &ServerList) -> String {
+    let count = servers.len();
+    let names: Vec<String> = servers.iter().map(|entry| entry.name.to_string()).collect();
+    match &names[..] {
+        [first, .., last] => format!("{count} servers, {first} to {last}"),
+        names => format!("{count} server, {}", names.concat()),
+    }
+}
+
+/// Returns the flags that start this cluster, in parentheses; nothing if no flags can.
+fn command(servers: &ServerList) -> String {
+    let ports: Vec<u16> = servers.iter().map(|entry| entry.name.port()).collect();
+    let consecutive = ports.windows(2).all(|pair| pair[0].checked_add(1) == Some(pair[1]));
+    match ports.first() {
+        Some(base_port) if consecutive => format!(" (--servers {} --base-port {base_port})", ports.len()),
+        _ => String::new(),
+    }
+}

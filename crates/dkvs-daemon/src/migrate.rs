@@ -1,0 +1,52 @@
+//! Brings a data directory of format 1 up to date, before its server starts.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::anyhow;
+use dkvs_replica::migration::{self, MigrationError};
+use dkvs_storage::{DataDir, DiskConfig, DiskStore, FORMAT_VERSION, LegacyStore, Start, Store};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use crate::advice::{advice, store_advice};
+use crate::config::millis;
+
+/// Migrates the directory if it has format 1. Returns how much the server may trust it afterwards. This blocks.
+pub(crate) fn run(dir: &mut DataDir, start: Start) -> anyhow::Result<Start> {
+    let Some(old) = open(dir)? else { return Ok(start) };
+    let (path, began) = (dir.path().display().to_string(), Instant::now());
+    tracing::warn!(%path, "migrating the data directory to format {FORMAT_VERSION}; it is safe to interrupt this");
+    let start = if old.first.is_some() { Start::Unclean } else { start };
+    stage(dir, old)?;
+    dir.commit_staging().map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+    tracing::warn!(%path, took_ms = millis(began.elapsed()), "migrated; older releases cannot open it any more");
+    Ok(start)
+}
+
+/// Opens the directory's store if it has format 1.
+pub(crate) fn open(dir: &DataDir) -> anyhow::Result<Option<LegacyStore>> {
+    dir.legacy_store().map_err(|error| anyhow!("{error}{}", advice(&error)))
+}
+
+/// Copies the old store into a new one beside it, and returns the path of that. After an error there is none.
+pub(crate) fn stage(dir: &DataDir, old: LegacyStore) -> anyhow::Result<PathBuf> {
+    let path = dir.begin_staging().map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+    let copy = async {
+        let new = DiskStore::open(&path, &DiskConfig::default())?;
+        migration::copy(&old, &new, StdRng::seed_from_u64(rand::random())).await?;
+        Ok(new.close().await?)
+    };
+    let Err(error) = tokio::runtime::Builder::new_current_thread().build()?.block_on(copy) else {
+        return Ok(path);
+    };
+    dir.discard_staging()?;
+    let advice = match &error {
+        MigrationError::Store(error) => store_advice(error),
+        MigrationError::DiskFull { .. } => {
+            "; make space, or start with an empty directory: other servers have copies"
+        }
+    };
+    let path = dir.path().display();
+    Err(anyhow!("cannot migrate {path}, so it stays as the earlier release wrote it: {error}{advice}"))
+}

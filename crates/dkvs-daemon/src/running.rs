@@ -1,0 +1,201 @@
+//! A running server with its data, from opening the data to the clean stop.
+//!
+//! A stop has a fixed order: requests end, the store is closed, and then the data directory is marked clean.
+//! If a step fails, the mark is missing, and the next start trusts the data less.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_metrics::Source;
+use dkvs_net::{Bound, Port};
+use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store, StoreError};
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::advice::{advice, store_advice};
+use crate::banner::Banner;
+use crate::config::millis;
+use crate::front_ends::FrontEnds;
+use crate::migrate;
+use crate::reload::Reload;
+use crate::signals::{Asked, Signals};
+
+/// The opened data of a server.
+pub(crate) enum Data {
+    /// In a directory.
+    Disk { dir: DataDir, store: DiskStore, start: Start },
+    /// In memory, lost when the process ends.
+    Memory,
+}
+
+impl Data {
+    /// Opens the directory at `path` for the server called `owner`, and the store in it.
+    pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
+        // Reading the log may take a second, so use another thread.
+        spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await?
+    }
+
+    fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {
+        // The message of a library error includes its cause.
+        let began = Instant::now();
+        let (mut dir, start) =
+            DataDir::open(path, owner).map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+        let start = migrate::run(&mut dir, start)?;
+        let store = DiskStore::open(&dir.store_path(), config);
+        let store = store.map_err(|error| anyhow!("{error}{}", store_advice(&error)))?;
+        let took_ms = millis(began.elapsed());
+        let path = path.display();
+        match start {
+            Start::New | Start::Clean => tracing::info!(%path, ?start, took_ms, "data opened"),
+            Start::Unclean => tracing::warn!(
+                %path,
+                took_ms,
+                "recovered after a crash, or after a copy of the data; no action needed"
+            ),
+        }
+        Ok(Self::Disk { dir, store, start })
+    }
+
+    /// The servers in which this one goes on, if they have changed since the first start.
+    pub(crate) async fn view(&self) -> anyhow::Result<Option<View>> {
+        match self {
+            Self::Disk { store, .. } => dkvs_cluster::view_in(store).await.map_err(|error| {
+                let path = self.path().unwrap_or(Path::new("")).display();
+                anyhow!("cannot start on {path}: {error}{}", store_advice(&error))
+            }),
+            Self::Memory => Ok(None),
+        }
+    }
+
+    /// Closes data that nobody has used, and leaves it as it was.
+    pub(crate) async fn close(self) -> anyhow::Result<()> {
+        let Self::Disk { dir, store, start } = self else { return Ok(()) };
+        store.close().await?;
+        drop(store);
+        match start {
+            Start::Clean => Ok(spawn_blocking(|| dir.mark_clean()).await??),
+            Start::New | Start::Unclean => Ok(()),
+        }
+    }
+
+    /// How the last process that used the data ended.
+    pub(crate) fn start(&self) -> Start {
+        match self {
+            Self::Disk { start, .. } => *start,
+            Self::Memory => Start::New,
+        }
+    }
+
+    /// The data directory; `None` in memory.
+    pub(crate) fn path(&self) -> Option<&Path> {
+        match self {
+            Self::Disk { dir, .. } => Some(dir.path()),
+            Self::Memory => None,
+        }
+    }
+}
+
+/// Returns the name of a server's directory. Some systems do not allow colons.
+pub(crate) fn directory_name(name: &ServerName) -> String {
+    format!("{}-{}", name.host(), name.port()).replace(':', "_")
+}
+
+/// A server that takes requests.
+pub(crate) struct Running {
+    server: Hosted<Port, AnyStore>,
+    /// It stays locked. `None` in memory.
+    dir: Option<DataDir>,
+}
+
+impl Running {
+    /// Starts a server on `port` with this data.
+    pub(crate) async fn start(
+        port: Bound,
+        data: Data,
+        initial: Vec<(Bytes, Bytes)>,
+        config: ServerConfig,
+    ) -> anyhow::Result<Self> {
+        let failed = |error| {
+            let advice = match &error {
+                HostError::Replica(ReplicaError::Storage(error)) => store_advice(error),
+                HostError::Replica(ReplicaError::Refused(_) | ReplicaError::Damaged)
+                | HostError::System(_) => "",
+            };
+            anyhow!("cannot start on {}: {error}{advice}", config.data_dir)
+        };
+        let (dir, store, start) = match data {
+            Data::Disk { dir, store, start } => (Some(dir), AnyStore::Disk(store), start),
+            Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
+        };
+        let started = Hosted::start(|| port.open(), store, start, initial, config.clone()).await;
+        Ok(Self { server: started.map_err(failed)?, dir })
+    }
+
+    /// The server's address.
+    pub(crate) fn local_addr(&self) -> SocketAddr {
+        self.server.local_addr()
+    }
+
+    /// Tells a joining server the view of its cluster.
+    pub(crate) async fn join(&self, view: View) -> anyhow::Result<()> {
+        let joined = self.server.with(move |server| async move { server.join(&view).await }).await;
+        Ok(joined.context("the server's thread has ended")??)
+    }
+
+    /// The server's numbers for monitoring.
+    pub(crate) fn metrics(&self) -> Arc<dyn Source> {
+        self.server.metrics().clone()
+    }
+
+    /// Stops the server. After `Ok`, all acknowledged writes are on disk, and the directory is marked clean.
+    async fn stop(self, grace: Duration) -> anyhow::Result<()> {
+        let (address, Self { server, dir }) = (self.local_addr(), self);
+        let stopped = server.stop(grace).await;
+        stopped.map_err(|error| anyhow!("{address} could not write all data to disk: {error}"))?;
+        drop(server);
+        let Some(dir) = dir else { return Ok(()) };
+        let marked = spawn_blocking(|| dir.mark_clean()).await?;
+        marked.map_err(|error| anyhow!("{address} could not mark its data directory clean: {error}"))
+    }
+}
+
+/// Prints the banner, waits for a signal to stop, and stops all servers at the same time. Returns the first error
+/// after all stops have ended.
+pub(crate) async fn until_signal(
+    servers: Vec<Running>,
+    front_ends: FrontEnds,
+    banner: &Banner,
+    reload: &Reload,
+) -> anyhow::Result<()> {
+    // Until now a signal killed the process. During a start that is safe, and faster than a clean stop.
+    let mut signals = Signals::install().context("cannot listen for signals")?;
+    banner.print();
+    while signals.next().await == Asked::Reload {
+        reload.run();
+    }
+    tracing::info!("stopping");
+    signals.exit_at_next();
+    drop(front_ends);
+    let mut stops = JoinSet::new();
+    for server in servers {
+        stops.spawn(server.stop(reload.settings.stop_grace));
+    }
+    let mut result = Ok(());
+    while let Some(stopped) = stops.join_next().await {
+        if let Err(error) = stopped.unwrap_or_else(|panic| Err(panic.into())) {
+            tracing::error!(error = format_args!("{error:#}"), "the server did not stop cleanly");
+            result = result.and(Err(error));
+        }
+    }
+    if result.is_ok() {
+        tracing::info!("stopped");
+        banner.print_stopped();
+    }
+    result
+}

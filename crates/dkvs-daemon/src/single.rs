@@ -1,0 +1,287 @@
+//! Starts one server of a ring.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
+use dkvs_core::membership::view::View;
+use dkvs_core::quorum::Quorum;
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{self, ServerEntry, ServerIndex, ServerList, ServerName};
+use dkvs_net::Addresses;
+
+use crate::args::{SinglePlan, excerpt};
+use crate::banner::{Banner, Row};
+use crate::config::Config;
+use crate::join;
+use crate::listen;
+use crate::remembered;
+use crate::running::{Data, Running, directory_name};
+use crate::settings::Settings;
+
+/// The default ring file, in the working directory.
+pub(crate) const RING_FILE_DEFAULT: &str = "servers.txt";
+/// The default parent directory of all data directories.
+const DATA_DIRS_DEFAULT: &str = "./dkvs-data";
+/// A single server owns every key, with any number of virtual nodes.
+const NODES_ALONE: u32 = 1;
+
+/// Starts the server.
+pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
+    let config = &settings.config;
+    let name = plan.name.map_or_else(|| configured_name(config), Ok)?;
+    let data_dir = settings.store.is_some().then(|| {
+        let default = || Path::new(DATA_DIRS_DEFAULT).join(directory_name(&name));
+        config.data_dir.clone().unwrap_or_else(default)
+    });
+    let (mut ring, mut source) = match (&plan.join, &config.ring_file) {
+        // A server that joins learns the others from them.
+        (Some(_), None) => (alone(&name)?, Source::Alone),
+        (_, file) => read_ring(&name, file.as_deref())?,
+    };
+    let unlisted = find(&name, &ring, &source).err();
+    if let Some(unlisted) = unlisted {
+        // A server that was added later knows the others from its data.
+        if !data_dir.as_ref().is_some_and(|path| path.is_dir()) {
+            return Err(unlisted);
+        }
+        (ring, source) = (alone(&name)?, Source::Unlisted(unlisted.to_string()));
+    }
+    let me = find(&name, &ring, &source)?;
+    check_values(&plan.pairs, config.value_len_max)?;
+    let addresses = Addresses::look_up(&ring).await;
+    let ring = Arc::new(Ring::new(ring));
+    // Then the cluster has its own number of copies.
+    let may_join = !matches!(source, Source::File(..))
+        && (plan.join.is_some() || data_dir.as_ref().is_some_and(|path| path.is_dir()));
+    let (mut server_config, mut quorum) = if may_join {
+        (settings.server_alone(&ring, me, addresses.clone(), data_dir.as_ref())?, Quorum::new(1, 1, 1)?)
+    } else {
+        let config = settings.server(&ring, me, addresses.clone(), data_dir.as_ref())?;
+        let quorum = config.quorum;
+        (config, quorum)
+    };
+
+    let (address, remedy) = match &config.listen {
+        Some(listen) => (
+            listen::address(listen).await?,
+            "choose another port with --listen, or with listen in the configuration file",
+        ),
+        None => {
+            let found = listen::resolve_name(&name).await;
+            let address =
+                found.context("without --listen IP:PORT, a server listens on the address of its name")?;
+            (address, "give another PORT")
+        }
+    };
+    listen::check_server(address, config)?;
+    let port = listen::bind(address, remedy)?;
+    if address.ip().to_canonical().is_loopback() && has_other_machines(&ring, &name, &addresses) {
+        let port = address.port();
+        tracing::warn!(
+            %address,
+            "listening on loopback only, so the other machines of the ring cannot reach this server: \
+             start it with --listen 0.0.0.0:{port} --cluster-key FILE, or with listen = \"0.0.0.0:{port}\" and \
+             cluster_key in the configuration file"
+        );
+    }
+    let data = match (data_dir, &settings.store) {
+        (Some(path), Some(store)) => Data::open(path, name.ring_text(), store.clone()).await?,
+        _ => Data::Memory,
+    };
+    let view = data.view().await?;
+    // Until a command changes the servers, another list is a mistake.
+    if let Some(path) = data.path()
+        && view.as_ref().is_none_or(|view| view.is_first_layout() && plan.join.is_none())
+        && let Err(reason) = check_ring(path, &name, ring.servers(), &source)
+    {
+        data.close().await?;
+        return Err(reason);
+    }
+    let mut is_in_a_cluster = false;
+    match (view, data.path()) {
+        (Some(view), _) => {
+            quorum = settings.quorum_in(&view)?;
+            server_config.quorum = quorum;
+            is_in_a_cluster = true;
+            if !(view.is_first_layout() && matches!(source, Source::File(..))) {
+                source = Source::Data(view);
+            }
+        }
+        (None, Some(path)) => remembered::remember(path, ring.servers())?,
+        (None, None) => {}
+    }
+
+    server_config.is_joining = plan.join.is_some() && ring.servers().len() == 1;
+    let mut banner = Banner {
+        what: format!("server {name}, {source}"),
+        servers: vec![Row {
+            name: name.clone(),
+            listen: address,
+            data_dir: data.path().map(Path::to_path_buf),
+            start: data.start(),
+        }],
+        hints: Vec::new(),
+        quorum,
+        durability: server_config.durability,
+        pairs: plan.pairs.len(),
+        note: None,
+    };
+    let server = Running::start(port, data, plan.pairs, server_config).await?;
+    if let (Some(cluster), false) = (&plan.join, is_in_a_cluster) {
+        let names = banner.servers.iter().map(|row| &row.name);
+        let (_, view) = join::join(cluster, names, None, settings).await?;
+        banner.quorum = settings.quorum_in(&view)?;
+        // A member has told it already, if it has records by now.
+        if let Err(error) = server.join(view).await {
+            tracing::debug!(%error, "the server hears of its cluster from a member");
+        }
+        banner.what = format!("server {name}, which has joined the cluster of {cluster}");
+        banner.note = Some("it gets its keys now: see `dkvs-client cluster status`".into());
+    }
+    Ok((vec![server], banner))
+}
+
+/// Takes the server's name from the configuration, if the command line has none.
+fn configured_name(config: &Config) -> anyhow::Result<ServerName> {
+    let (key, text) = match (&config.advertise, &config.listen) {
+        (Some(advertise), _) => ("advertise", advertise),
+        (None, Some(listen)) => ("listen", listen),
+        (None, None) => bail!(
+            "which server is this? Give IP PORT after the flags, or set advertise or listen in the \
+             configuration file"
+        ),
+    };
+    let wildcard = text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+    ensure!(
+        !wildcard,
+        "{key} is {text:?}, which names no server: set advertise to the address that servers.txt has for \
+         this server"
+    );
+    text.parse().with_context(|| format!("{key} is {text:?}"))
+}
+
+/// The source of the list of servers.
+enum Source {
+    File(PathBuf, usize),
+    /// There is no file, so the server is alone.
+    Alone,
+    /// The file lacks this server, for this reason.
+    Unlisted(String),
+    /// The server's own data: the servers have changed since its first start.
+    Data(View),
+}
+
+impl std::fmt::Display for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::File(path, 1) => write!(f, "the only one of {}", path.display()),
+            Self::File(path, servers) => write!(f, "one of the {servers} of {}", path.display()),
+            Self::Alone => write!(f, "alone on its ring (there is no {RING_FILE_DEFAULT} here)"),
+            Self::Unlisted(_) => write!(f, "alone on its ring"),
+            Self::Data(view) => {
+                let (epoch, servers) = (view.epoch, view.goal().servers.len());
+                write!(f, "in a cluster of {servers} since epoch {epoch}")
+            }
+        }
+    }
+}
+
+fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerList, Source)> {
+    let path = file.unwrap_or(Path::new(RING_FILE_DEFAULT));
+    let unreadable = || format!("cannot read the ring file {}", path.display());
+    match fs::read(path) {
+        Ok(bytes) => {
+            let text = dkvs_core::text::decode(&bytes).with_context(unreadable)?;
+            let list = servers::parse(text, &path.display().to_string())?;
+            for clash in list.zone_clashes() {
+                tracing::warn!(
+                    "{}: {clash}. If the cluster has data, leave the file as it is, and make them one zone with \
+                     'dkvs-client cluster zone'",
+                    path.display()
+                );
+            }
+            let source = Source::File(path.into(), list.len());
+            Ok((list, source))
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound && file.is_none() => {
+            Ok((alone(name)?, Source::Alone))
+        }
+        Err(error) => Err(error).with_context(unreadable),
+    }
+}
+
+fn alone(name: &ServerName) -> anyhow::Result<ServerList> {
+    Ok(ServerList::new(vec![ServerEntry::new(name.clone(), NODES_ALONE)])?)
+}
+
+fn find(name: &ServerName, ring: &ServerList, source: &Source) -> anyhow::Result<ServerIndex> {
+    ring.position(name).ok_or_else(|| {
+        let file = match source {
+            Source::File(path, _) => path.display().to_string(),
+            Source::Alone | Source::Unlisted(_) | Source::Data(_) => "the ring".into(),
+        };
+        let listed = remembered::listed(ring.iter().map(|entry| entry.name.to_string()));
+        anyhow!(
+            "server {name} is not listed in {file}, which lists {}: start one of those, \
+             add the line \"{} COUNT\" to the file of every server, or name another file with --ring",
+            listed.unwrap_or_default(),
+            name.ring_text(),
+        )
+    })
+}
+
+fn check_values(pairs: &[(Bytes, Bytes)], value_len_max: usize) -> anyhow::Result<()> {
+    for (key, value) in pairs {
+        ensure!(
+            value.len() <= value_len_max,
+            "the value of key {} has {} bytes; value_len_max is {value_len_max} bytes",
+            excerpt(key),
+            value.len(),
+        );
+    }
+    Ok(())
+}
+
+/// Whether the ring surely has a server on another machine than `name`.
+fn has_other_machines(ring: &Ring, name: &ServerName, addresses: &Addresses) -> bool {
+    let servers = ring.servers();
+    servers.indices().any(|server| {
+        let address = addresses.current(server);
+        servers[server].name.host() != name.host()
+            && address.is_ok_and(|address| !address.ip().to_canonical().is_loopback())
+    })
+}
+
+/// Refuses data that was written on another ring. Reads would look for its keys on other servers.
+fn check_ring(data_dir: &Path, name: &ServerName, ring: &ServerList, source: &Source) -> anyhow::Result<()> {
+    if let Source::Unlisted(reason) = source {
+        bail!("{reason}");
+    }
+    let before = remembered::recall(data_dir)?;
+    // If the old ring lacks this server, the directory belongs to another one. Opening it will report that.
+    let before = before.filter(|before| before.position(name).is_some());
+    let Some(difference) = before.and_then(|before| remembered::difference(&before, ring)) else {
+        return Ok(());
+    };
+    let shown = data_dir.display();
+    let mismatch = match source {
+        Source::File(path, _) => {
+            format!("{} differs from the list with which the data in {shown} was written", path.display())
+        }
+        Source::Alone | Source::Unlisted(_) | Source::Data(_) => {
+            format!(
+                "there is no {RING_FILE_DEFAULT} here, but the data in {shown} belongs to a ring of several servers"
+            )
+        }
+    };
+    bail!(
+        "{mismatch}: {difference}. With another list the keys would not be found, so the server did not start. \
+         Restore the old list from {copy}. If you do not need the data, choose an empty directory with --data-dir",
+        copy = data_dir.join(remembered::FILE).display(),
+    )
+}

@@ -1,0 +1,140 @@
+//! A queue in front of stderr, so that a reader that has stalled blocks no server.
+//!
+//! A thread of its own writes the lines. While the queue is full, new lines are dropped and counted. The process
+//! calls [`flush`] before it ends, which waits only for a reader that still reads.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dkvs_metrics::{Metric, Source, Value};
+
+/// No line is added to a queue with this many bytes.
+const QUEUE_LEN_MAX: usize = 1 << 20;
+
+/// A reader that takes no line for this time has stalled.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
+
+/// The longest wait for a slow reader.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
+
+static QUEUE: Mutex<Queue> =
+    Mutex::new(Queue { lines: VecDeque::new(), len: 0, moved_at: None, unreported: 0 });
+static ADDED: Condvar = Condvar::new();
+static DRAINED: Condvar = Condvar::new();
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// Queues each write as one line. It never blocks and never fails.
+pub(crate) struct Queued;
+
+/// The number of dropped lines, for monitoring.
+#[derive(Debug)]
+pub(crate) struct Metrics;
+
+struct Queue {
+    lines: VecDeque<Vec<u8>>,
+    /// Bytes that are not written yet, with the line that is being written.
+    len: usize,
+    /// Since when the oldest of them is due. `None` until the writer has started.
+    moved_at: Option<Instant>,
+    /// Dropped lines that the log does not mention yet.
+    unreported: u64,
+}
+
+/// Starts the thread that writes the lines.
+pub(crate) fn start() -> io::Result<()> {
+    thread::Builder::new().name("log".into()).spawn(write_lines)?;
+    queue().moved_at = Some(Instant::now());
+    Ok(())
+}
+
+/// Waits until all lines are written, unless the reader has stalled.
+pub(crate) fn flush() {
+    let deadline = Instant::now() + FLUSH_TIME_MAX;
+    let mut queue = queue();
+    while let Some(moved_at) = queue.moved_at.filter(|_| queue.len > 0) {
+        let Some(left) = deadline.min(moved_at + STALL_MAX).checked_duration_since(Instant::now()) else {
+            return;
+        };
+        queue = DRAINED.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0;
+    }
+}
+
+/// Writes the last words of the process behind the queued lines, even if the queue is full.
+pub(crate) fn last_line(text: &str) {
+    let (line, mut queue) = (format!("{text}\n").into_bytes(), queue());
+    if queue.moved_at.is_some() {
+        queue.push(line);
+    } else {
+        drop(queue);
+        // If stderr is closed, the exit status must do.
+        let _ = io::stderr().write_all(&line);
+    }
+}
+
+fn write_lines() {
+    loop {
+        let waited = ADDED.wait_while(queue(), |queue| queue.lines.is_empty());
+        let line = waited.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+        if io::stderr().write_all(&line).is_err() {
+            DROPPED.fetch_add(1, Ordering::Relaxed);
+        }
+        // The warning is queued while this line still counts, so that a flush waits for it.
+        let lines = queue().take_unreported();
+        if lines > 0 {
+            tracing::warn!(lines, "log lines were dropped, because stderr was not read in time");
+        }
+        let mut queue = queue();
+        (queue.len, queue.moved_at) = (queue.len - line.len(), Some(Instant::now()));
+        if queue.len == 0 {
+            DRAINED.notify_all();
+        }
+    }
+}
+
+fn queue() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Queue {
+    fn push(&mut self, line: Vec<u8>) {
+        if self.len == 0 {
+            self.moved_at = self.moved_at.map(|_| Instant::now());
+        }
+        self.len += line.len();
+        self.lines.push_back(line);
+        ADDED.notify_one();
+    }
+
+    /// The lines to report as dropped. There are none until the queue has capacity for the report.
+    fn take_unreported(&mut self) -> u64 {
+        if self.len < QUEUE_LEN_MAX / 2 { std::mem::take(&mut self.unreported) } else { 0 }
+    }
+}
+
+impl Write for Queued {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut queue = queue();
+        if queue.len < QUEUE_LEN_MAX {
+            queue.push(line.to_vec());
+        } else {
+            queue.unreported += 1;
+            DROPPED.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Source for Metrics {
+    fn metrics(&self) -> Vec<Metric> {
+        let help = "Log lines that were lost, because stderr was full or closed.";
+        vec![Metric::new("log_lines_dropped", help, Value::count(&DROPPED))]
+    }
+}

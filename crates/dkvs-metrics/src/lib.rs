@@ -1,0 +1,284 @@
+//! Numbers for monitoring. The thread that does the work counts, and other threads read without locks.
+//!
+//! ```text
+//!   a server's thread ──adds──> Histogram, Requests <──read── the thread that answers Prometheus
+//! ```
+//! To count a request takes a few relaxed additions, about 10 ns. The reader may see a request in one number
+//! and not yet in another.
+//!
+//! This module knows no text format. A [`Source`] lists its numbers as [`Metric`]s, and `dkvs-http` writes them
+//! down. Names have no prefix, and counters no `_total`.
+
+mod gauge;
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use dkvs_proto::message::admin::{Operation, RequestsReport};
+use dkvs_proto::message::health::Health;
+
+pub use self::gauge::{Gauge, Held, Level, Share};
+
+/// The buckets of durations: 100 µs to 10 s.
+pub const DURATION_BOUNDS_US: [u64; 16] = [
+    100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000,
+    2_000_000, 5_000_000, 10_000_000,
+];
+
+/// The number that is one second, for histograms of microseconds.
+pub const US: f64 = 1e6;
+
+/// Counts numbers by their size.
+#[derive(Debug)]
+pub struct Histogram {
+    bounds: &'static [u64],
+    counts: Box<[AtomicU64]>,
+    sum: AtomicU64,
+}
+
+impl Histogram {
+    /// A histogram with a bucket up to each bound, and one for larger numbers. The bounds must ascend.
+    #[must_use]
+    pub fn new(bounds: &'static [u64]) -> Self {
+        let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
+        Self { bounds, counts, sum: AtomicU64::new(0) }
+    }
+
+    /// Counts a number.
+    pub fn record(&self, number: u64) {
+        let bucket = self.bounds.partition_point(|bound| *bound < number);
+        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        self.sum.fetch_add(number, Ordering::Relaxed);
+    }
+
+    /// Counts a duration in microseconds.
+    pub fn record_time(&self, time: Duration) {
+        self.record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    /// The number of records in each bucket.
+    #[must_use]
+    pub fn counts(&self) -> Vec<u64> {
+        self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect()
+    }
+
+    /// The sum of all records.
+    #[must_use]
+    pub fn sum(&self) -> u64 {
+        self.sum.load(Ordering::Relaxed)
+    }
+
+    /// The contents as a metric. `one` is the number that counts as 1 there.
+    #[must_use]
+    pub fn value(&self, one: f64) -> Value {
+        let bounds = self.bounds.iter().map(|bound| to_f64(*bound) / one).chain([f64::INFINITY]);
+        Value::Histogram { buckets: bounds.zip(self.counts()).collect(), sum: to_f64(self.sum()) / one }
+    }
+}
+
+/// One number with its name.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Metric {
+    /// The name, with the unit at its end.
+    pub name: &'static str,
+    /// A sentence about it.
+    pub help: &'static str,
+    /// Names and values of the labels. They must not hold keys or texts of clients.
+    pub labels: Vec<(&'static str, String)>,
+    /// The number.
+    pub value: Value,
+}
+
+/// The value of a metric.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value {
+    /// A number that only grows, until a restart.
+    Counter(f64),
+    /// A number that also falls.
+    Gauge(f64),
+    /// Records by their size.
+    Histogram {
+        /// The upper bound of each bucket, and the number of records in this bucket alone.
+        buckets: Vec<(f64, u64)>,
+        /// The sum of all records.
+        sum: f64,
+    },
+}
+
+impl Metric {
+    /// A number without labels.
+    #[must_use]
+    pub fn new(name: &'static str, help: &'static str, value: Value) -> Self {
+        Self { name, help, labels: Vec::new(), value }
+    }
+
+    /// Adds a label.
+    #[must_use]
+    pub fn label(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.labels.push((name, value.into()));
+        self
+    }
+}
+
+impl Value {
+    /// A counter of events.
+    #[must_use]
+    pub fn count(events: &AtomicU64) -> Self {
+        Self::Counter(to_f64(events.load(Ordering::Relaxed)))
+    }
+}
+
+/// Somebody who counts.
+pub trait Source: Debug + Send + Sync {
+    /// All numbers as they are now. The list has the same names and labels at any time.
+    fn metrics(&self) -> Vec<Metric>;
+
+    /// The latest health of a server; `None` for other sources.
+    fn health(&self) -> Option<Health> {
+        None
+    }
+}
+
+/// The outcome of a request, as the client sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It succeeded.
+    Ok,
+    /// It succeeded, and there is no value.
+    NotFound,
+    /// A write that may take effect or not.
+    Unknown,
+    /// Too few servers answered. Nothing was written.
+    Unavailable,
+    /// It was refused. Nothing was written.
+    Refused,
+}
+
+impl Outcome {
+    /// All of them, in their order.
+    pub const ALL: [Self; 5] = [Self::Ok, Self::NotFound, Self::Unknown, Self::Unavailable, Self::Refused];
+
+    /// Its name in a label.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::NotFound => "not_found",
+            Self::Unknown => "unknown",
+            Self::Unavailable => "unavailable",
+            Self::Refused => "refused",
+        }
+    }
+}
+
+/// The requests of clients at one door: a server's own port, or a listener for another protocol.
+#[derive(Debug)]
+pub struct Requests {
+    front_end: &'static str,
+    /// The operations that this door knows.
+    operations: &'static [Operation],
+    /// In the order of [`Operation::ALL`].
+    tallies: [Tally; Operation::ALL.len()],
+}
+
+#[derive(Debug)]
+struct Tally {
+    /// In the order of [`Outcome::ALL`].
+    outcomes: [AtomicU64; Outcome::ALL.len()],
+    times_us: Histogram,
+}
+
+impl Requests {
+    /// No requests yet. `front_end` is the name of the protocol, and `operations` are those that clients can ask for.
+    #[must_use]
+    pub fn new(front_end: &'static str, operations: &'static [Operation]) -> Self {
+        let tally = |_| Tally { outcomes: Default::default(), times_us: Histogram::new(&DURATION_BOUNDS_US) };
+        Self { front_end, operations, tallies: Operation::ALL.map(tally) }
+    }
+
+    /// Counts a request that was answered after this time.
+    pub fn answered(&self, operation: Operation, outcome: Outcome, time: Duration) {
+        let tally = &self.tallies[operation as usize];
+        tally.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        tally.times_us.record_time(time);
+    }
+
+    /// The same numbers for a message. It leaves out operations that nobody has asked for.
+    #[must_use]
+    pub fn report(&self) -> Vec<RequestsReport> {
+        let report = |(operation, tally): (Operation, &Tally)| {
+            let [ok, not_found, unknown, unavailable, refused] =
+                tally.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed));
+            let (total_us, times) = (tally.times_us.sum(), tally.times_us.counts());
+            RequestsReport { operation, ok, not_found, unknown, unavailable, refused, total_us, times }
+        };
+        let reports = Operation::ALL.into_iter().zip(&self.tallies).map(report);
+        reports.filter(|report| report.times.iter().any(|count| *count > 0)).collect()
+    }
+}
+
+impl Source for Requests {
+    fn metrics(&self) -> Vec<Metric> {
+        let mut metrics = Vec::new();
+        for operation in self.operations {
+            let tally = &self.tallies[*operation as usize];
+            let labelled = |name, help, value| {
+                Metric::new(name, help, value)
+                    .label("door", self.front_end)
+                    .label("operation", operation.name())
+            };
+            metrics.extend(Outcome::ALL.into_iter().zip(&tally.outcomes).map(|(outcome, count)| {
+                labelled("requests", "Requests that clients were answered.", Value::count(count))
+                    .label("outcome", outcome.name())
+            }));
+            metrics.push(labelled(
+                "request_duration_seconds",
+                "Time from the arrival of a request to its answer.",
+                tally.times_us.value(US),
+            ));
+        }
+        metrics
+    }
+}
+
+/// Prometheus knows only floating-point numbers. They are exact up to 2^53.
+#[must_use]
+#[expect(clippy::cast_precision_loss, reason = "as Prometheus itself does")]
+pub fn to_f64(number: u64) -> f64 {
+    number as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_is_counted_up_to_its_bound() {
+        let histogram = Histogram::new(&[10, 20]);
+        [0, 10, 11, 20, 21, 1_000].into_iter().for_each(|number| histogram.record(number));
+        assert_eq!(histogram.counts(), [2, 2, 2]);
+        let buckets = vec![(1.0, 2), (2.0, 2), (f64::INFINITY, 2)];
+        assert_eq!(histogram.value(10.0), Value::Histogram { buckets, sum: 106.2 });
+    }
+
+    #[test]
+    fn every_label_is_there_before_the_first_request() {
+        let requests = Requests::new("http", &[Operation::Get, Operation::Put]);
+        let names = |metrics: Vec<Metric>| -> Vec<_> {
+            metrics.into_iter().map(|metric| (metric.name, metric.labels)).collect()
+        };
+        let before = names(requests.metrics());
+        assert_eq!(before.len(), 2 * (Outcome::ALL.len() + 1));
+        assert_eq!(requests.report(), []);
+
+        requests.answered(Operation::Put, Outcome::Unknown, Duration::from_millis(3));
+        assert_eq!(names(requests.metrics()), before);
+        let [report] = &requests.report()[..] else { panic!("one operation") };
+        assert_eq!(
+            (report.operation, report.unknown, report.ok, report.total_us),
+            (Operation::Put, 1, 0, 3_000)
+        );
+        assert_eq!(report.times.iter().position(|count| *count == 1), Some(5), "up to 5 ms");
+    }
+}

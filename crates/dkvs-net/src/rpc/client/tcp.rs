@@ -1,0 +1,255 @@
+//! Calls by stream: connections are kept for the next request, and a request is sent again when its
+//! connection breaks.
+//!
+//! A request keeps its session and id on every connection, so a server knows a retry over a new connection as
+//! one. It expires, as by datagram: TCP delivers a put that its caller gave up minutes ago, once an outage is
+//! over.
+//!
+//! A connection does not tell a slow server from a frozen one, whose kernel still accepts connections and bytes. So a
+//! call with failover probes the server by datagram.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_proto::frame::{Frame, Kind};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Answered, CallError, CallOptions, Copies, InFlight, Question, read_answer};
+use crate::event_loop::Shared;
+use crate::seal::channels::Way;
+use crate::seal::stream::{self, SealedStream};
+use crate::socket::Socket;
+use crate::tcp::framing::{Head, malformed, read_answer_body, read_head, write_frame};
+use crate::tcp::pool::{CAPACITY_UNIT_LEN, Purpose, answer_capacity_units};
+use crate::udp::datagrams::Datagrams;
+use dkvs_metrics::{Gauge, Held};
+
+/// Pause before asking again about a request that is being executed.
+pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
+
+/// A server counts as busy if a request has waited this long for a connection.
+const BUSY_WAIT: Duration = Duration::from_millis(50);
+
+/// Probes within the silence that ends a call. So a few lost ones do not end it.
+const PROBES_PER_SILENCE: u32 = 8;
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// The outcome of a call by stream.
+pub(crate) enum OnStream {
+    Answered(Answered),
+    /// The request had expired by the server's clock, or the server was restarted.
+    Expired,
+}
+
+/// The outcome of one request on one connection.
+enum Exchanged {
+    Answered(Kind, Bytes),
+    Expired,
+    Overloaded,
+}
+
+impl<S: Socket> InFlight<S> {
+    /// Asks by stream, in a task of the port's runtime.
+    pub(super) async fn ask_by_stream(
+        &self,
+        question: Question,
+        copies: &mut Copies,
+    ) -> Result<OnStream, CallError> {
+        let id = self.id.expect("the server has asked for a stream for this call");
+        let (shared, to, mut left) = (self.shared.clone(), self.to, copies.clone());
+        let runtime = shared.runtime.clone();
+        let asking = runtime.spawn(async move {
+            let Question { kind, body, options, is_idempotent, failover_after, .. } = question;
+            let frame = Frame { kind, id, expires: 0, body: &body };
+            let was_sent = AtomicBool::new(left.any());
+            let asking = shared.ask_by_stream(to, frame, &options, &mut left, &was_sent);
+            let silent = async {
+                let silence = shared.until_silent(to, id, failover_after?).await;
+                if was_sent.load(Ordering::Relaxed) {
+                    is_idempotent.then_some(CallError::Silent(silence))
+                } else {
+                    Some(CallError::Absent(silence))
+                }
+            };
+            let asked = tokio::select! {
+                biased;
+                () = shared.closed.cancelled() => Err(CallError::Closed),
+                asked = timeout_at(options.deadline, asking) => asked.unwrap_or(Err(CallError::TimedOut)),
+                Some(error) = silent => Err(error),
+            };
+            (asked, left)
+        });
+        // The task ends early only with its runtime.
+        let Ok((asked, left)) = AbortOnDropHandle::new(asking).await else { return Err(CallError::Closed) };
+        *copies = left;
+        asked
+    }
+}
+
+impl<S: Socket> Shared<S> {
+    /// Probes a server until it has been silent for `silence_max`. Returns the length of the silence.
+    async fn until_silent(&self, to: SocketAddr, id: u64, silence_max: Duration) -> Duration {
+        let interval = (silence_max / PROBES_PER_SILENCE).max(PROBE_INTERVAL_MIN);
+        loop {
+            sleep(interval).await;
+            let silence = self.with(|Datagrams { peers, channels, outbox, .. }| {
+                peers.probe(to, id, interval, channels, outbox)
+            });
+            if silence >= silence_max {
+                return silence;
+            }
+        }
+    }
+
+    /// Sends the request again on a new connection when one breaks: its id makes that safe. Sets `was_sent` before the
+    /// end of the request leaves.
+    async fn ask_by_stream(
+        self: &Arc<Self>,
+        to: SocketAddr,
+        frame: Frame<'_>,
+        options: &CallOptions,
+        copies: &mut Copies,
+        was_sent: &AtomicBool,
+    ) -> Result<OnStream, CallError> {
+        let of_client = if copies.was_executed { Purpose::LongAnswer } else { Purpose::LongRequest };
+        let purpose = if frame.kind == Kind::ClientRequest { of_client } else { Purpose::Other };
+        let (start, permits) = (Instant::now(), self.stream_permits.of(to, purpose, &self.config));
+        let total = &self.stream_permits.total;
+        let both = async { (permits.acquire().await, total.acquire().await) };
+        let permit = timeout_at(halfway(options.deadline), both).await;
+        copies.is_busy |= start.elapsed() >= BUSY_WAIT;
+        let _permit = permit.map_err(|_| copies.refused())?;
+        let mut has_new_one_broken = false;
+        loop {
+            // The server has just answered by datagram.
+            let way = self.with(|Datagrams { channels, .. }| channels.way(to, Instant::now()));
+            let Some(way) = way else { return Ok(OnStream::Expired) };
+            let kept = self.idle_streams.take(to);
+            let is_new = kept.is_none();
+            let stream = match kept {
+                Some(stream) => Ok(stream),
+                None => {
+                    // Idle connections may only use the descriptors of permits that nobody holds.
+                    self.idle_streams.trim(total.available_permits());
+                    let connected = self.connect(to, options.deadline).await;
+                    let connected = connected.map_err(|error| copies.not_connected(to, error))?;
+                    let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream());
+                    stream::connect(connected, hello).await
+                }
+            };
+            let exchanged = match stream {
+                Ok(stream) if stream.session != way.session && is_new => {
+                    // Another process answers there by now. It has to be asked by datagram first.
+                    self.with(|Datagrams { outbox, .. }| outbox.greet(to));
+                    return Ok(OnStream::Expired);
+                }
+                Ok(stream) if stream.session != way.session => continue,
+                Ok(mut stream) => {
+                    let exchanged = self.exchange(to, &mut stream, way, &frame, copies, was_sent).await;
+                    exchanged.map(|exchanged| (stream, exchanged))
+                }
+                Err(error) => Err(error),
+            };
+            match exchanged {
+                Ok((stream, exchanged)) => {
+                    self.idle_streams.keep(to, stream);
+                    return match exchanged {
+                        Exchanged::Answered(kind, body) => {
+                            Ok(OnStream::Answered(copies.answered(read_answer(kind, &body)?)))
+                        }
+                        Exchanged::Expired => Ok(OnStream::Expired),
+                        Exchanged::Overloaded => Err(copies.refused()),
+                    };
+                }
+                // The server may have passed it on before it was restarted.
+                Err(_) if options.passed_on && copies.unanswered_on_stream => {
+                    return Err(CallError::Restarted);
+                }
+                Err(error) if is_new && has_new_one_broken => {
+                    // It never took the request to its end: others needed its memory.
+                    let is_refused = !copies.any();
+                    return Err(if is_refused {
+                        copies.refused()
+                    } else {
+                        CallError::Broken(Arc::new(error))
+                    });
+                }
+                Err(_) => has_new_one_broken |= is_new,
+            }
+        }
+    }
+
+    async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {
+        // The server has just answered by datagram. If TCP takes long, a firewall drops it, and another
+        // server can still be asked.
+        let connected = timeout_at(halfway(deadline), self.socket.connect(to)).await;
+        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// One request and its answer. The error is the connection's.
+    async fn exchange(
+        &self,
+        to: SocketAddr,
+        stream: &mut SealedStream<S::Stream>,
+        way: Way,
+        frame: &Frame<'_>,
+        copies: &mut Copies,
+        was_sent: &AtomicBool,
+    ) -> io::Result<Exchanged> {
+        loop {
+            let (expires, oldest) = self.with(|Datagrams { peers, .. }| {
+                (peers.expires(to, frame.id, way.clock, Instant::now()), peers.oldest(to))
+            });
+            // An error here means that the end of the request was not sent, and no server executes a part.
+            write_frame(stream, &Frame { expires, ..*frame }, oldest).await?;
+            let before = std::mem::replace(&mut copies.unanswered_on_stream, true);
+            was_sent.store(true, Ordering::Relaxed);
+            stream.flush().await?;
+            let Head { frame: header, .. } = read_head(stream).await?;
+            // Held until the answer is read: all answers that are being read have a limit, too.
+            let _capacity = self.capacity_for_answer(header.body_len).await;
+            let body = read_answer_body(stream, header.body_len).await?;
+            if header.id != frame.id {
+                return Err(malformed("an answer to another request"));
+            }
+            copies.unanswered_on_stream = before;
+            match header.kind {
+                Kind::Working => sleep(WORKING_PAUSE).await,
+                Kind::Overloaded => return Ok(Exchanged::Overloaded),
+                Kind::Expired => return Ok(Exchanged::Expired),
+                Kind::ClientAnswer
+                | Kind::ReplicaAnswer
+                | Kind::AdminAnswer
+                | Kind::ClientRequest
+                | Kind::ReplicaRequest
+                | Kind::AdminRequest
+                | Kind::Busy
+                | Kind::UseStream => return Ok(Exchanged::Answered(header.kind, body)),
+            }
+        }
+    }
+
+    /// Waits for a share of the room for answers.
+    async fn capacity_for_answer(&self, body_len: usize) -> Option<(SemaphorePermit<'_>, Held<&Gauge>)> {
+        let (capacity, gauge): (&Semaphore, _) = (&self.answer_capacity, &self.answer_bytes);
+        let share = body_len.div_ceil(CAPACITY_UNIT_LEN).min(answer_capacity_units(&self.config));
+        if share > capacity.available_permits() {
+            gauge.was_full();
+        }
+        let permit = capacity.acquire_many(u32::try_from(share).unwrap_or(u32::MAX)).await.ok()?;
+        Some((permit, Gauge::hold(gauge, share * CAPACITY_UNIT_LEN)))
+    }
+}
+
+/// The time at which half of the rest is over.
+fn halfway(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(now) / 2
+}

@@ -1,0 +1,156 @@
+//! One port: the handle to its calls and its turns.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::EndpointConfig;
+use crate::counters::Counters;
+use crate::event_loop::Shared;
+use crate::lock;
+use crate::rpc::client::in_flight::Peers;
+use crate::rpc::lease::ExpiryClock;
+use crate::seal::channels::Channels;
+use crate::socket::Socket;
+use crate::tcp::pool::{IdleStreams, StreamPermits, answer_capacity_len, answer_capacity_units};
+use crate::udp::datagrams::Datagrams;
+use crate::udp::outbox::Outbox;
+use dkvs_auth::Keys;
+use dkvs_metrics::{Gauge, Level};
+
+/// One port. Clones share it; it closes when the last is dropped, or by [`Endpoint::abort`].
+pub struct Endpoint<S: Socket> {
+    pub(crate) shared: Arc<Shared<S>>,
+    _open: Arc<Open<S>>,
+}
+
+impl<S: Socket> Clone for Endpoint<S> {
+    fn clone(&self) -> Self {
+        Self { shared: self.shared.clone(), _open: self._open.clone() }
+    }
+}
+
+impl<S: Socket> std::fmt::Debug for Endpoint<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Endpoint({})", self.local_addr())
+    }
+}
+
+/// Closes the port when the last endpoint is dropped.
+struct Open<S: Socket>(Arc<Shared<S>>);
+
+impl<S: Socket> Drop for Open<S> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl<S: Socket> Endpoint<S> {
+    /// An endpoint that only calls. A task of the current runtime takes its turns: if the runtime ends, all
+    /// calls end as [closed](crate::CallError::Closed). `seed` is where its session and its jitter come from:
+    /// it must not be guessable by strangers.
+    ///
+    /// Must be called within a Tokio runtime.
+    pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {
+        let endpoint = Self::new(socket, config, seed, None);
+        let shared = endpoint.shared.clone();
+        tokio::spawn(async move {
+            // A port that only calls is asked for nothing.
+            shared.run_event_loop(|_, _| Counters::count(&shared.counters.junk), |_, _| false).await;
+        });
+        endpoint
+    }
+
+    /// An endpoint whose turns are taken by a server ([`crate::rpc::server`]), by whose clock requests expire.
+    pub(crate) fn new(socket: S, config: EndpointConfig, seed: u64, clock: Option<ExpiryClock>) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let session = random.next_u64();
+        let channels = |random| Channels::new(config.keys.clone(), session, clock, random, Instant::now());
+        let channels = if config.is_simulated {
+            channels(StdRng::seed_from_u64(random.next_u64())).simulated()
+        } else {
+            // A seed of 64 bits is too short for keys.
+            channels(rand::make_rng())
+        };
+        let datagrams = Datagrams {
+            channels,
+            peers: Peers::new(random.next_u64() >> 2, &config, random.next_u64()),
+            outbox: Outbox::new(config.datagram_len_max),
+            idle: None,
+        };
+        let shared = Arc::new(Shared {
+            datagrams: Mutex::new(datagrams),
+            counters: Arc::default(),
+            stream_permits: StreamPermits::new(&config),
+            idle_streams: IdleStreams::default(),
+            answer_capacity: Semaphore::new(answer_capacity_units(&config)),
+            answer_bytes: Gauge::new(answer_capacity_len(&config)),
+            closed: CancellationToken::new(),
+            runtime: Handle::current(),
+            socket,
+            config,
+        });
+        Self { _open: Arc::new(Open(shared.clone())), shared }
+    }
+
+    /// The address of the port.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.shared.socket.local_addr()
+    }
+
+    /// The keys of the port.
+    #[must_use]
+    pub fn keys(&self) -> &Keys {
+        &self.shared.config.keys
+    }
+
+    /// Events counted since the endpoint started.
+    #[must_use]
+    pub fn counters(&self) -> &Arc<Counters> {
+        &self.shared.counters
+    }
+
+    /// The servers that calls wait for, and that have said nothing for this long. These calls will show whether the
+    /// server is there, so a caller with a choice asks another one meanwhile.
+    #[must_use]
+    pub fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
+        lock(&self.shared.datagrams).peers.overdue(silence)
+    }
+
+    /// Opens a TCP connection to `to`, and closes it. A kept connection would not show a new firewall.
+    ///
+    /// # Errors
+    /// As [`Socket::connect`].
+    pub async fn probe_tcp(&self, to: SocketAddr) -> std::io::Result<()> {
+        self.shared.socket.connect(to).await.map(drop)
+    }
+
+    /// How full everything here is that has a limit, and was at most.
+    #[must_use]
+    pub fn levels(&self) -> Vec<Level> {
+        let Shared { idle_streams, answer_bytes, datagrams, .. } = &*self.shared;
+        let Datagrams { channels, peers, outbox, .. } = &*lock(datagrams);
+        vec![
+            channels.channels_gauge.level("channels"),
+            channels.half_open_gauge.level("half_open_channels"),
+            outbox.gauge.level("outbox_bytes"),
+            peers.calls_gauge.level("calls"),
+            peers.peers_gauge.level("peers"),
+            idle_streams.gauge.level("idle_streams"),
+            answer_bytes.level("answer_bytes"),
+        ]
+    }
+
+    /// Stops at once: nothing more is sent or received, and calls end.
+    pub fn abort(&self) {
+        self.shared.abort();
+    }
+}

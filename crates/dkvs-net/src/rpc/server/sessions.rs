@@ -1,0 +1,365 @@
+//! At most once: the puts that were executed, and their answers.
+//!
+//! A caller names each request by its session and an id, and repeats both in every retransmission. A request
+//! that is being executed is not started again. The answer to a put is kept until the caller says that it no
+//! longer waits for it (`oldest` in its datagrams), or until no datagram of that time can be accepted any more
+//! (the life of a channel). Lee et al. 2015, *Implementing Linearizability at Large Scale and
+//! Low Latency*, without its durable part: a restart forgets, and refuses requests sent before it instead.
+//!
+//! Only puts need a place in the table of sessions; everything else may be executed twice. The table is
+//! limited, and a session number costs a stranger nothing. So when it is full, the machine that has the most
+//! sessions loses those that have been silent longest. A repetition of one of their puts would be executed
+//! again.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use dkvs_proto::frame::Kind;
+use tokio::time::Instant;
+
+use crate::rpc::lease::Lease;
+use crate::seal::channels::CHANNEL_LIFE;
+use dkvs_metrics::Gauge;
+
+/// Answers remembered for one session. A caller with more calls in flight to one server is told to slow down.
+const ANSWERS_PER_SESSION_MAX: usize = 32_768;
+
+/// Answers remembered for all sessions.
+const ANSWERS_MAX: usize = 8 * ANSWERS_PER_SESSION_MAX;
+
+/// A full table gives back this part of the largest holder's sessions at once, as looking through it takes
+/// time.
+const SHARE_FORGOTTEN: usize = 8;
+
+/// The decision on a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// Execute it, then call [`Sessions::ended`].
+    Execute,
+    /// It is too late to begin it.
+    Expired,
+    /// It is being executed.
+    Working,
+    /// It was executed; this was the answer.
+    Answered(Kind, Bytes),
+    /// The caller has had the answer: a late duplicate.
+    Over,
+    /// There is no room to remember it.
+    Full,
+}
+
+/// One caller's puts.
+#[derive(Debug)]
+struct Session {
+    machine: IpAddr,
+    oldest: u64,
+    underway: usize,
+    answers: BTreeMap<u64, (Kind, Bytes)>,
+    last_seen: Instant,
+}
+
+/// A request that is being executed.
+#[derive(Debug)]
+struct Underway {
+    lease: Lease,
+    is_put: bool,
+}
+
+/// All callers of one server.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    /// By session and id. The places for requests limit their number.
+    underway: BTreeMap<(u64, u64), Underway>,
+    sessions: BTreeMap<u64, Session>,
+    sessions_max: usize,
+    /// Answers kept, and puts under way, of all sessions.
+    answers: usize,
+    swept: Instant,
+    pub(crate) sessions_gauge: Gauge,
+    pub(crate) answers_gauge: Gauge,
+    /// The answers of one session, at most.
+    pub(crate) answers_of_one_gauge: Gauge,
+}
+
+impl Session {
+    fn len(&self) -> usize {
+        self.answers.len() + self.underway
+    }
+}
+
+impl Sessions {
+    pub(crate) fn new(sessions_max: usize) -> Self {
+        Self {
+            underway: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            sessions_max,
+            answers: 0,
+            swept: Instant::now(),
+            sessions_gauge: Gauge::new(sessions_max),
+            answers_gauge: Gauge::new(ANSWERS_MAX),
+            answers_of_one_gauge: Gauge::new(ANSWERS_PER_SESSION_MAX),
+        }
+    }
+
+    /// A datagram of `session` came: it waits for no answer below `oldest`.
+    pub(crate) fn seen(&mut self, session: u64, oldest: u64, now: Instant) {
+        if let Some(session) = self.sessions.get_mut(&session) {
+            session.last_seen = now;
+            if oldest > session.oldest {
+                session.oldest = oldest;
+                while let Some(first) = session.answers.first_entry().filter(|first| *first.key() < oldest) {
+                    first.remove();
+                    self.answers -= 1;
+                }
+                self.answers_gauge.set(self.answers);
+            }
+        }
+    }
+
+    /// A request came from a machine, and expires at `expires` by this server's clock: `lease`. The
+    /// repetition of a request that is being executed extends the validity of that request.
+    pub(crate) fn admit(
+        &mut self,
+        (machine, session, id): (IpAddr, u64, u64),
+        expires: u64,
+        lease: &Lease,
+        is_put: bool,
+        now: Instant,
+    ) -> Admission {
+        self.sweep(now);
+        if let Some(begun) = self.underway.get(&(session, id)) {
+            begun.lease.extend(expires, now);
+            return Admission::Working;
+        }
+        if let Some(known) = self.sessions.get(&session) {
+            if let Some((kind, body)) = known.answers.get(&id) {
+                return Admission::Answered(*kind, body.clone());
+            }
+            if id < known.oldest {
+                return Admission::Over;
+            }
+        }
+        if !lease.holds_at(now) {
+            return Admission::Expired;
+        }
+        if is_put && !self.reserve(machine, session, now) {
+            return Admission::Full;
+        }
+        self.underway.insert((session, id), Underway { lease: lease.clone(), is_put });
+        Admission::Execute
+    }
+
+    /// Makes sure that a put's answer can be kept.
+    fn reserve(&mut self, machine: IpAddr, name: u64, now: Instant) -> bool {
+        if self.answers >= ANSWERS_MAX {
+            self.answers_gauge.was_full();
+            self.forget_some();
+        }
+        if self.sessions.len() >= self.sessions_max && !self.sessions.contains_key(&name) {
+            self.sessions_gauge.was_full();
+            self.forget_some();
+        }
+        let is_known = self.sessions.contains_key(&name);
+        if self.answers >= ANSWERS_MAX || !is_known && self.sessions.len() >= self.sessions_max {
+            return false;
+        }
+        let session = self.sessions.entry(name).or_insert_with(|| Session {
+            machine,
+            oldest: 0,
+            underway: 0,
+            answers: BTreeMap::new(),
+            last_seen: now,
+        });
+        if session.len() >= ANSWERS_PER_SESSION_MAX {
+            self.answers_of_one_gauge.was_full();
+            return false;
+        }
+        session.underway += 1;
+        self.answers += 1;
+        self.answers_gauge.set(self.answers);
+        self.answers_of_one_gauge.set(session.len());
+        self.sessions_gauge.set(self.sessions.len());
+        true
+    }
+
+    /// Has the machine with the most sessions lose those that have been silent longest.
+    fn forget_some(&mut self) {
+        let mut silent_by_machine: BTreeMap<IpAddr, Vec<(Instant, u64)>> = BTreeMap::new();
+        for (&name, session) in self.sessions.iter().filter(|(_, session)| session.underway == 0) {
+            silent_by_machine.entry(session.machine).or_default().push((session.last_seen, name));
+        }
+        let Some(mut silent) = silent_by_machine.into_values().max_by_key(Vec::len) else { return };
+        silent.sort_unstable();
+        silent.truncate(silent.len().div_ceil(SHARE_FORGOTTEN));
+        for (_, name) in silent {
+            self.answers -= self.sessions.remove(&name).map_or(0, |session| session.len());
+        }
+    }
+
+    /// A request is not being executed any more. A repetition of a put gets the `answer`, if there is one;
+    /// without, it is executed.
+    pub(crate) fn ended(&mut self, name: u64, id: u64, answer: Option<(Kind, Bytes)>) {
+        let was_put = self.underway.remove(&(name, id)).is_some_and(|underway| underway.is_put);
+        let Some(session) = self.sessions.get_mut(&name).filter(|_| was_put) else { return };
+        let before = session.len();
+        session.underway -= 1;
+        if let Some(answer) = answer.filter(|_| id >= session.oldest) {
+            session.answers.insert(id, answer);
+        }
+        self.answers = self.answers - before + session.len();
+        if session.len() == 0 && session.oldest == 0 {
+            self.sessions.remove(&name);
+        }
+        self.answers_gauge.set(self.answers);
+        self.sessions_gauge.set(self.sessions.len());
+    }
+
+    /// Drops sessions from which nothing acceptable can come any more, now and then.
+    fn sweep(&mut self, now: Instant) {
+        if now - self.swept < CHANNEL_LIFE / 8 {
+            return;
+        }
+        self.swept = now;
+        self.sessions.retain(|_, session| now - session.last_seen < CHANNEL_LIFE || session.underway > 0);
+        self.answers = self.sessions.values().map(Session::len).sum();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::rpc::lease::ExpiryClock;
+
+    fn machine(last: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, last])
+    }
+
+    fn admit(sessions: &mut Sessions, session: u64, id: u64) -> Admission {
+        admit_from(sessions, 1, session, id)
+    }
+
+    fn admit_from(sessions: &mut Sessions, from: u8, session: u64, id: u64) -> Admission {
+        sessions.admit((machine(from), session, id), 0, &Lease::unlimited(), true, Instant::now())
+    }
+
+    fn answer() -> (Kind, Bytes) {
+        (Kind::ClientAnswer, Bytes::from_static(b"done"))
+    }
+
+    fn answered() -> Admission {
+        Admission::Answered(answer().0, answer().1)
+    }
+
+    fn execute(sessions: &mut Sessions, from: u8, session: u64) {
+        assert_eq!(admit_from(sessions, from, session, 0), Admission::Execute);
+        sessions.ended(session, 0, Some(answer()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_put_is_executed_once_and_its_answer_repeated() {
+        let mut sessions = Sessions::new(4);
+        assert_eq!(admit(&mut sessions, 1, 7), Admission::Execute);
+        assert_eq!(admit(&mut sessions, 1, 7), Admission::Working);
+        sessions.ended(1, 7, Some(answer()));
+        assert_eq!(admit(&mut sessions, 1, 7), answered());
+        assert_eq!(
+            admit(&mut sessions, 2, 7),
+            Admission::Execute,
+            "another session's request 7 is another request"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_the_caller_has_had_is_dropped_and_its_request_not_executed_again() {
+        let mut sessions = Sessions::new(4);
+        admit(&mut sessions, 1, 7);
+        sessions.ended(1, 7, Some(answer()));
+        sessions.seen(1, 8, Instant::now());
+        assert_eq!(admit(&mut sessions, 1, 7), Admission::Over);
+        assert_eq!(admit(&mut sessions, 1, 8), Admission::Execute);
+        sessions.seen(1, 3, Instant::now());
+        assert_eq!(admit(&mut sessions, 1, 7), Admission::Over, "an older datagram does not move it back");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_being_executed_survives_the_callers_loss_of_interest() {
+        let mut sessions = Sessions::new(4);
+        admit(&mut sessions, 1, 7);
+        sessions.seen(1, 9, Instant::now());
+        assert_eq!(admit(&mut sessions, 1, 7), Admission::Working);
+        sessions.ended(1, 7, Some(answer()));
+        assert_eq!(admit(&mut sessions, 1, 7), Admission::Over);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_are_kept_for_as_long_as_a_channel_lives() {
+        let mut sessions = Sessions::new(4);
+        execute(&mut sessions, 1, 1);
+        execute(&mut sessions, 1, 2);
+        tokio::time::advance(CHANNEL_LIFE / 2).await;
+        sessions.seen(1, 0, Instant::now());
+        tokio::time::advance(CHANNEL_LIFE / 2).await;
+        assert_eq!(admit(&mut sessions, 2, 0), Admission::Execute, "session 2 is gone");
+        assert_eq!(admit(&mut sessions, 1, 0), answered(), "session 1 is not");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn in_a_full_table_the_machine_with_most_sessions_loses_the_one_silent_longest() {
+        let mut sessions = Sessions::new(4);
+        execute(&mut sessions, 1, 1);
+        for stranger in 10..13 {
+            execute(&mut sessions, 2, stranger);
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+        execute(&mut sessions, 3, 3);
+        assert_eq!(admit_from(&mut sessions, 1, 1, 0), answered());
+        assert_eq!(admit_from(&mut sessions, 2, 12, 0), answered());
+        assert!(!sessions.sessions.contains_key(&10));
+        assert_eq!(sessions.sessions.len(), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_are_no_puts_need_no_place_in_the_table() {
+        let mut sessions = Sessions::new(1);
+        assert_eq!(admit(&mut sessions, 1, 0), Admission::Execute);
+        assert_eq!(admit(&mut sessions, 2, 0), Admission::Full, "the one session has a put under way");
+        let get = (machine(1), 3, 0);
+        let mut admit_get = || sessions.admit(get, 0, &Lease::unlimited(), false, Instant::now());
+        assert_eq!([admit_get(), admit_get()], [Admission::Execute, Admission::Working]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_that_left_nothing_to_remember_take_no_capacity() {
+        let mut sessions = Sessions::new(2);
+        for session in 0..100 {
+            assert_eq!(admit(&mut sessions, session, 0), Admission::Execute);
+            sessions.ended(session, 0, None);
+        }
+        assert!(sessions.sessions.is_empty() && sessions.answers == 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_request_is_not_begun_and_a_repetition_extends_one_that_was() {
+        let mut sessions = Sessions::new(4);
+        let clock = ExpiryClock::new(1 << 40);
+        let (begun, millisecond) = (Instant::now(), Duration::from_millis(1));
+        let soon = clock.reading(begun + millisecond);
+        let lease = clock.extensible_lease(soon, begun);
+        let mut admit = |id, expires, now| {
+            let lease = if now == begun { lease.clone() } else { clock.lease(expires, now) };
+            sessions.admit((machine(1), 1, id), expires, &lease, true, now)
+        };
+        assert_eq!(admit(7, soon, begun), Admission::Execute);
+        let late = begun + 2 * millisecond;
+        assert!(!lease.holds_at(late));
+        assert_eq!(admit(8, soon, late), Admission::Expired);
+        assert_eq!(admit(7, clock.reading(late + millisecond), late), Admission::Working);
+        assert!(lease.holds_at(late));
+        sessions.ended(1, 7, Some(answer()));
+        let again = sessions.admit((machine(1), 1, 7), soon, &clock.lease(soon, late), true, late);
+        assert_eq!(again, answered(), "an answer does not expire");
+    }
+}

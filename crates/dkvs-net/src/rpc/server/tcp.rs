@@ -1,0 +1,203 @@
+//! Requests by stream.
+//!
+//! A server takes memory for the bytes of a request as they arrive, not for the length that a stranger
+//! announces. If its callers together send more than it has room for, it drops the rest of a request and
+//! answers *overloaded*.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_proto::frame::{Frame, FrameHeader, Kind};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::{Answering, Caller, Service, Serving};
+use crate::counters::Counters;
+use crate::event_loop::others_first;
+use crate::rpc::client::tcp::WORKING_PAUSE;
+use crate::seal::channels::{Greeted, Sender};
+use crate::seal::stream::{SealedStream, read_hello};
+use crate::socket::Socket;
+use crate::tcp::connections::{Awaited, StreamPlace};
+use crate::tcp::framing::{Head, STEP_LEN, malformed, read_head, write_frame};
+use crate::udp::datagrams::Datagrams;
+use dkvs_metrics::Share;
+
+/// Answers up to this length are always sent. Those to puts are much shorter: a put that was executed is
+/// never called refused.
+const SHORT_ANSWER_LEN: usize = 1 << 20;
+
+/// Serves connections until the port is closed.
+pub(super) async fn accept<S: Socket, V: Service>(serving: Rc<Serving<S>>, service: Rc<V>) {
+    let closed = serving.shared.closed.clone();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = closed.cancelled() => return,
+            accepted = serving.shared.socket.accept() => accepted,
+        };
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a TCP connection; trying again");
+                // The process has run out of descriptors, usually: give others time to close theirs.
+                sleep(WORKING_PAUSE).await;
+                continue;
+            }
+        };
+        let Some(place) = serving.streams.take() else {
+            Counters::count(&serving.shared.counters.overloaded);
+            continue;
+        };
+        let (serving, service, closed) = (serving.clone(), service.clone(), closed.clone());
+        tokio::task::spawn_local(async move {
+            let served = tokio::select! {
+                biased;
+                () = closed.cancelled() => Ok(()),
+                served = serving.serve_stream(stream, place, from, &service) => served,
+            };
+            if let Err(error) = served {
+                tracing::debug!(%from, %error, "a TCP connection failed");
+            }
+        });
+        // A connection that has given way keeps its descriptor until its task has run.
+        others_first().await;
+    }
+}
+
+/// A request whose answer is not yet written. A server that stops waits for it.
+struct Unanswered<'a, S: Socket>(&'a Serving<S>);
+
+impl<'a, S: Socket> Unanswered<'a, S> {
+    fn begin(serving: &'a Serving<S>) -> Self {
+        serving.begun();
+        serving.on_streams.set(serving.on_streams.get() + 1);
+        Self(serving)
+    }
+}
+
+impl<S: Socket> Drop for Unanswered<'_, S> {
+    fn drop(&mut self) {
+        self.0.on_streams.set(self.0.on_streams.get() - 1);
+        self.0.served();
+    }
+}
+
+impl<S: Socket> Serving<S> {
+    async fn serve_stream<V: Service>(
+        self: &Rc<Self>,
+        mut stream: S::Stream,
+        place: StreamPlace,
+        from: SocketAddr,
+        service: &Rc<V>,
+    ) -> io::Result<()> {
+        let hello = place.wait(Awaited::Request, read_hello(&mut stream)).await?;
+        let greet = |datagrams: &mut Datagrams| datagrams.channels.greeted_by_stream(Instant::now(), &hello);
+        let greeted = self.shared.with(greet).map_err(|junk| malformed(&junk.to_string()));
+        let Greeted { answer, sender, credential, keys } = greeted?;
+        place.wait(Awaited::Rest, stream.write_all(&answer)).await?;
+        let stream = SealedStream::new(stream, keys, sender.session);
+        tokio::select! {
+            biased;
+            () = self.shared.config.keys.until_refused(&credential) => {
+                Err(malformed("its credential is no longer accepted"))
+            }
+            served = self.serve_requests(stream, &place, sender, from, service) => served,
+        }
+    }
+
+    async fn serve_requests<V: Service>(
+        self: &Rc<Self>,
+        mut stream: SealedStream<S::Stream>,
+        place: &StreamPlace,
+        sender: Sender,
+        from: SocketAddr,
+        service: &Rc<V>,
+    ) -> io::Result<()> {
+        loop {
+            let head = place.wait(Awaited::Request, read_head(&mut stream)).await?;
+            let id = head.frame.id;
+            // Held until the caller has taken the answer.
+            let mut capacity = Share::of(&self.budget(head.frame.kind).stream_bytes);
+            let body = self.read_body(&mut stream, place, &head, &mut capacity).await?;
+            let _unanswered = Unanswered::begin(self);
+            let (kind, body) = match body {
+                Some(body) => self.answer_to(sender, &head, body, from, service).await?,
+                None => (Kind::Overloaded, Bytes::new()),
+            };
+            let has_capacity =
+                body.len() <= SHORT_ANSWER_LEN || self.take_capacity(&mut capacity, body.len());
+            let answer = if has_capacity {
+                Frame::answer(kind, id, &body)
+            } else {
+                Frame::answer(Kind::Overloaded, id, &[])
+            };
+            let written = async {
+                write_frame(&mut stream, &answer, 0).await?;
+                stream.flush().await
+            };
+            place.wait(Awaited::Rest, written).await?;
+        }
+    }
+
+    /// Takes room for so many bytes more. If there is none, callers that have stopped in the middle lose
+    /// theirs.
+    fn take_capacity(&self, capacity: &mut Share<'_>, len: usize) -> bool {
+        let has_capacity = capacity.grow(len);
+        if !has_capacity {
+            Counters::count(&self.shared.counters.overloaded);
+            self.streams.close_stalled();
+        }
+        has_capacity
+    }
+
+    /// Reads a request's body. `None` if there was no room for all of it; then the rest was dropped as it
+    /// came.
+    async fn read_body(
+        &self,
+        stream: &mut SealedStream<S::Stream>,
+        place: &StreamPlace,
+        head: &Head,
+        capacity: &mut Share<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let mut body = Vec::new();
+        let (mut left, mut has_capacity) = (head.frame.body_len, true);
+        while left > 0 {
+            let step = left.min(STEP_LEN);
+            if has_capacity && !self.take_capacity(capacity, step) {
+                has_capacity = false;
+                *capacity = Share::of(capacity.budget());
+            }
+            if !has_capacity {
+                body = Vec::new();
+            }
+            let start = body.len();
+            body.resize(start + step, 0);
+            place.wait(Awaited::Rest, stream.read_exact(&mut body[start..])).await?;
+            left -= step;
+        }
+        Ok(has_capacity.then_some(body))
+    }
+
+    async fn answer_to<V: Service>(
+        self: &Rc<Self>,
+        sender: Sender,
+        head: &Head,
+        body: Vec<u8>,
+        from: SocketAddr,
+        service: &Rc<V>,
+    ) -> io::Result<(Kind, Bytes)> {
+        let now = Instant::now();
+        self.sessions.borrow_mut().seen(sender.session, head.oldest, now);
+        let FrameHeader { kind, id, .. } = head.frame;
+        let (answered, answer) = oneshot::channel();
+        let frame = Frame { kind, id, expires: head.expires, body: &body };
+        self.take(now, from, sender, &frame, Caller::Stream(answered), service);
+        // The request has its own copy of a long value.
+        drop(body);
+        answer.await.map_err(|_| malformed("a request that gets no answer"))
+    }
+}

@@ -1,0 +1,218 @@
+//! Places for the connections that a server serves, most of which only wait.
+//!
+//! Callers keep connections for their next request, and a stranger can open any number and say nothing. So
+//! when all places are taken, a new connection gets the place of the one that has been silent longest: its
+//! caller opens another when it needs one. Only a connection whose request is being executed keeps its place.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use dkvs_metrics::Gauge;
+
+/// How long a connection may be silent within a request before it gives way to other requests that need
+/// memory.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// All places for connections. The gauge counts how often there was none free.
+pub(crate) struct StreamPlaces {
+    pub(crate) gauge: Gauge,
+    idle_max: Duration,
+    served: RefCell<Served>,
+}
+
+#[derive(Default)]
+struct Served {
+    connections: BTreeMap<u64, Connection>,
+    accepted: u64,
+}
+
+struct Connection {
+    /// Since when the server waits for the caller, and for which part.
+    silent: Option<(Instant, Awaited)>,
+    closed: CancellationToken,
+}
+
+/// The part of a conversation that a server waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// The next request.
+    Request,
+    /// The rest of a request, or that an answer is read.
+    Rest,
+}
+
+/// One connection's right to be served, given back when dropped.
+pub(crate) struct StreamPlace {
+    places: Rc<StreamPlaces>,
+    number: u64,
+    closed: CancellationToken,
+}
+
+impl StreamPlaces {
+    /// Places for `max` connections, each of which may be silent for `idle_max`.
+    pub(crate) fn new(max: usize, idle_max: Duration) -> Rc<Self> {
+        Rc::new(Self { gauge: Gauge::new(max), idle_max, served: RefCell::default() })
+    }
+
+    /// A place that is free, or else that of the connection that has been silent longest.
+    pub(crate) fn take(self: &Rc<Self>) -> Option<StreamPlace> {
+        let max = usize::try_from(self.gauge.limit()).unwrap_or(usize::MAX);
+        if self.served.borrow().connections.len() >= max {
+            self.gauge.was_full();
+            let longest = self.served.borrow().silent().min_by_key(|&(number, since, _)| (since, number));
+            self.close(longest?.0);
+        }
+        let mut served = self.served.borrow_mut();
+        served.accepted += 1;
+        let (number, closed) = (served.accepted, CancellationToken::new());
+        served.connections.insert(number, Connection { silent: None, closed: closed.clone() });
+        self.gauge.set(served.connections.len());
+        Some(StreamPlace { places: self.clone(), number, closed })
+    }
+
+    /// Closes connections that have stopped in the middle of a request or an answer, as others need the
+    /// memory that they hold.
+    pub(crate) fn close_stalled(&self) {
+        let stalled = |&(_, since, awaited): &(u64, Instant, Awaited)| {
+            awaited == Awaited::Rest && since.elapsed() > PAUSE_MAX
+        };
+        let stalled: Vec<u64> =
+            self.served.borrow().silent().filter(stalled).map(|(number, ..)| number).collect();
+        stalled.into_iter().for_each(|number| self.close(number));
+        self.gauge.set(self.served.borrow().connections.len());
+    }
+
+    /// Closes a connection. Wakes its task only when the table is free again.
+    fn close(&self, number: u64) {
+        let connection = self.served.borrow_mut().connections.remove(&number);
+        if let Some(connection) = connection {
+            connection.closed.cancel();
+        }
+    }
+}
+
+impl Served {
+    fn silent(&self) -> impl Iterator<Item = (u64, Instant, Awaited)> {
+        let silent = |(&number, connection): (&u64, &Connection)| {
+            connection.silent.map(|(since, awaited)| (number, since, awaited))
+        };
+        self.connections.iter().filter_map(silent)
+    }
+}
+
+impl StreamPlace {
+    /// Waits for the caller: for bytes from it, or until it has taken some.
+    ///
+    /// # Errors
+    /// Also when it was silent for too long, or had to give way to another connection.
+    pub(crate) async fn wait<T>(
+        &self,
+        awaited: Awaited,
+        next: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let _silent = Silence::begin(self, awaited);
+        tokio::select! {
+            biased;
+            () = self.closed.cancelled() => Err(io::Error::other("gave way to another connection")),
+            next = timeout(self.places.idle_max, next) => next?,
+        }
+    }
+
+    fn set_silent(&self, silent: Option<(Instant, Awaited)>) {
+        if let Some(connection) = self.places.served.borrow_mut().connections.get_mut(&self.number) {
+            connection.silent = silent;
+        }
+    }
+}
+
+impl Drop for StreamPlace {
+    fn drop(&mut self) {
+        let mut served = self.places.served.borrow_mut();
+        served.connections.remove(&self.number);
+        self.places.gauge.set(served.connections.len());
+    }
+}
+
+/// A connection's silence. It ends when this is dropped, also with the future that waits.
+struct Silence<'a>(&'a StreamPlace);
+
+impl<'a> Silence<'a> {
+    fn begin(place: &'a StreamPlace, awaited: Awaited) -> Self {
+        place.set_silent(Some((Instant::now(), awaited)));
+        Self(place)
+    }
+}
+
+impl Drop for Silence<'_> {
+    fn drop(&mut self) {
+        self.0.set_silent(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn places(max: usize) -> Rc<StreamPlaces> {
+        StreamPlaces::new(max, Duration::from_secs(30))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_connection_that_has_been_silent_longest_gives_its_place_to_a_new_one() {
+        let places = places(3);
+        let [Some(first), Some(second), Some(third)] = [(); 3].map(|()| places.take()) else {
+            panic!("three are free")
+        };
+        assert!(places.take().is_none(), "all have a request that is being executed");
+
+        let mut waits_longest = Box::pin(second.wait(Awaited::Rest, pending::<io::Result<()>>()));
+        assert!((&mut waits_longest).now_or_never().is_none());
+        tokio::time::advance(Duration::from_millis(1)).await;
+        let mut waits_too = Box::pin(first.wait(Awaited::Request, pending::<io::Result<()>>()));
+        assert!((&mut waits_too).now_or_never().is_none());
+        let fourth = places.take();
+        assert!(fourth.is_some());
+        assert!(waits_longest.now_or_never().is_some_and(|next| next.is_err()), "closed");
+        assert!((&mut waits_too).now_or_never().is_none(), "goes on waiting");
+
+        let heard = third.wait(Awaited::Request, ready(Ok(7))).now_or_never();
+        assert!(heard.is_some_and(|next| next.is_ok_and(|request| request == 7)));
+        assert_eq!(places.gauge.level("of a test").peak, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_connections_that_stopped_in_the_middle_are_closed_for_their_memory() {
+        let places = places(3);
+        let [Some(between), Some(within)] = [(); 2].map(|()| places.take()) else { panic!("two are free") };
+        let mut between = Box::pin(between.wait(Awaited::Request, pending::<io::Result<()>>()));
+        let mut within = Box::pin(within.wait(Awaited::Rest, pending::<io::Result<()>>()));
+        assert!((&mut between).now_or_never().is_none() && (&mut within).now_or_never().is_none());
+        places.close_stalled();
+        assert!((&mut within).now_or_never().is_none(), "it may be slow");
+        tokio::time::advance(2 * PAUSE_MAX).await;
+        places.close_stalled();
+        assert!((&mut between).now_or_never().is_none());
+        assert!(within.now_or_never().is_some_and(|next| next.is_err()));
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_ends_gives_its_place_back() {
+        let places = places(1);
+        let place = places.take();
+        assert!(place.is_some() && places.take().is_none());
+        drop(place);
+        assert_eq!(places.gauge.level("of a test").now, 0);
+        assert!(places.take().is_some());
+    }
+}

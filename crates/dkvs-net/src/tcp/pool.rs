@@ -1,0 +1,142 @@
+//! Limits of calls by stream: connections in use, connections that wait for their next request, and room for answers.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, Weak};
+
+use futures::FutureExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::Semaphore;
+
+use crate::config::EndpointConfig;
+use crate::lock;
+use crate::rpc::client::in_flight::PEERS_MAX;
+use dkvs_metrics::Gauge;
+
+/// Connections kept for all servers. One more is closed instead.
+const IDLE_MAX: usize = 8 * PEERS_MAX;
+
+/// The unit in which room for answers is counted, in bytes.
+pub(crate) const CAPACITY_UNIT_LEN: usize = 1_024;
+
+/// Calls of different purposes do not wait for each other's connections.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    /// A client's long request, usually a put.
+    LongRequest,
+    /// The long answer to a client's request, usually a get.
+    LongAnswer,
+    /// A request between servers, or of an operator. Clients' requests wait for these.
+    Other,
+}
+
+impl Purpose {
+    /// Connections to one server that are in use at one time. A server has room for dozens of such callers.
+    fn streams_max(self, config: &EndpointConfig) -> usize {
+        let of_client = (config.streams_max / 128).max(8);
+        let wanted = if self == Self::Other { 4 * of_client } else { of_client };
+        // Calls to one slow server must leave connections for the others.
+        wanted.min(config.outgoing_streams_max / 4).max(1)
+    }
+}
+
+/// Limits the connections in use. Further calls wait for one, because a new connection costs as much as several calls.
+pub(crate) struct StreamPermits {
+    by_peer: Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Semaphore>>>,
+    /// For all servers and purposes together. A call takes one after that of its server.
+    pub(crate) total: Semaphore,
+}
+
+impl StreamPermits {
+    pub(crate) fn new(config: &EndpointConfig) -> Self {
+        let total = Semaphore::new(config.outgoing_streams_max.clamp(1, Semaphore::MAX_PERMITS));
+        Self { by_peer: Mutex::default(), total }
+    }
+
+    /// The permits for one server and purpose. They exist while calls use them.
+    pub(crate) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Semaphore> {
+        let mut all = lock(&self.by_peer);
+        all.get(&(to, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(purpose.streams_max(config)));
+            all.retain(|_, permits| permits.strong_count() > 0);
+            all.insert((to, purpose), Arc::downgrade(&permits));
+            permits
+        })
+    }
+}
+
+/// Connections that wait for their next request.
+pub(crate) struct IdleStreams<T> {
+    kept: Mutex<Kept<T>>,
+    pub(crate) gauge: Gauge,
+}
+
+struct Kept<T> {
+    /// No server stands here without a connection.
+    by_peer: BTreeMap<SocketAddr, Vec<T>>,
+    count: usize,
+}
+
+impl<T> Default for IdleStreams<T> {
+    fn default() -> Self {
+        let kept = Kept { by_peer: BTreeMap::new(), count: 0 };
+        Self { kept: Mutex::new(kept), gauge: Gauge::new(IDLE_MAX) }
+    }
+}
+
+impl<T: AsyncRead + Unpin> IdleStreams<T> {
+    /// A connection that the server has not closed, as far as is known here: nothing is sent to find out.
+    pub(crate) fn take(&self, to: SocketAddr) -> Option<T> {
+        loop {
+            let mut stream = self.take_any(to)?;
+            // Nothing is to be read on a kept connection but its end.
+            if stream.read_u8().now_or_never().is_none() {
+                return Some(stream);
+            }
+        }
+    }
+
+    fn take_any(&self, to: SocketAddr) -> Option<T> {
+        let mut kept = lock(&self.kept);
+        let of_peer = kept.by_peer.get_mut(&to)?;
+        let stream = of_peer.pop();
+        if of_peer.is_empty() {
+            kept.by_peer.remove(&to);
+        }
+        kept.count -= usize::from(stream.is_some());
+        self.gauge.set(kept.count);
+        stream
+    }
+
+    /// Closes connections until at most so many are left, first those to the server that has the most.
+    pub(crate) fn trim(&self, count_max: usize) {
+        let fullest = || {
+            let kept = lock(&self.kept);
+            let by_peer = (kept.count > count_max).then_some(&kept.by_peer)?;
+            by_peer.iter().max_by_key(|(_, streams)| streams.len()).map(|(to, _)| *to)
+        };
+        while let Some(to) = fullest() {
+            self.take_any(to);
+        }
+    }
+
+    pub(crate) fn keep(&self, to: SocketAddr, stream: T) {
+        let mut kept = lock(&self.kept);
+        if kept.count >= IDLE_MAX {
+            return self.gauge.was_full();
+        }
+        kept.by_peer.entry(to).or_default().push(stream);
+        kept.count += 1;
+        self.gauge.set(kept.count);
+    }
+}
+
+/// Bytes of answers that callers may be reading from streams at one time.
+pub(crate) fn answer_capacity_len(config: &EndpointConfig) -> usize {
+    answer_capacity_units(config) * CAPACITY_UNIT_LEN
+}
+
+/// The same in units.
+pub(crate) fn answer_capacity_units(config: &EndpointConfig) -> usize {
+    (config.stream_bytes_max / CAPACITY_UNIT_LEN).max(1)
+}

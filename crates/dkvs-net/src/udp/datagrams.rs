@@ -1,0 +1,117 @@
+//! From datagrams to messages and back, without a socket.
+//!
+//! ```text
+//!   datagram ──> channels ──> answers ──> calls in flight
+//!                       └───> requests ──> the server
+//!   outbox ──> channels ──> datagrams
+//! ```
+
+use std::net::{IpAddr, SocketAddr};
+use std::task::Waker;
+
+use dkvs_proto::datagram::read_contents;
+use dkvs_proto::frame::{Frame, Kind};
+use tokio::time::Instant;
+
+use crate::counters::Counters;
+use crate::rpc::client::in_flight::Peers;
+use crate::seal::channels::{Arrival, Channels, Junk, Sealer, Sender};
+use crate::udp::outbox::{Outbox, Run};
+
+/// The datagrams of one port: channels, calls in flight, and messages that wait for the end of the turn.
+#[derive(Debug)]
+pub(crate) struct Datagrams {
+    pub(crate) channels: Channels,
+    pub(crate) peers: Peers,
+    pub(crate) outbox: Outbox,
+    /// Wakes the task that takes the turns, while it waits.
+    pub(crate) idle: Option<Waker>,
+}
+
+/// The requests of one datagram.
+#[derive(Debug)]
+pub(crate) struct Requests<'a> {
+    pub(crate) from: SocketAddr,
+    pub(crate) sender: Sender,
+    /// The lowest id that the sender still waits for.
+    pub(crate) oldest: u64,
+    pub(crate) frames: Vec<Frame<'a>>,
+}
+
+/// Something that leaves at the end of a turn.
+pub(crate) enum Leaving {
+    /// With the local address of the channel that it renews. The peer may call us there on the next channel too.
+    Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
+    /// `None` if there is no channel.
+    Messages(SocketAddr, Run, Option<Sealer>, u64),
+}
+
+impl Datagrams {
+    /// Takes a datagram. Returns its requests, or the answer to a hello.
+    pub(crate) fn received<'a>(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        local: Option<IpAddr>,
+        datagram: &'a mut [u8],
+        counters: &Counters,
+    ) -> Result<Taken<'a>, Junk> {
+        let (sender, contents) = match self.channels.received(now, from, datagram)? {
+            Arrival::Hello(answer) => return Ok(Taken::Hello(answer)),
+            Arrival::Answer => {
+                // The server knows our address only when it hears us on the new channel.
+                self.outbox.show_up(from);
+                self.joined(now, from, local);
+                return Ok(Taken::Requests(None));
+            }
+            Arrival::Sealed { sender, contents, is_new_way } => {
+                if is_new_way {
+                    self.joined(now, from, local);
+                }
+                (sender, contents)
+            }
+        };
+        let Self { channels, peers, .. } = self;
+        let (oldest, mut frames) = read_contents(contents)?;
+        frames.retain(|frame| {
+            if frame.kind.is_request() {
+                return true;
+            }
+            if let (Kind::Expired, Some(clock)) = (frame.kind, frame.body.first_chunk()) {
+                channels.told(from, sender, u64::from_be_bytes(*clock), now);
+            }
+            if !peers.heard(now, from, frame) {
+                Counters::count(&counters.junk);
+            }
+            false
+        });
+        let requests = Requests { from, sender, oldest, frames };
+        Ok(Taken::Requests(Some(requests).filter(|requests| !requests.frames.is_empty())))
+    }
+
+    /// There is a new channel with the process at this address.
+    fn joined(&mut self, now: Instant, to: SocketAddr, local: Option<IpAddr>) {
+        self.channels.set_local(to, local);
+        if let Some(way) = self.channels.way(to, now) {
+            self.peers.joined(now, to, way, &mut self.outbox);
+        }
+    }
+
+    /// The next datagrams that leave.
+    pub(crate) fn next(&mut self, now: Instant) -> Option<Leaving> {
+        let Self { channels, peers, outbox, .. } = self;
+        if let Some(to) = outbox.next_greeted() {
+            return Some(Leaving::Hello(to, channels.local(to), channels.hello(to, now)));
+        }
+        let (to, run) = outbox.pop()?;
+        let sealer = channels.sealer(to, run.datagrams(), now);
+        Some(Leaving::Messages(to, run, sealer, peers.oldest(to)))
+    }
+}
+
+/// The outcome of a datagram.
+pub(crate) enum Taken<'a> {
+    /// This answer goes back.
+    Hello(Vec<u8>),
+    Requests(Option<Requests<'a>>),
+}

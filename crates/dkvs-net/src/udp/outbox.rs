@@ -1,0 +1,298 @@
+//! Datagrams under construction, one run of them for each destination.
+//!
+//! A datagram costs the kernel microseconds, and its content next to nothing. So all messages of a turn share
+//! datagrams, and all datagrams to one destination share a system call (segmentation offload). No message
+//! waits for company: a turn's messages leave when the turn ends.
+//!
+//! ```text
+//!   frames to A, B, A, A ──> A: [f1 f3 ..padding][f4]   one send, cut into segments of equal length
+//!                            B: [f2]                    one send
+//! ```
+//! Frames are written straight into the run that the kernel gets, and sealed there: nothing is copied in
+//! between.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use dkvs_proto::datagram::{ENVELOPE_LEN, HEADER_LEN, TAG_LEN};
+use dkvs_proto::frame::{Frame, Kind, OLDEST_LEN, end_frame, write_head};
+
+use crate::seal::channels::Sealer;
+use crate::udp::path_mtu::PathMtus;
+use dkvs_metrics::Gauge;
+
+/// Bytes of a datagram before its frames.
+const HEAD_LEN: usize = HEADER_LEN + OLDEST_LEN;
+
+/// Longest run of datagrams that the kernel takes at once: it cuts at most 64 segments, 65,535 bytes in all.
+const RUN_SEGMENTS_MAX: usize = 64;
+const RUN_LEN_MAX: usize = 65_000;
+
+/// Bytes that may wait for the end of a turn. One more message is lost, as the network might lose it.
+const OUTBOX_BYTES_MAX: usize = 64 << 20;
+
+/// Buffers kept for the next turn, and the longest that is kept.
+const SPARE_MAX: usize = 64;
+const SPARE_LEN_MAX: usize = 256 << 10;
+
+/// Whether a message will leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pushed {
+    /// It leaves when the turn ends.
+    Queued,
+    /// It does not fit a datagram.
+    TooLong,
+    /// It is lost: there is no room, or the port is closed.
+    Lost,
+}
+
+/// The datagrams to one destination. They are sealed when they leave.
+#[derive(Debug)]
+pub(crate) struct Run {
+    bytes: Vec<u8>,
+    /// Where the last datagram begins.
+    last: usize,
+    /// The length of all datagrams before the last.
+    datagram_len: usize,
+}
+
+impl Run {
+    fn begin_datagram(&mut self) {
+        self.last = self.bytes.len();
+        self.bytes.resize(self.last + HEAD_LEN, 0);
+    }
+
+    /// Moves the frame that begins at `start` from the last datagram, which it made too long, into one of its
+    /// own.
+    fn begin_datagram_with(&mut self, start: usize) {
+        let end = self.bytes.len();
+        self.last += self.datagram_len;
+        let moved_to = self.last + HEAD_LEN;
+        self.bytes.resize(moved_to + end - start, 0);
+        self.bytes.copy_within(start..end, moved_to);
+        self.bytes[start..moved_to].fill(Kind::PADDING);
+    }
+
+    /// The number of datagrams.
+    pub(crate) fn datagrams(&self) -> usize {
+        self.bytes.len().div_ceil(self.datagram_len)
+    }
+
+    /// Seals all datagrams. Calls `send` with runs that the kernel takes at once.
+    pub(crate) fn send(&mut self, mut sealer: Sealer, oldest: u64, mut send: impl FnMut(&[u8], usize)) {
+        let datagram_len = self.datagram_len;
+        self.bytes.resize(self.bytes.len() + TAG_LEN, 0);
+        for datagram in self.bytes.chunks_mut(datagram_len) {
+            datagram[HEADER_LEN..HEAD_LEN].copy_from_slice(&oldest.to_be_bytes());
+            sealer.seal(datagram);
+        }
+        let segments = (RUN_LEN_MAX / datagram_len).clamp(1, RUN_SEGMENTS_MAX);
+        self.bytes.chunks(segments * datagram_len).for_each(|run| send(run, datagram_len.min(run.len())));
+    }
+}
+
+/// The messages of one turn.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    runs: BTreeMap<SocketAddr, Run>,
+    /// Servers to which a hello leaves, before everything else.
+    greeted: BTreeSet<SocketAddr>,
+    len: usize,
+    pub(crate) paths: PathMtus,
+    spare: Vec<Vec<u8>>,
+    is_closed: bool,
+    pub(crate) gauge: Gauge,
+}
+
+impl Outbox {
+    pub(crate) fn new(datagram_len_max: usize) -> Self {
+        let gauge = Gauge::new(OUTBOX_BYTES_MAX);
+        let (runs, greeted, spare) = Default::default();
+        Self { runs, greeted, len: 0, paths: PathMtus::new(datagram_len_max), spare, is_closed: false, gauge }
+    }
+
+    /// Loses the messages that wait, and those to come.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+        self.greeted.clear();
+        while self.pop().is_some() {}
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.runs.is_empty() && self.greeted.is_empty()
+    }
+
+    /// Has a hello leave when the turn ends.
+    pub(crate) fn greet(&mut self, to: SocketAddr) {
+        if !self.is_closed {
+            self.greeted.insert(to);
+        }
+    }
+
+    /// The next server to which a hello must leave.
+    pub(crate) fn next_greeted(&mut self) -> Option<SocketAddr> {
+        self.greeted.pop_first()
+    }
+
+    /// Has a datagram leave when the turn ends, even if it has no frames.
+    pub(crate) fn show_up(&mut self, to: SocketAddr) {
+        if !self.is_closed {
+            self.run(to);
+        }
+    }
+
+    /// Whether a frame fits a datagram to this destination.
+    pub(crate) fn fits(&self, to: SocketAddr, frame: &Frame<'_>) -> bool {
+        ENVELOPE_LEN + frame.len() <= self.paths.datagram_len_max(to.ip())
+    }
+
+    /// Queues a frame.
+    pub(crate) fn push(&mut self, to: SocketAddr, frame: &Frame<'_>) -> Pushed {
+        if !self.fits(to, frame) {
+            return Pushed::TooLong;
+        }
+        self.write(to, |bytes| frame.write(bytes))
+    }
+
+    /// Queues an answer whose body is written by `write_body`, which need not know its length.
+    pub(crate) fn push_answer(
+        &mut self,
+        to: SocketAddr,
+        kind: Kind,
+        id: u64,
+        write_body: impl FnOnce(&mut Vec<u8>),
+    ) -> Pushed {
+        self.write(to, |bytes| {
+            let start = bytes.len();
+            write_head(kind, id, bytes);
+            write_body(bytes);
+            end_frame(&mut bytes[start..]);
+        })
+    }
+
+    fn write(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
+        if self.is_closed {
+            return Pushed::Lost;
+        }
+        if self.len >= OUTBOX_BYTES_MAX {
+            self.gauge.was_full();
+            return Pushed::Lost;
+        }
+        let run = self.run(to);
+        let (start, datagram_len) = (run.bytes.len(), run.datagram_len);
+        write(&mut run.bytes);
+        let frame_len = run.bytes.len() - start;
+        if ENVELOPE_LEN + frame_len > datagram_len {
+            run.bytes.truncate(start);
+            return Pushed::TooLong;
+        }
+        if run.bytes.len() + TAG_LEN - run.last > datagram_len {
+            run.begin_datagram_with(start);
+        }
+        let added = run.bytes.len() - start;
+        self.len += added;
+        self.gauge.set(self.len);
+        Pushed::Queued
+    }
+
+    fn run(&mut self, to: SocketAddr) -> &mut Run {
+        let Self { runs, spare, paths, .. } = self;
+        runs.entry(to).or_insert_with(|| {
+            let datagram_len = paths.datagram_len_max(to.ip());
+            let mut run = Run { bytes: spare.pop().unwrap_or_default(), last: 0, datagram_len };
+            run.begin_datagram();
+            run
+        })
+    }
+
+    /// The next destination and its datagrams.
+    pub(crate) fn pop(&mut self) -> Option<(SocketAddr, Run)> {
+        let next = self.runs.pop_first();
+        if self.runs.is_empty() {
+            self.len = 0;
+            self.gauge.set(0);
+        }
+        next
+    }
+
+    /// Takes back a buffer whose datagrams have left.
+    pub(crate) fn recycle(&mut self, mut run: Run) {
+        if self.spare.len() < SPARE_MAX && run.bytes.capacity() <= SPARE_LEN_MAX {
+            run.bytes.clear();
+            self.spare.push(run.bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_proto::datagram::{Header, read_contents};
+
+    use super::*;
+    use crate::seal::key::SealKey;
+
+    const KEY: [u8; 32] = [7; 32];
+    const LEN_MAX: usize = 1_200;
+
+    fn address(port: u16) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    /// The ids of all frames to one destination, in the order in which they leave, and how many datagrams
+    /// there were.
+    fn sent(outbox: &mut Outbox) -> (Vec<u64>, usize) {
+        let (_, mut run) = outbox.pop().unwrap();
+        let (mut ids, mut datagrams, expected) = (Vec::new(), 0, run.datagrams());
+        run.send(Sealer::new(SealKey::new(&KEY), 5), 3, |run, segment_len| {
+            assert!(run.len() <= RUN_LEN_MAX && run.len().div_ceil(segment_len) <= RUN_SEGMENTS_MAX);
+            for datagram in run.chunks(segment_len) {
+                let (header, mut sealed) =
+                    (Header::parse(datagram).unwrap(), datagram[HEADER_LEN..].to_vec());
+                assert_eq!((header.receiver, header.counter), (5, datagrams as u64));
+                let contents = SealKey::new(&KEY).open(header.counter, &datagram[..HEADER_LEN], &mut sealed);
+                let (oldest, frames) = read_contents(contents.unwrap()).unwrap();
+                assert_eq!(oldest, 3);
+                ids.extend(frames.iter().map(|frame| frame.id));
+                datagrams += 1;
+            }
+        });
+        assert_eq!(datagrams, expected);
+        outbox.recycle(run);
+        (ids, datagrams)
+    }
+
+    #[test]
+    fn messages_of_a_tick_share_datagrams_and_none_is_lost() {
+        for body_len in [0, 1, 50, 100, 555, 556, 1_000, 1_139] {
+            let mut outbox = Outbox::new(LEN_MAX);
+            let body = vec![7; body_len];
+            for id in 0..500 {
+                let frame = Frame { kind: Kind::AdminRequest, id, expires: 0, body: &body };
+                assert_eq!(outbox.push(address(1), &frame), Pushed::Queued);
+                let answered = outbox.push_answer(address(2), Kind::AdminAnswer, id, |to| to.extend(&body));
+                assert_eq!(answered, Pushed::Queued);
+            }
+            let per_datagram = (LEN_MAX - ENVELOPE_LEN) / (21 + body_len);
+            assert_eq!(sent(&mut outbox), (Vec::from_iter(0..500), 500_usize.div_ceil(per_datagram)));
+            assert_eq!(sent(&mut outbox).0, Vec::from_iter(0..500));
+            assert!(outbox.pop().is_none() && outbox.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_message_that_fits_no_datagram_leaves_no_trace() {
+        let mut outbox = Outbox::new(LEN_MAX);
+        let mut push = |id, len| {
+            outbox.push_answer(address(1), Kind::AdminAnswer, id, |to| to.resize(to.len() + len, 7))
+        };
+        assert_eq!(
+            [push(1, 10), push(2, 1_148), push(3, 10)],
+            [Pushed::Queued, Pushed::TooLong, Pushed::Queued]
+        );
+        assert_eq!(sent(&mut outbox), (vec![1, 3], 1));
+    }
+}

@@ -1,0 +1,112 @@
+//! The parts of the door that all connections share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use dkvs_auth::Keys;
+use dkvs_tls::Tls;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::budget::Budget;
+use crate::clients::Clients;
+use crate::coalesce::{Reads, Writes};
+use crate::metrics::Metrics;
+use crate::store::Store;
+
+/// The settings of the door.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The most connections at the same time.
+    pub connections_max: usize,
+    /// After this time without a request, a connection is closed. `None` for never.
+    pub idle_max: Option<Duration>,
+    /// Memory for long requests, in bytes.
+    pub request_bytes_max: usize,
+    /// Memory for replies that wait for their clients, and for the requests behind them, in bytes.
+    pub reply_bytes_max: usize,
+    /// The credentials that clients may have. They need none if these keys are [open](Keys::open).
+    pub credentials: Keys,
+    /// The certificate. Without one, connections are not encrypted.
+    pub tls: Option<Tls>,
+    /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
+    pub flush: bool,
+    /// Where the door counts its requests and connections.
+    pub metrics: Arc<Metrics>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            connections_max: 10_000,
+            idle_max: Some(Duration::from_secs(60 * 60)),
+            request_bytes_max: 512 * 1024 * 1024,
+            reply_bytes_max: 512 * 1024 * 1024,
+            credentials: Keys::open(),
+            tls: None,
+            flush: false,
+            metrics: Arc::default(),
+        }
+    }
+}
+
+/// The unit in which memory for requests is counted. A semaphore counts to less than 2^32 on small machines.
+pub(crate) const CAPACITY_UNIT: usize = 1024;
+
+pub(crate) struct FrontEnd {
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) config: Config,
+    pub(crate) clients: Clients,
+    pub(crate) started: Instant,
+    /// Free memory for long requests, in units.
+    pub(crate) capacity: Arc<Semaphore>,
+    commands: AtomicU64,
+    /// The number of commands at the last tick, and in the second before it.
+    commands_at_tick: AtomicU64,
+    commands_per_s: AtomicU64,
+}
+
+impl FrontEnd {
+    pub(crate) fn new(store: Arc<dyn Store>, budget: Arc<Budget>, config: Config) -> Self {
+        let reads = Reads::new(store.clone(), budget.clone());
+        Self {
+            writes: Writes::new(store.clone(), reads.clone()),
+            reads,
+            store,
+            budget,
+            capacity: Arc::new(Semaphore::new(config.request_bytes_max / CAPACITY_UNIT)),
+            config,
+            clients: Clients::default(),
+            started: Instant::now(),
+            commands: AtomicU64::new(0),
+            commands_at_tick: AtomicU64::new(0),
+            commands_per_s: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn count_commands(&self, commands: u64) {
+        self.commands.fetch_add(commands, Ordering::Relaxed);
+    }
+
+    /// The number of commands since the start.
+    pub(crate) fn commands(&self) -> u64 {
+        self.commands.load(Ordering::Relaxed)
+    }
+
+    /// Looks at all connections, and at the number of commands. The door calls it once a second.
+    pub(crate) fn tick(&self) {
+        self.clients.check(self.config.idle_max, &self.config.credentials);
+        let commands = self.commands();
+        let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
+        self.commands_per_s.store(commands - before, Ordering::Relaxed);
+    }
+
+    /// The number of commands in the last second, about.
+    pub(crate) fn commands_per_s(&self) -> u64 {
+        self.commands_per_s.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,255 @@
+//! This server's state of comparisons with each other server, and its answers to a server that compares.
+//!
+//! ```text
+//!   Hashes   root                         ──> Differing []      equal: the usual end
+//!   Hashes   children of differing nodes  ──> Differing [...]   down to partitions
+//!   Keys     entries of some partitions   ──> Keys              the keys that differ; then their records
+//!   Done                                  ──> Done              all of it is on disk; another server may compare
+//! ```
+//! One other server compares at a time. Only the root may be compared at any time.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::placement;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::repair::{Compare, RepairAnswer};
+use dkvs_storage::Store;
+use tokio::time::Instant;
+
+use crate::throttle::Pace;
+use crate::{HashPage, Replica, ReplicaError, key_at, partition_at};
+
+/// If a comparing server falls silent, other servers may compare after this time.
+const VISIT_MAX: Duration = Duration::from_secs(10);
+
+/// This server's comparisons with one other.
+#[derive(Debug)]
+pub struct Pair {
+    /// Partitions that both own.
+    pub shared: PartitionSet,
+    /// When the two were found equal last.
+    agreed: Cell<Option<Instant>>,
+    /// Partitions that are known to differ, and wait for their turn.
+    pub differing: Cell<usize>,
+    /// Records that came or went since the start.
+    pub moved: Cell<u64>,
+    /// Whether a whole round has ended since this server has been on this ring: then the other server has all
+    /// that this one had before, on its disk.
+    pub is_settled: Cell<bool>,
+}
+
+impl Pair {
+    /// How long ago the two were found equal last. Servers that own nothing together always are.
+    pub fn agreed_ago(&self) -> Option<Duration> {
+        if self.shared.is_empty() { Some(Duration::ZERO) } else { Some(self.agreed.get()?.elapsed()) }
+    }
+
+    /// Whether both own all partitions from `first` to `last`.
+    pub fn shares(&self, first: Partition, last: Partition) -> bool {
+        (first.number()..=last.number()).all(|number| self.shared.contains(Partition::new(number)))
+    }
+
+    /// The two were found equal just now.
+    pub fn agreed(&self) {
+        self.agreed.set(Some(Instant::now()));
+        self.differing.set(0);
+    }
+}
+
+/// Another server that compares its records with this one's.
+#[derive(Clone, Copy, Debug)]
+struct Visitor {
+    from: ServerIndex,
+    until: Instant,
+}
+
+/// The comparisons of one server.
+pub struct AntiEntropy {
+    /// In the ring's order. The one of this server itself shares nothing.
+    pairs: Vec<Pair>,
+    /// Time between regular rounds with one server; zero for no rounds at all.
+    pub interval: Duration,
+    visitor: Cell<Option<Visitor>>,
+    /// The limit on the bytes that comparisons move.
+    pub pace: Pace,
+}
+
+impl AntiEntropy {
+    /// For this server of a ring.
+    pub fn new(ring: &Ring, me: ServerIndex, interval: Duration, bytes_per_s_max: u64) -> Self {
+        let pair = |shared| Pair {
+            shared,
+            agreed: Cell::default(),
+            differing: Cell::default(),
+            moved: Cell::default(),
+            is_settled: Cell::default(),
+        };
+        Self {
+            pairs: placement::shared_partitions(ring, me).into_iter().map(pair).collect(),
+            interval,
+            visitor: Cell::new(None),
+            pace: Pace::new(bytes_per_s_max),
+        }
+    }
+
+    /// The comparisons with one other server.
+    pub fn with(&self, server: ServerIndex) -> &Pair {
+        &self.pairs[server.as_usize()]
+    }
+
+    /// Whether this server may compare now. It then keeps others from it for a while.
+    fn admit(&self, from: ServerIndex) -> bool {
+        let now = Instant::now();
+        let is_free = self.visitor.get().is_none_or(|visitor| visitor.from == from || visitor.until <= now);
+        if is_free {
+            self.visitor.set(Some(Visitor { from, until: now + VISIT_MAX }));
+        }
+        is_free
+    }
+
+    fn leave(&self, from: ServerIndex) {
+        if self.visitor.get().is_some_and(|visitor| visitor.from == from) {
+            self.visitor.set(None);
+        }
+    }
+
+    /// Answers a server that compares.
+    pub async fn answer<T: Store>(
+        &self,
+        replica: &Replica<T>,
+        from: ServerIndex,
+        compare: Compare,
+    ) -> Result<RepairAnswer, ReplicaError> {
+        let invalid = |reason: &str| Err(ReplicaError::Refused(Refusal::Invalid(reason.into())));
+        let pair = self.with(from);
+        match compare {
+            Compare::Hashes { level, nodes } => {
+                if level > 0 && !self.admit(from) {
+                    return Ok(RepairAnswer::Busy);
+                }
+                let in_order = nodes.windows(2).all(|pair| matches!(pair, [(a, _), (b, _)] if a < b));
+                if !in_order {
+                    return invalid("the nodes to compare are not in order");
+                }
+                let mut differing = Vec::new();
+                for (digits, theirs) in nodes {
+                    let Some(node) = Node::new(level, digits) else {
+                        return invalid("there is no such node in a hash tree");
+                    };
+                    match replica.tree_sum(node, &pair.shared) {
+                        None => return Ok(RepairAnswer::NotBuilt),
+                        Some(ours) if ours == theirs => {}
+                        Some(_) => differing.push(digits),
+                    }
+                }
+                if level == 0 && differing.is_empty() {
+                    pair.agreed();
+                }
+                Ok(RepairAnswer::Differing(differing))
+            }
+            Compare::Keys { after, until, .. } if !pair.shares(partition_at(&after), until) => {
+                invalid("a partition to compare is not owned by both")
+            }
+            Compare::Keys { .. } if !self.admit(from) => Ok(RepairAnswer::Busy),
+            Compare::Keys { after, until, last, entries } => {
+                let HashPage { hashes: ours, end, .. } = replica.hashes(after, until).await?;
+                let last = match end {
+                    Some(end) if last.is_empty() || end < last => end,
+                    _ => last,
+                };
+                let is_compared = |place: &Bytes| last.is_empty() || *place <= last;
+                let known: BTreeSet<EntryHash> = entries.iter().copied().collect();
+                let mut held = BTreeSet::new();
+                let mut theirs = Vec::new();
+                for (place, hash) in ours.into_iter().filter(|(place, _)| is_compared(place)) {
+                    held.insert(hash);
+                    if !known.contains(&hash) {
+                        theirs.extend(key_at(&place));
+                    }
+                }
+                let places = (0..).zip(&entries);
+                let yours = places.filter(|(_, hash)| !held.contains(hash)).map(|(place, _)| place).collect();
+                Ok(RepairAnswer::Keys { theirs, yours, last })
+            }
+            Compare::Done => {
+                self.leave(from);
+                // The other server may rely on these copies, and go.
+                replica.all_done(true).await?;
+                Ok(RepairAnswer::Done)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::causal::record::Record;
+    use dkvs_core::ring::servers;
+    use dkvs_net::Lease;
+    use tokio::task::LocalSet;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::replica::tests::{disk::Disk, open};
+    use crate::{Terms, place_of, start_of};
+
+    /// The first of three servers that own all keys.
+    fn anti_entropy() -> AntiEntropy {
+        let ring = Ring::new(servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap());
+        AntiEntropy::new(&ring, ServerIndex::new(0), Duration::from_secs(10), 0)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_server_compares_at_a_time_until_it_is_done_or_silent_for_long() {
+        let story = async {
+            let (replica, anti_entropy) = (open(&Disk::new(1)).await, anti_entropy());
+            let [b, c] = [1, 2].map(ServerIndex::new);
+            let ask = async |from, compare| anti_entropy.answer(&replica, from, compare).await.unwrap();
+            let root = || Compare::Hashes { level: 0, nodes: vec![(0, EntryHash::ZERO)] };
+            let below = || Compare::Hashes { level: 1, nodes: vec![(0, EntryHash::ZERO)] };
+            let equal = RepairAnswer::Differing(Vec::new());
+            assert_eq!(ask(b, below()).await, equal);
+            assert_eq!(ask(c, below()).await, RepairAnswer::Busy);
+            assert_eq!(ask(c, root()).await, equal, "that is no work");
+            ask(c, Compare::Done).await;
+            assert_eq!(ask(c, below()).await, RepairAnswer::Busy, "only the visitor itself can leave");
+            ask(b, Compare::Done).await;
+            assert_eq!(ask(c, below()).await, equal);
+            sleep(VISIT_MAX).await;
+            assert_eq!(ask(b, below()).await, equal);
+        };
+        LocalSet::new().run_until(story).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keys_that_differ_are_named_whichever_server_has_them() {
+        let story = async {
+            let (replica, anti_entropy) = (open(&Disk::new(1)).await, anti_entropy());
+            let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+            let record = Record::initial(&key, value);
+            let merged = replica.merge(&key, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
+            replica.done(merged.commit).await.unwrap();
+            let ours = EntryHash::of(&key, &record);
+            let other = EntryHash::from_bytes([1; 16]);
+            for (entries, theirs, yours) in [
+                (vec![], vec![key.clone()], vec![]),
+                (vec![ours], vec![], vec![]),
+                (vec![other], vec![key.clone()], vec![0]),
+                (vec![ours, other], vec![], vec![1]),
+            ] {
+                let (until, last) = (Partition::of_key(&key), place_of(&key));
+                let compare = Compare::Keys { after: start_of(until), until, last: last.clone(), entries };
+                let answer = anti_entropy.answer(&replica, ServerIndex::new(1), compare).await;
+                assert_eq!(answer.unwrap(), RepairAnswer::Keys { theirs, yours, last });
+            }
+        };
+        LocalSet::new().run_until(story).await;
+    }
+}

@@ -1,0 +1,47 @@
+//! Records as clients see them: values and a context, without dots.
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::{Body, Record, Sibling};
+use dkvs_core::causal::version::VersionVector;
+use dkvs_proto::context::ContextKeys;
+use dkvs_proto::message::client::{Found, OwnCopy, PutBody, Token};
+
+use crate::disk::entry::Stored;
+
+/// This server's own copy, for a client that asks R owners itself.
+pub fn own_copy(
+    key: &[u8],
+    stored: &Stored,
+    with_values: bool,
+    now: WallMs,
+    contexts: &ContextKeys,
+) -> OwnCopy {
+    let fingerprint = stored.fingerprint();
+    if !with_values && !stored.has_expiry() {
+        return OwnCopy { fingerprint, has_dropped: false, values: Vec::new(), context: None };
+    }
+    let record = stored.entry().record;
+    OwnCopy {
+        fingerprint,
+        has_dropped: record.siblings().iter().any(Sibling::is_dropped),
+        values: if with_values { values(&record, now) } else { Vec::new() },
+        context: if with_values { seen(contexts, key, record.vv()) } else { None },
+    }
+}
+
+/// All values of a record. Those that have expired by now come without their bytes.
+pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
+    let found = |sibling: &Sibling| {
+        let body = match &sibling.write.body {
+            Body::Value(value) if !sibling.is_expired(now) => PutBody::Value(value.clone()),
+            Body::Value(_) | Body::Tombstone => PutBody::Tombstone,
+        };
+        Found { body, written: sibling.write.hlc, expires: sibling.write.expires }
+    };
+    record.latest_first(now).into_iter().map(found).collect()
+}
+
+/// The context that covers these events; `None` for a key that was never written.
+pub fn seen(contexts: &ContextKeys, key: &[u8], vv: &VersionVector) -> Option<Token> {
+    (!vv.is_empty()).then(|| Token(contexts.encode(key, vv)))
+}

@@ -1,0 +1,332 @@
+//! The view that this server is in, its votes on the next one, and its disk.
+//!
+//! ```text
+//!   meta/"view"    the view                                    none in epoch 0: then `servers.txt` counts
+//!   meta/"votes"   the epoch of the view, and the votes in it
+//!   meta/"disk"    the number of the disk                      drawn at the first start
+//!   meta/"counts"  how often each disk has taken part in forgetting
+//! ```
+//! [`Replica::note`] writes these notes, and [`dkvs_core::membership::view`] and [`dkvs_core::membership::paxos`] have the rules. Each note is
+//! on the disk before any message tells of it. Otherwise a server that restarts could vote twice, or go on in a layout
+//! that has ended.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use dkvs_core::membership::paxos::{Ballot, TooLate, Votes};
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::view::{ViewReport, VoteAnswer};
+use dkvs_storage::{Contents, Store, StoreError};
+use rand::Rng;
+use rand::rngs::StdRng;
+use tokio::sync::Notify;
+
+use crate::disk::note::read_note;
+use crate::replica::{Replica, ReplicaError};
+
+const VIEW: &[u8] = b"view";
+const VOTES: &[u8] = b"votes";
+const DISK: &[u8] = b"disk";
+const COUNTS: &[u8] = b"counts";
+
+/// The votes in the store.
+type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
+
+/// The notes that an earlier run has left.
+#[derive(Debug, Default)]
+pub struct Notes {
+    /// `None` in epoch 0.
+    pub view: Option<View>,
+    votes: Option<(u64, Votes)>,
+    disk: Option<DiskId>,
+    counts: Vec<(DiskId, u64)>,
+}
+
+impl Notes {
+    /// Reads the notes.
+    ///
+    /// # Errors
+    /// When a note is damaged: a server must not guess which servers there are.
+    pub fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
+        let view_of = |report: &ViewReport| View::try_from(report).ok();
+        let votes_of = |(epoch, promised, accepted): VotesKept| {
+            let accepted = match accepted {
+                Some((ballot, report)) => Some((ballot, view_of(&report)?)),
+                None => None,
+            };
+            Some((epoch, Votes { promised, accepted }))
+        };
+        Ok(Self {
+            view: read_note(contents, VIEW, |report| view_of(&report))?,
+            votes: read_note(contents, VOTES, votes_of)?,
+            disk: read_note(contents, DISK, Some)?,
+            counts: read_note(contents, COUNTS, Some)?.unwrap_or_default(),
+        })
+    }
+}
+
+/// The view in which a server with this store goes on. Until the servers change for the first time, it has none.
+///
+/// # Errors
+/// When the store cannot be read, or the view in it is damaged.
+pub async fn view_in(store: &impl Store) -> Result<Option<View>, StoreError> {
+    Ok(store.read(Notes::read).await?.view)
+}
+
+/// A server's place in a view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seat {
+    /// It is a member.
+    Member(ServerIndex),
+    /// The view has its name with another disk.
+    OtherDisk,
+    /// It has left, or has not joined.
+    Outside,
+}
+
+/// One server's views.
+pub struct Views<T> {
+    replica: Rc<Replica<T>>,
+    /// The server's name.
+    pub name: ServerName,
+    random: RefCell<StdRng>,
+    state: RefCell<State>,
+    /// There is a newer view, on the disk already. The server has to enter it.
+    pub news: Notify,
+}
+
+struct State {
+    view: Rc<View>,
+    /// The epoch of the view that is written last, and the commit that has it.
+    written: (u64, u64),
+    votes: Votes,
+    /// The disk, and the commit that has its number.
+    disk: Option<(DiskId, u64)>,
+    /// How often each disk has taken part in forgetting.
+    counts: BTreeMap<DiskId, u64>,
+}
+
+impl<T: Store> Views<T> {
+    /// The views of a server that starts in `view`.
+    pub fn new(replica: Rc<Replica<T>>, name: ServerName, view: View, kept: Notes, random: StdRng) -> Self {
+        let votes = kept.votes.filter(|(epoch, _)| *epoch == view.epoch).map(|(_, votes)| votes);
+        let state = State {
+            written: (view.epoch, 0),
+            votes: votes.unwrap_or_default(),
+            disk: kept.disk.map(|disk| (disk, 0)),
+            counts: kept.counts.into_iter().collect(),
+            view: Rc::new(view),
+        };
+        Self { replica, name, random: RefCell::new(random), state: RefCell::new(state), news: Notify::new() }
+    }
+
+    /// The newest view that this server knows.
+    pub fn view(&self) -> Rc<View> {
+        self.state.borrow().view.clone()
+    }
+
+    /// The number of this server's disk.
+    pub async fn disk(&self) -> Result<DiskId, ReplicaError> {
+        let (disk, commit) = {
+            let state = &mut *self.state.borrow_mut();
+            match state.disk {
+                Some(known) => known,
+                None => {
+                    let disk = DiskId::from_bits(self.random());
+                    *state.disk.insert((disk, self.replica.note(DISK, &disk)?))
+                }
+            }
+        };
+        self.replica.done(commit).await?;
+        Ok(disk)
+    }
+
+    // ------------------------------------------------------------------------------------------ forgetting
+
+    /// This disk, and how often it has taken part in forgetting.
+    pub async fn own_count(&self) -> Result<(DiskId, u64), ReplicaError> {
+        let disk = self.disk().await?;
+        Ok((disk, self.count_of(disk)))
+    }
+
+    /// The same of any disk, as far as this server knows.
+    pub fn count_of(&self, disk: DiskId) -> u64 {
+        self.state.borrow().counts.get(&disk).copied().unwrap_or_default()
+    }
+
+    /// The counts of all disks.
+    pub fn counts(&self) -> Vec<(DiskId, u64)> {
+        self.state.borrow().counts.iter().map(|(disk, count)| (*disk, *count)).collect()
+    }
+
+    /// This disk takes part once more.
+    pub async fn count(&self) -> Result<(DiskId, u64), ReplicaError> {
+        let (disk, count) = self.own_count().await?;
+        let next = count.saturating_add(1);
+        self.note_counts(&[(disk, next)]).await?;
+        Ok((disk, next))
+    }
+
+    /// Writes down how often some disks have taken part.
+    pub async fn note_counts(&self, counts: &[(DiskId, u64)]) -> Result<(), ReplicaError> {
+        for (disk, count) in counts {
+            let state = &mut *self.state.borrow_mut();
+            let known = state.counts.entry(*disk).or_default();
+            *known = (*known).max(*count);
+        }
+        let commit = self.replica.note(COUNTS, &self.counts())?;
+        Ok(self.replica.done(commit).await?)
+    }
+
+    /// A random number.
+    pub fn random(&self) -> u64 {
+        self.random.borrow_mut().next_u64()
+    }
+
+    /// This server's place in a view.
+    pub fn place(&self, view: &View, ring: &Ring) -> Seat {
+        let is_other = |disk: &DiskId| self.state.borrow().disk.is_none_or(|(own, _)| own != *disk);
+        match ring.servers().position(&self.name) {
+            None => Seat::Outside,
+            Some(_) if view.disks.get(&self.name).is_some_and(is_other) => Seat::OtherDisk,
+            Some(me) if ring.layouts().iter().any(|layout| layout.has(me)) => Seat::Member(me),
+            Some(_) => Seat::Outside,
+        }
+    }
+
+    /// Takes a view that the old servers have decided on, if it is newer.
+    pub async fn learn(&self, view: View) -> Result<(), ReplicaError> {
+        let too_many = |error: dkvs_core::ring::servers::ServersError| Refusal::Invalid(error.to_string());
+        view.servers().map_err(|error| ReplicaError::Refused(too_many(error)))?;
+        let commit = {
+            let state = &mut *self.state.borrow_mut();
+            if view.epoch <= state.view.epoch || view.epoch < state.written.0 {
+                return Ok(());
+            }
+            if view.epoch > state.written.0 {
+                state.written = (view.epoch, self.replica.note(VIEW, &ViewReport::from(&view))?);
+            }
+            // The task that has written it may have ended with the ring before. So each one waits, and goes on.
+            state.written.1
+        };
+        self.replica.done(commit).await?;
+        let state = &mut *self.state.borrow_mut();
+        if view.epoch > state.view.epoch {
+            (state.view, state.votes) = (Rc::new(view), Votes::default());
+            self.news.notify_one();
+        }
+        Ok(())
+    }
+
+    /// A ballot after all that this server has heard of.
+    pub fn next_ballot(&self) -> Ballot {
+        self.state.borrow().votes.promised.next(self.random())
+    }
+
+    /// The next view, as this server has accepted it. Whether it is decided is not known.
+    pub fn accepted(&self) -> Option<View> {
+        self.state.borrow().votes.accepted.as_ref().map(|(_, view)| view.clone())
+    }
+
+    /// Promises to take no older ballot, or accepts a view. The vote is on the successor of `ring`.
+    ///
+    /// # Errors
+    /// When the successor is known already.
+    pub async fn vote(
+        &self,
+        ring: &Ring,
+        ballot: Ballot,
+        view: Option<View>,
+    ) -> Result<VoteAnswer, ReplicaError> {
+        let (answer, commit) = {
+            let state = &mut *self.state.borrow_mut();
+            if state.view.epoch != ring.epoch() {
+                // The server is about to enter a newer view, in which this vote would count for another successor.
+                return Err(ReplicaError::Refused(Refusal::WrongRing { ring: ring.id() }));
+            }
+            let voted = match view {
+                None => state.votes.promise(ballot).map(|accepted| {
+                    let accepted = accepted.map(|(ballot, view)| Box::new((*ballot, ViewReport::from(view))));
+                    VoteAnswer::Promised(accepted)
+                }),
+                Some(view) => state.votes.accept(ballot, view).map(|()| VoteAnswer::Accepted),
+            };
+            let answer = match voted {
+                Ok(answer) => answer,
+                Err(TooLate(later)) => return Ok(VoteAnswer::TooLate(later)),
+            };
+            let Votes { promised, accepted } = &state.votes;
+            let accepted = accepted.as_ref().map(|(ballot, view)| (*ballot, ViewReport::from(view)));
+            let votes: VotesKept = (state.view.epoch, *promised, accepted);
+            (answer, self.replica.note(VOTES, &votes)?)
+        };
+        self.replica.done(commit).await?;
+        Ok(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::membership::view::Layout;
+    use dkvs_core::ring::servers;
+    use futures::FutureExt;
+    use rand::SeedableRng;
+
+    use super::*;
+    use crate::replica::tests::disk::{Disk, DiskStore};
+    use crate::replica::tests::{Life, open, play};
+
+    fn view(epoch: u64) -> View {
+        let servers = servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap();
+        View { epoch, ..View::first(Layout { copies: 3, servers }) }
+    }
+
+    async fn start(disk: &Disk) -> (Life, Views<DiskStore>) {
+        let life = open(disk).await;
+        let notes = life.read(Notes::read).await.unwrap();
+        let (name, view) = (ServerName::new("a", 1).unwrap(), notes.view.clone().unwrap_or(view(0)));
+        let views = Views::new(life.replica.clone(), name, view, notes, StdRng::seed_from_u64(1));
+        (life, views)
+    }
+
+    /// A server that enters a view ends the tasks of the ring before. One of them may be learning the next view.
+    #[test]
+    fn a_view_is_learned_though_the_task_that_wrote_it_has_ended() {
+        play(async {
+            let (_life, views) = start(&Disk::new(1)).await;
+            assert!(views.learn(view(1)).now_or_never().is_none(), "it waits for the commit");
+            views.learn(view(1)).await.unwrap();
+            assert_eq!(*views.view(), view(1));
+        });
+    }
+
+    #[test]
+    fn a_vote_and_a_view_outlive_a_power_cut_right_after_them() {
+        play(async {
+            let disk = Disk::new(1);
+            let (life, views) = start(&disk).await;
+            views.vote(&Ring::of(&view(0)).unwrap(), views.next_ballot(), Some(view(1))).await.unwrap();
+            drop(life);
+            disk.cut_power();
+            let (life, views) = start(&disk).await;
+            assert_eq!(views.accepted(), Some(view(1)));
+            views.learn(view(1)).await.unwrap();
+            drop(life);
+            disk.cut_power();
+            assert_eq!(*start(&disk).await.1.view(), view(1));
+        });
+    }
+
+    /// A server that joins has no vote, so it remembers none of its own ballots.
+    #[test]
+    fn no_two_attempts_have_the_same_ballot() {
+        play(async {
+            let (_life, views) = start(&Disk::new(1)).await;
+            assert_ne!(views.next_ballot(), views.next_ballot());
+        });
+    }
+}

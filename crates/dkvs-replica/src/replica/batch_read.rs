@@ -1,0 +1,147 @@
+//! Reads many entries at once, for background work.
+//!
+//! The entries come in the order of their places. A walk through all of them goes page by page, and each page says
+//! where the next one begins.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_core::merkle::{EntryHash, PartitionSet};
+use dkvs_core::ring::position::Partition;
+use dkvs_proto::message::replica;
+use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
+use futures::stream::{self, StreamExt, TryStreamExt};
+
+use super::{Replica, ReplicaError};
+use crate::disk::entry::{Stored, copies_in};
+use crate::disk::hint::{Hint, Target, place_of, read_place};
+use crate::disk::{key_at, pages, partition_at, start_of};
+use crate::throttle::PIECE_LEN;
+
+/// Fingerprints on one page, and entries read in one go for them. Those behind the last partition are read in vain.
+const HASHES_MAX: usize = RECORDS_MAX;
+const HASHED: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
+
+/// Entries on one page of keys.
+const KEYS: ScanLimit = ScanLimit { entries_max: PIECE_LEN, bytes_max: 256 << 10 };
+
+/// Hints on one page. They are held until they are acknowledged.
+const HINTS: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
+
+/// Most records in one message.
+pub const RECORDS_MAX: usize = 128;
+
+/// Bytes of records after which a message takes no more.
+const RECORDS_LEN_MAX: usize = 256 * 1024;
+
+/// Records that are fetched side by side. Their reads reach the disk together.
+const AT_ONCE: usize = 32;
+
+/// Entries with their fingerprints.
+#[derive(Debug)]
+pub struct HashPage {
+    /// By their places, in order.
+    pub hashes: Vec<(Bytes, EntryHash)>,
+    /// The last place that was looked at; `None` when there are no more entries.
+    pub end: Option<Bytes>,
+}
+
+/// Keys of some partitions.
+#[derive(Debug, Default)]
+pub struct KeyPage {
+    /// Each key, with the [copies](dkvs_core::causal::entry::Entry::copies) that its entry asks for.
+    pub keys: Vec<(Bytes, u16)>,
+    /// The last place that was looked at; `None` when there are no more entries.
+    pub end: Option<Bytes>,
+}
+
+impl<T: Store> Replica<T> {
+    /// Reads some keys of these partitions, after a place. No bytes stand for the start.
+    pub async fn keys_in(&self, partitions: &PartitionSet, after: &Bytes) -> Result<KeyPage, StoreError> {
+        let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
+        let after = start_of(first).max(after.clone());
+        let start = after.clone();
+        let page = self.read(move |contents| pages::outlines(contents, &start, KEYS));
+        let page = self.pieces.next(page).await?;
+        // The engine does not tell where damage ends.
+        let end =
+            page.last().cloned().or_else(|| page.damage.as_ref().and_then(|_| pages::beyond(Some(&after))));
+        let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
+        let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies_in(bytes)))).collect();
+        Ok(KeyPage { keys, end })
+    }
+
+    /// Reads the fingerprints of some entries after a place, up to the end of the partition `until`. Damaged entries
+    /// are left out. If the engine cannot read an entry, the rest of its partition is left out too.
+    pub async fn hashes(&self, after: Bytes, until: Partition) -> Result<HashPage, StoreError> {
+        self.pieces.next(self.read(move |contents| read_hashes(contents, &after, until))).await
+    }
+
+    /// Some hints for a server, after that for a key. A damaged hint is `None`.
+    pub async fn hints_after(
+        &self,
+        target: Target,
+        key: Option<&Bytes>,
+    ) -> Result<Vec<(Bytes, Option<Hint>)>, StoreError> {
+        let after = key.map_or_else(|| target.start(), |key| place_of(target, key));
+        let page =
+            self.read(move |contents| pages::page(contents, Keyspace::Hints, Some(&after), HINTS)).await?;
+        let hints = page.entries.into_iter().map_while(|(place, value)| {
+            let (of, key) = read_place(&place)?;
+            (of == target).then(|| (key, Hint::decode(&value).ok()))
+        });
+        Ok(hints.collect())
+    }
+
+    /// Reads the records of the first of these keys. Also returns the number of these keys: at least 1. Keys
+    /// without a whole record here are left out.
+    pub async fn fetch_many(
+        self: &Rc<Self>,
+        keys: &[Bytes],
+    ) -> Result<(Vec<replica::Entry>, usize), ReplicaError> {
+        let fetch = |key: &Bytes| {
+            let (replica, key) = (self.clone(), key.clone());
+            async move { replica.fetch(&key).await.map(|stored| (key, stored)) }
+        };
+        let mut fetched = stream::iter(keys.iter().take(RECORDS_MAX).map(fetch)).buffered(AT_ONCE);
+        let (mut entries, mut len, mut read) = (Vec::new(), 0, 0);
+        let piece = async {
+            while len < RECORDS_LEN_MAX
+                && let Some((key, stored)) = fetched.try_next().await?
+            {
+                read += 1;
+                if !stored.is_nothing() && !stored.is_incomplete() {
+                    let record = stored.record_bytes();
+                    len += key.len() + record.len();
+                    entries.push(replica::Entry { key, record });
+                }
+            }
+            Ok((entries, read))
+        };
+        self.pieces.next(piece).await
+    }
+}
+
+fn read_hashes(contents: &dyn Contents, after: &Bytes, until: Partition) -> Result<HashPage, StoreError> {
+    let is_wanted = |place: &Bytes| partition_at(place) <= until;
+    let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };
+    let mut len = 0;
+    while read.hashes.len() < HASHES_MAX
+        && len < HASHED.bytes_max
+        && let Some(after) = &read.end
+    {
+        let page = pages::outlines(contents, after, HASHED)?;
+        len += page.byte_len();
+        let end = match &page.damage {
+            Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
+            None => page.last().cloned(),
+        };
+        let wanted = page.entries.into_iter().filter(|(place, _)| is_wanted(place));
+        read.hashes.extend(wanted.filter_map(|(place, bytes)| {
+            let stored = Stored::read(bytes).ok().filter(|stored| !stored.is_incomplete())?;
+            Some((place, stored.fingerprint()))
+        }));
+        read.end = end.filter(is_wanted);
+    }
+    Ok(read)
+}

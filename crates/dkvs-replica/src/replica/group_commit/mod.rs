@@ -1,0 +1,164 @@
+//! One commit at a time, and the answers that rest on it.
+//!
+//! ```text
+//!   turn ──changes──> next commit ──> under way (the store writes it) ──> done ──> answers leave
+//!                     gathers while the one before is under way
+//! ```
+//! Every acknowledgement waits in [`Commits`] until its commit is done, whether it leaves by datagram or by
+//! stream. It waits even if its request changed nothing, because an earlier change may still be under way. So
+//! the rule *no acknowledgement before its commit* has one home.
+//!
+//! After a failed commit the contents of the disk are unknown. The commit and the changes that were gathered
+//! on top of it count as failed. The server refuses all writes until it is started again.
+
+mod task;
+
+use dkvs_storage::{Durability, StoreError};
+
+/// An action that waits for a commit, usually the sending of an answer.
+pub(crate) type Release = Box<dyn FnOnce(Result<(), StoreError>)>;
+
+/// The commits of one replica, by their numbers.
+pub(crate) struct Commits {
+    /// The commit that gathers changes.
+    next: u64,
+    is_under_way: bool,
+    /// How durable the next commit has to be.
+    durability: Durability,
+    /// The server's own level.
+    level: Durability,
+    held: Vec<(u64, Release)>,
+    failure: Option<StoreError>,
+}
+
+impl std::fmt::Debug for Commits {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Commits({} held for {})", self.held.len(), self.next)
+    }
+}
+
+impl Commits {
+    pub(crate) fn new(level: Durability) -> Self {
+        Self { next: 1, is_under_way: false, durability: level, level, held: Vec::new(), failure: None }
+    }
+
+    /// The number of the commit that gathers changes.
+    pub(crate) fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// Why nothing is written any more, if a commit has failed.
+    pub(crate) fn failure(&self) -> Option<&StoreError> {
+        self.failure.as_ref()
+    }
+
+    /// The commit that has to be done before an answer may leave. `newest` is the commit of the newest change
+    /// that the answer reports. If the request asks for more durability than the server's level, the answer
+    /// waits for the next commit: it makes everything before it as durable.
+    pub(crate) fn needed(&mut self, newest: u64, asked: Durability) -> u64 {
+        if asked <= self.level {
+            return newest;
+        }
+        self.durability = self.durability.max(asked);
+        self.next
+    }
+
+    /// Whether a request waits for a commit that may have no changes.
+    pub(crate) fn is_asked_for(&self) -> bool {
+        self.durability > self.level
+    }
+
+    pub(crate) fn is_done(&self, commit: u64) -> bool {
+        commit < self.next - u64::from(self.is_under_way)
+    }
+
+    /// Keeps `release` until a commit is done. Returns it at once if the commit is done already.
+    pub(crate) fn hold(&mut self, commit: u64, release: Release) -> Option<Release> {
+        if self.is_done(commit) || self.failure.is_some() {
+            return Some(release);
+        }
+        self.held.push((commit, release));
+        None
+    }
+
+    /// Begins the next commit, and says how durable it has to be. `None` while one is under way, or after one
+    /// has failed.
+    pub(crate) fn begin(&mut self) -> Option<Durability> {
+        if self.is_under_way || self.failure.is_some() {
+            return None;
+        }
+        self.is_under_way = true;
+        self.next += 1;
+        Some(std::mem::replace(&mut self.durability, self.level))
+    }
+
+    /// The commit under way has ended. Returns the actions that waited for it; after a failure, all actions
+    /// that wait for any commit.
+    pub(crate) fn end(&mut self, result: &Result<(), StoreError>) -> Vec<Release> {
+        self.is_under_way = false;
+        self.failure = result.as_ref().err().cloned();
+        let done = self.next;
+        let is_over = |commit: u64| result.is_err() || commit < done;
+        self.held.extract_if(.., |(commit, _)| is_over(*commit)).map(|(_, release)| release).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    use super::*;
+
+    /// The released actions, and whether their commits succeeded.
+    type Log = Rc<RefCell<Vec<(&'static str, bool)>>>;
+
+    fn release(log: &Log, name: &'static str) -> Release {
+        let log = log.clone();
+        Box::new(move |result| log.borrow_mut().push((name, result.is_ok())))
+    }
+
+    fn end(commits: &mut Commits, result: &Result<(), StoreError>) {
+        commits.end(result).into_iter().for_each(|release| release(result.clone()));
+    }
+
+    #[test]
+    fn an_answer_waits_for_its_own_commit_and_no_other() {
+        let (mut commits, log) = (Commits::new(Durability::Memory), Log::default());
+        assert!(commits.hold(0, release(&log, "old")).is_some(), "it was stored before");
+        assert!(commits.hold(1, release(&log, "first")).is_none());
+        assert_eq!(commits.begin(), Some(Durability::Memory));
+        assert!(commits.hold(1, release(&log, "repeated")).is_none(), "still under way");
+        assert!(commits.hold(commits.next(), release(&log, "second")).is_none());
+        assert_eq!(commits.begin(), None, "one at a time");
+        end(&mut commits, &Ok(()));
+        assert_eq!(log.take(), [("first", true), ("repeated", true)]);
+        commits.begin();
+        end(&mut commits, &Ok(()));
+        assert_eq!(log.take(), [("second", true)]);
+        assert!(commits.hold(2, release(&log, "late")).is_some());
+    }
+
+    #[test]
+    fn a_request_may_ask_for_more_than_the_server_s_level() {
+        let mut commits = Commits::new(Durability::Interval);
+        assert_eq!(commits.needed(0, Durability::Memory), 0);
+        assert!(!commits.is_asked_for());
+        assert_eq!(commits.needed(0, Durability::Fsync), 1, "the stored record may not be on the disk yet");
+        assert!(commits.is_asked_for());
+        assert_eq!(commits.begin(), Some(Durability::Fsync));
+        assert_eq!(commits.durability, Durability::Interval);
+    }
+
+    #[test]
+    fn after_a_failure_everything_fails_and_nothing_begins() {
+        let (mut commits, log) = (Commits::new(Durability::Memory), Log::default());
+        commits.hold(1, release(&log, "under way"));
+        commits.begin();
+        commits.hold(2, release(&log, "on top"));
+        end(&mut commits, &Err(StoreError::Closed));
+        assert_eq!(log.take(), [("under way", false), ("on top", false)]);
+        assert_eq!(commits.begin(), None);
+        assert!(commits.hold(2, release(&log, "later")).is_some() && commits.failure().is_some());
+    }
+}

@@ -1,0 +1,156 @@
+//! Commits changes, one commit at a time, and releases the answers that rest on them.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_net::others_first;
+use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
+use tokio::sync::oneshot;
+
+use super::Release;
+use crate::disk::entry::Stored;
+use crate::disk::{expiry, place_of};
+use crate::replica::cache::Change;
+use crate::replica::merkle::LeafChange;
+use crate::replica::metadata::totals::Totals;
+use crate::replica::{Replica, UnderWay};
+
+impl<T: Store> Replica<T> {
+    /// Calls `release` once a commit is done or has failed; at once, if it is already.
+    pub fn after(&self, commit: u64, release: impl FnOnce(Result<(), StoreError>) + 'static) {
+        let release: Release = Box::new(release);
+        let (now, failure) = {
+            let commits = &mut self.state.borrow_mut().commits;
+            (commits.hold(commit, release), commits.failure().cloned())
+        };
+        if let Some(release) = now {
+            // The store may have failed in the background after this commit, before it was on the disk.
+            let poisoned = || self.store.poisoned().map(|reason| StoreError::Poisoned { reason });
+            release(failure.or_else(poisoned).map_or(Ok(()), Err));
+        }
+    }
+
+    /// Waits until a commit is done.
+    pub async fn done(&self, commit: u64) -> Result<(), StoreError> {
+        let (done, waits) = oneshot::channel();
+        self.after(commit, move |result| drop(done.send(result)));
+        waits.await.unwrap_or(Err(StoreError::Closed))
+    }
+
+    /// Commits changes whenever there are some, until dropped.
+    pub async fn commit_changes(self: Rc<Self>) {
+        loop {
+            let Some((batch, durability)) = self.begin_commit() else {
+                self.news.notified().await;
+                // Tasks that are ready now may have more to add.
+                others_first().await;
+                continue;
+            };
+            let began = self.commit_times.begin(self.state.borrow().under_way.leaves.len());
+            let result = self.store.commit(batch, durability).await;
+            self.commit_times.end(began);
+            self.end_commit(&result);
+        }
+    }
+
+    fn begin_commit(&self) -> Option<(Batch, Durability)> {
+        let state = &mut *self.state.borrow_mut();
+        if !state.has_staged() && !state.commits.is_asked_for() {
+            return None;
+        }
+        let durability = state.commits.begin()?;
+        let changes = state.records.take_staged();
+        let (mut batch, leaves) = (Batch::new(), Vec::with_capacity(changes.len()));
+        let mut under_way = UnderWay { totals: state.totals, leaves, ..UnderWay::default() };
+        for Change { key, before, after } in changes {
+            let (place, before, after) = (place_of(&key), Stored::trusted(before), Stored::trusted(after));
+            under_way.totals.replace(Totals::of(&place, &before), Totals::of(&place, &after));
+            let is_fresh = state.damage.is_fresh(&place);
+            let change = (!is_fresh).then(|| before.fingerprint() ^ after.fingerprint());
+            under_way.leaves.push(LeafChange { place: place.clone(), change });
+            under_way.expiries.extend(expiry::stage(&mut batch, &place, &before, &after));
+            if after.is_deleted() {
+                batch.put(Keyspace::Tombstones, place.clone(), Bytes::new());
+            } else if before.is_deleted() || is_fresh {
+                batch.delete(Keyspace::Tombstones, place.clone());
+            }
+            if after.is_nothing() {
+                under_way.reaped += u64::from(!before.is_nothing());
+                batch.delete(Keyspace::Records, place);
+            } else {
+                batch.put(Keyspace::Records, place, after.bytes().clone());
+            }
+        }
+        state.hints.stage(&mut batch);
+        state.damage.stage(&mut batch);
+        batch.append(std::mem::take(&mut state.notes));
+        if !batch.is_empty() {
+            under_way.totals.stage(&mut batch);
+        }
+        under_way.change_bytes = std::mem::take(&mut state.change_bytes);
+        state.under_way = under_way;
+        if let Some(mut space) = self.space.get() {
+            space.written += batch.byte_len();
+            self.space.set(Some(space));
+        }
+        Some((batch, durability))
+    }
+
+    fn end_commit(&self, result: &Result<(), StoreError>) {
+        let (released, has_damage, is_tree_known) = {
+            let state = &mut *self.state.borrow_mut();
+            let under_way = std::mem::take(&mut state.under_way);
+            match result {
+                Ok(()) => {
+                    state.records.committed_all();
+                    state.hints.committed();
+                    state.totals = under_way.totals;
+                    under_way.expiries.into_iter().for_each(|time| self.expires_at(time));
+                    state.reaped += under_way.reaped;
+                    state.tree.committed(under_way.leaves);
+                    self.table_bytes.set(state.records.len());
+                }
+                Err(error) => {
+                    tracing::error!(%error, "a write to disk failed: this server takes no more writes until a restart");
+                    state.records.forget_newer();
+                    state.hints.failed();
+                    state.change_bytes = 0;
+                    let unknown = |leaf| LeafChange { change: None, ..leaf };
+                    state.tree.committed(under_way.leaves.into_iter().map(unknown));
+                }
+            }
+            let has_damage = !state.damage.committed().is_empty();
+            (state.commits.end(result), has_damage, state.tree.is_known())
+        };
+        released.into_iter().for_each(|release| release(result.clone()));
+        if has_damage {
+            self.damage_news.notify_one();
+        }
+        if !is_tree_known {
+            self.tree_news.notify_one();
+        }
+    }
+
+    /// Waits until all changes are committed, writes down the hash tree and the identity, and closes the
+    /// store. Nothing may change records from now on.
+    ///
+    /// # Errors
+    /// When the store cannot promise that everything is on disk.
+    pub async fn close(&self) -> Result<(), StoreError> {
+        let mut batch = Batch::new();
+        loop {
+            let newest = self.state.borrow().newest_commit();
+            self.done(newest).await?;
+            let state = &mut *self.state.borrow_mut();
+            // A read that was under way may have found damage and changed the record. No commit begins after
+            // this one.
+            if !state.has_staged() && state.commits.begin().is_some() {
+                state.tree.stage(&mut batch);
+                state.identity.stage(&mut batch);
+                break;
+            }
+        }
+        self.store.commit(batch, Durability::Fsync).await?;
+        self.store.close().await
+    }
+}

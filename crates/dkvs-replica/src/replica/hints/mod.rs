@@ -1,0 +1,271 @@
+//! Records that other servers have missed, kept for them until they have them (DeCandia et al. 2007, §4.6).
+//!
+//! An owner that did not acknowledge a write (it was down, too slow, or refused) gets a *hint* at the write's
+//! coordinator: the key and the record as it was sent. There is one hint for each target and key, and a later
+//! one is merged into it. The hint goes away when its target has acknowledged it, unless it has changed
+//! meanwhile.
+//!
+//! The hint contains the whole record, although the coordinator has a copy of its own. So the hint survives
+//! damage to that copy, and a server that does not own the key can keep one as well.
+//!
+//! A server that *stands in* for an owner keeps a hint that *counts*: it took the owner's place in a quorum.
+//! Such a hint is kept whatever the budget is, and is delivered as durably as its write was to be. The server
+//! also answers sloppy reads from its hints, and makes the event of a put on top of them when it coordinates
+//! the put itself.
+//!
+//! The hints of one target have a budget in bytes. Over it, and for a hint that is damaged, the two servers
+//! are compared instead.
+
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::Dot;
+use dkvs_core::merkle::EntryHash;
+use dkvs_proto::message::Durability;
+use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
+
+use crate::disk::hint::{Hint, Target, place_of, read_place};
+use crate::disk::pages;
+use crate::replica::cache::Cache;
+
+/// Entries looked at in one go at the start.
+const OPEN_PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
+
+/// Memory for hints that were read or changed lately.
+const CELLS_LEN_MAX: usize = 16 << 20;
+
+/// How much is kept for one target.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// The number of hints.
+    pub hints: u64,
+    /// Bytes of their places and values.
+    pub bytes: u64,
+}
+
+type Tallies = BTreeMap<Target, Tally>;
+
+/// How a hint was kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keeping {
+    Kept,
+    /// Something is not kept: it is over the budget, or an earlier hint was damaged. The two servers have to
+    /// be compared.
+    Compare,
+}
+
+/// The hints that an earlier run has left.
+#[derive(Debug, Default)]
+pub(crate) struct Counted {
+    tallies: Tallies,
+    /// Whether some could not be counted, because their bytes are damaged.
+    is_damaged: bool,
+}
+
+/// All hints of this server.
+#[derive(Debug)]
+pub(crate) struct Hints {
+    pub(crate) cache: Cache,
+    bytes_max: u64,
+    /// The servers for which there may be hints that were not counted.
+    uncounted: Vec<Target>,
+    /// Three counts: with all changes, with those up to the commit under way, and with committed ones only.
+    newest: Tallies,
+    under_way: Tallies,
+    committed: Tallies,
+    /// Writes that an owner missed and that could not be kept for it, as the store took nothing.
+    pub(crate) unkept: u64,
+}
+
+impl Hints {
+    /// Counts the hints that an earlier run has left.
+    pub(crate) fn count(contents: &dyn Contents) -> Result<Counted, StoreError> {
+        let mut counted = Counted::default();
+        let mut after: Option<Bytes> = None;
+        loop {
+            let page = pages::heads(contents, Keyspace::Hints, after.as_deref(), OPEN_PAGE)?;
+            for (place, value) in &page.entries {
+                match read_place(place) {
+                    Some((target, _)) => counted.tallies.entry(target).or_default().added(place, value.len),
+                    None => tracing::error!(?place, "an entry in the list of hints is not a hint"),
+                }
+            }
+            if let Some(damage) = &page.damage {
+                let reason = &damage.0;
+                tracing::error!(
+                    reason,
+                    "some hints cannot be read: comparisons will copy their writes instead"
+                );
+                counted.is_damaged = true;
+            }
+            match page.last() {
+                Some(last) if page.damage.is_none() => after = Some(last.clone()),
+                Some(_) | None => return Ok(counted),
+            }
+        }
+    }
+
+    /// `others` are all servers for which there may be hints.
+    pub(crate) fn new(counted: Counted, others: Vec<Target>, bytes_max: u64) -> Self {
+        let Counted { tallies, is_damaged } = counted;
+        Self {
+            cache: Cache::new(CELLS_LEN_MAX, tallies.is_empty() && !is_damaged),
+            bytes_max,
+            uncounted: if is_damaged { others } else { Vec::new() },
+            newest: tallies.clone(),
+            under_way: tallies.clone(),
+            committed: tallies,
+            unkept: 0,
+        }
+    }
+
+    /// The servers for which there are hints, as committed.
+    pub(crate) fn targets(&self) -> Vec<Target> {
+        self.committed.iter().filter(|(_, tally)| tally.hints > 0).map(|(target, _)| *target).collect()
+    }
+
+    /// How much is kept for a server, as committed.
+    pub(crate) fn tally(&self, target: Target) -> Tally {
+        self.committed.get(&target).copied().unwrap_or_default()
+    }
+
+    /// The places of all hints that there may be for a key.
+    pub(crate) fn places(&self, key: &[u8]) -> Vec<Bytes> {
+        let counted = self.newest.iter().filter(|(_, tally)| tally.hints > 0).map(|(target, _)| target);
+        let targets: BTreeSet<_> = counted.chain(&self.uncounted).collect();
+        targets.into_iter().map(|&target| place_of(target, key)).collect()
+    }
+
+    /// The merge of all hints for a key, whose `places` are at hand, and the last event that this server made
+    /// in the hint for `target`. Damaged hints are left out.
+    pub(crate) fn merged(&mut self, target: Target, key: &[u8]) -> (Record, Option<Dot>) {
+        let (mut all, mut own) = (Record::new(), None);
+        let this = place_of(target, key);
+        for place in self.places(key) {
+            let value = self.cache.newest(&place);
+            let Some(hint) = Hint::decode(&value).ok().filter(|_| !value.is_empty()) else { continue };
+            all.merge(&hint.record);
+            if place == this {
+                own = hint.own;
+            }
+        }
+        (all, own)
+    }
+
+    /// Whether there is a hint for a key, whose `places` are at hand.
+    pub(crate) fn has(&mut self, key: &[u8]) -> bool {
+        self.places(key).iter().any(|place| !self.cache.newest(place).is_empty())
+    }
+
+    /// Keeps a record for a server. A hint that `counts` is kept even over the budget. `None` when the record
+    /// exceeds its layout.
+    pub(crate) fn keep(
+        &mut self,
+        target: Target,
+        key: &[u8],
+        mut hint: Hint,
+        counts: bool,
+        commit: u64,
+    ) -> Option<Keeping> {
+        let place = place_of(target, key);
+        let before = self.cache.newest(&place);
+        let mut keeping = Keeping::Kept;
+        match Hint::decode(&before) {
+            _ if before.is_empty() => {}
+            Ok(before) => {
+                hint.record.merge(&before.record);
+                hint.own = hint.own.or(before.own);
+                hint.durability = hint.durability.max(before.durability);
+            }
+            Err(_) => keeping = Keeping::Compare,
+        }
+        if !hint.record.fits() {
+            return if counts { None } else { Some(Keeping::Compare) };
+        }
+        let value = hint.encode();
+        let mut tally = self.newest.get(&target).copied().unwrap_or_default();
+        tally.removed(&place, &before);
+        tally.added(&place, value.len());
+        if !counts && tally.bytes > self.bytes_max {
+            return Some(Keeping::Compare);
+        }
+        self.newest.insert(target, tally);
+        self.cache.stage(&place, value, commit);
+        Some(keeping)
+    }
+
+    /// The target has acknowledged the record with this fingerprint, and made it so durable. The hint goes,
+    /// unless it has changed since.
+    pub(crate) fn delivered(
+        &mut self,
+        target: Target,
+        key: &[u8],
+        fingerprint: EntryHash,
+        durability: Durability,
+        commit: u64,
+    ) {
+        let place = place_of(target, key);
+        let before = self.cache.newest(&place);
+        let is_same = Hint::decode(&before).is_ok_and(|hint| {
+            EntryHash::of(key, &hint.record) == fingerprint && hint.durability <= durability
+        });
+        if is_same {
+            self.remove(target, &place, commit);
+        }
+    }
+
+    /// A damaged hint goes: its target is compared with this server instead.
+    pub(crate) fn drop_damaged(&mut self, target: Target, key: &[u8], commit: u64) {
+        let place = place_of(target, key);
+        if Hint::decode(&self.cache.newest(&place)).is_err() {
+            self.remove(target, &place, commit);
+        }
+    }
+
+    fn remove(&mut self, target: Target, place: &Bytes, commit: u64) {
+        let before = self.cache.newest(place);
+        if !before.is_empty() {
+            self.newest.entry(target).or_default().removed(place, &before);
+            self.cache.stage(place, Bytes::new(), commit);
+        }
+    }
+
+    /// Adds all changes to a commit.
+    pub(crate) fn stage(&mut self, batch: &mut Batch) {
+        for change in self.cache.take_staged() {
+            if change.after.is_empty() {
+                batch.delete(Keyspace::Hints, change.key.into_vec());
+            } else {
+                batch.put(Keyspace::Hints, change.key.into_vec(), change.after);
+            }
+        }
+        self.under_way.clone_from(&self.newest);
+    }
+
+    pub(crate) fn committed(&mut self) {
+        self.cache.committed_all();
+        self.committed = std::mem::take(&mut self.under_way);
+    }
+
+    pub(crate) fn failed(&mut self) {
+        self.cache.forget_newer();
+        self.newest.clone_from(&self.committed);
+    }
+}
+
+impl Tally {
+    fn added(&mut self, place: &Bytes, value_len: usize) {
+        self.hints += 1;
+        self.bytes += (place.len() + value_len) as u64;
+    }
+
+    fn removed(&mut self, place: &Bytes, value: &Bytes) {
+        if !value.is_empty() {
+            self.hints = self.hints.saturating_sub(1);
+            self.bytes = self.bytes.saturating_sub((place.len() + value.len()) as u64);
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! The hash tree over this server's records, for comparisons with other servers.
+//!
+//! Each commit changes the leaves of the partitions that it changes, once it is done. The leaves live in
+//! memory. A clean stop keeps them in the store, and the next start takes them from there:
+//!
+//! ```text
+//!   meta/"leaves"   u8 layout version, 3 | for each leaf that is not zero: u16 partition, 16 bytes |
+//!                   u32 CRC-32 of all before
+//! ```
+//! After any other end nothing is known. All records are then read once more, in the background, page by
+//! page. The store reads a page as it was when the read began, while commits go on. Their changes are added
+//! when the page has come.
+//!
+//! Invariant: a leaf is the sum over the committed entries of its partition, or it is not known.
+//!
+//! A partition that cannot be read to its end gets a random hash, which no other server has. So it is
+//! compared key by key in each round, and the other server sends the records that cannot be read here. That
+//! is how they are found damaged, and repaired.
+
+use bytes::Bytes;
+use dkvs_core::merkle::{EntryHash, Leaves, Node, PartitionSet};
+use dkvs_core::ring::position::Partition;
+use dkvs_storage::{Batch, Keyspace, Start};
+
+use crate::disk::entry::Stored;
+use crate::disk::pages::Page;
+use crate::disk::{partition_at, start_of};
+
+pub(crate) const KEY: &[u8] = b"leaves";
+const LAYOUT_VERSION: u8 = 3;
+const LEAF_LEN: usize = 18;
+
+/// A commit's effect on one leaf.
+#[derive(Clone, Debug)]
+pub(crate) struct LeafChange {
+    pub(crate) place: Bytes,
+    /// The XOR of the entry's fingerprint before and after; `None` when the entry before is not known.
+    pub(crate) change: Option<EntryHash>,
+}
+
+/// The tree of one server.
+#[derive(Debug)]
+pub(crate) struct MerkleTree {
+    leaves: Leaves,
+    reading: Option<Reading>,
+    /// Changes that were committed while a page was read; `None` when none is.
+    meanwhile: Option<Vec<LeafChange>>,
+    /// Whether the log has been told that records cannot be read.
+    is_told: bool,
+    /// Stands for entries that no other server can have.
+    odd: EntryHash,
+}
+
+/// A partition that is being read.
+#[derive(Debug)]
+struct Reading {
+    partition: Partition,
+    /// The last entry that is in the sum.
+    after: Bytes,
+    sum: EntryHash,
+}
+
+impl Reading {
+    fn begin(partition: Partition) -> Self {
+        Self { partition, after: start_of(partition), sum: EntryHash::ZERO }
+    }
+}
+
+impl MerkleTree {
+    /// The tree that the last run has `kept`, if it ended in order. The caller removes it from the store, so
+    /// that the next run cannot take it for that of this run. `odd` is a random number.
+    pub(crate) fn new(kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
+        let leaves = match start {
+            Start::New => Leaves::empty(),
+            Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
+            Start::Unclean => Leaves::unknown(),
+        };
+        Self { leaves, reading: None, meanwhile: None, is_told: false, odd }
+    }
+
+    /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
+    pub(crate) fn sum(&self, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
+        self.leaves.sum(node, shared)
+    }
+
+    /// How many partitions are still to be read.
+    pub(crate) fn unknown_len(&self) -> usize {
+        self.leaves.unknown_len()
+    }
+
+    /// Whether all leaves are known.
+    pub(crate) fn is_known(&self) -> bool {
+        self.leaves.unknown_len() == 0
+    }
+
+    /// A commit has changed these entries.
+    pub(crate) fn committed(&mut self, changes: impl IntoIterator<Item = LeafChange>) {
+        for change in changes {
+            let is_known = self.leaves.get(partition_at(&change.place)).is_some();
+            match &mut self.meanwhile {
+                Some(meanwhile) if !is_known || change.change.is_none() => meanwhile.push(change),
+                Some(_) | None => self.apply(&change),
+            }
+        }
+    }
+
+    fn apply(&mut self, LeafChange { place, change }: &LeafChange) {
+        let partition = partition_at(place);
+        let in_reading = self.reading.as_mut().filter(|reading| reading.partition == partition);
+        match change {
+            Some(change) => {
+                self.leaves.add(partition, *change);
+                if let Some(reading) = in_reading.filter(|reading| *place <= reading.after) {
+                    reading.sum ^= *change;
+                }
+            }
+            None => {
+                self.leaves.set(partition, None);
+                if let Some(reading) = in_reading {
+                    *reading = Reading::begin(partition);
+                }
+            }
+        }
+    }
+
+    /// Begins to read the next page of records whose partition is not known. Returns the place before its
+    /// first; `None` when there is none to read.
+    pub(crate) fn begin_page(&mut self) -> Option<Bytes> {
+        if self.reading.is_none() {
+            self.reading = self.leaves.next_unknown(Partition::new(0)).map(Reading::begin);
+        }
+        let reading = self.reading.as_ref()?;
+        self.meanwhile = Some(Vec::new());
+        Some(reading.after.clone())
+    }
+
+    /// The page has come; `None` when it could not be read now. Returns the places of damaged entries. Each
+    /// stands for nothing until it is put aside.
+    pub(crate) fn end_page(&mut self, page: Option<&Page>) -> Vec<Bytes> {
+        let damaged = page.map(|page| self.add_page(page)).unwrap_or_default();
+        for change in self.meanwhile.take().unwrap_or_default() {
+            self.apply(&change);
+        }
+        damaged
+    }
+
+    fn add_page(&mut self, page: &Page) -> Vec<Bytes> {
+        let mut damaged = Vec::new();
+        let mut now = self.reading.take();
+        for (place, bytes) in &page.entries {
+            let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(place))) else { break };
+            let hash = match Stored::read(bytes.clone()) {
+                Ok(stored) => stored.fingerprint(),
+                Err(_) => {
+                    damaged.push(place.clone());
+                    EntryHash::ZERO
+                }
+            };
+            now = Some(Reading { after: place.clone(), sum: reading.sum ^ hash, ..reading });
+        }
+        self.reading = match (&page.damage, now) {
+            // The engine does not tell in which partition the damage ends.
+            (Some(damage), Some(reading)) => {
+                let partition = reading.partition.number();
+                if !std::mem::replace(&mut self.is_told, true) {
+                    let reason = &damage.0;
+                    tracing::error!(
+                        partition,
+                        reason,
+                        "some records cannot be read; comparisons will restore them from other servers"
+                    );
+                }
+                self.leaves.set(reading.partition, Some(self.odd));
+                None
+            }
+            (_, now) => {
+                self.is_told = false;
+                if page.entries.is_empty() { reach(&mut self.leaves, now, None) } else { now }
+            }
+        };
+        damaged
+    }
+
+    /// Some of the partition cannot be read, if it has anything: it is read again, to see which other servers
+    /// have the same.
+    pub(crate) fn doubt(&mut self, partition: Partition) {
+        let is_read = self.reading.as_ref().is_some_and(|reading| reading.partition == partition);
+        if !is_read && self.leaves.get(partition).is_some_and(|sum| sum != EntryHash::ZERO) {
+            self.leaves.set(partition, None);
+        }
+    }
+
+    /// Writes down the leaves, if all are known.
+    pub(crate) fn stage(&self, batch: &mut Batch) {
+        if let Some(leaves) = self.leaves.known() {
+            batch.put(Keyspace::Meta, Bytes::from_static(KEY), encode(&leaves));
+        }
+    }
+}
+
+/// The next entry is in partition `next`, or there is none: the partitions before it are known now. `None`
+/// when the reading has come to a partition that was known already.
+fn reach(leaves: &mut Leaves, reading: Option<Reading>, next: Option<Partition>) -> Option<Reading> {
+    let mut reading = reading?;
+    while next != Some(reading.partition) {
+        leaves.set(reading.partition, Some(reading.sum));
+        let after = reading.partition.number().checked_add(1).map(Partition::new)?;
+        if leaves.get(after).is_some() {
+            return None;
+        }
+        reading = Reading::begin(after);
+    }
+    Some(reading)
+}
+
+fn encode(leaves: &[(Partition, EntryHash)]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(1 + leaves.len() * LEAF_LEN + 4);
+    bytes.push(LAYOUT_VERSION);
+    for (partition, sum) in leaves {
+        bytes.extend_from_slice(&partition.number().to_be_bytes());
+        bytes.extend_from_slice(sum.as_bytes());
+    }
+    let crc = crc32fast::hash(&bytes);
+    bytes.extend_from_slice(&crc.to_be_bytes());
+    bytes
+}
+
+/// `None` for anything unreadable: to read the records again is always right.
+fn decode(bytes: &Bytes) -> Option<Leaves> {
+    let (bytes, crc) = bytes.split_last_chunk()?;
+    if crc32fast::hash(bytes).to_be_bytes() != *crc {
+        return None;
+    }
+    let (&[LAYOUT_VERSION], rest) = bytes.split_first_chunk()? else { return None };
+    let (kept, []) = rest.as_chunks::<LEAF_LEN>() else { return None };
+    let mut leaves = Leaves::empty();
+    for leaf in kept {
+        let (partition, sum) = leaf.split_first_chunk()?;
+        let sum = EntryHash::from_bytes(sum.try_into().ok()?);
+        leaves.set(Partition::new(u16::from_be_bytes(*partition)), Some(sum));
+    }
+    Some(leaves)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use dkvs_core::causal::entry::Entry;
+    use dkvs_core::causal::record::Record;
+
+    use super::*;
+    use crate::disk::pages::Damaged;
+    use crate::disk::{key_at, place_of};
+
+    const ODD: EntryHash = EntryHash::from_bytes([7; 16]);
+
+    /// A store of entries by their places.
+    type Store = BTreeMap<Bytes, Bytes>;
+
+    fn stored(key: &str, value: &'static str) -> Stored {
+        let entry = Entry { record: Record::initial(key.as_bytes(), value.into()), ..Entry::default() };
+        Stored::new(key.as_bytes(), &entry, ODD)
+    }
+
+    fn keys() -> Vec<String> {
+        (0..1_000).map(|number| format!("key {number}")).collect()
+    }
+
+    fn store() -> Store {
+        keys().iter().map(|key| (place_of(key.as_bytes()), stored(key, "before").bytes().clone())).collect()
+    }
+
+    fn page(store: &Store, after: &Bytes) -> Page {
+        let range = (std::ops::Bound::Excluded(after.clone()), std::ops::Bound::Unbounded);
+        let entries = store.range(range).take(100).map(|(place, value)| (place.clone(), value.clone()));
+        Page { entries: entries.collect(), damage: None }
+    }
+
+    /// The sums over the store's entries.
+    fn truth(store: &Store) -> Vec<(Partition, EntryHash)> {
+        let mut leaves = Leaves::empty();
+        for (place, bytes) in store {
+            leaves.add(partition_at(place), Stored::read(bytes.clone()).unwrap().fingerprint());
+        }
+        leaves.known().unwrap()
+    }
+
+    #[test]
+    fn pages_add_up_whatever_is_committed_before_and_while_they_are_read() {
+        let mut store = store();
+        let mut tree = MerkleTree::new(None, Start::Unclean, ODD);
+        assert_eq!(tree.sum(Node::ROOT, &PartitionSet::of(|_| true)), None);
+        let mut changing = keys().into_iter().step_by(7);
+        let mut commit = |store: &mut Store, tree: &mut MerkleTree| {
+            for key in changing.by_ref().take(10) {
+                let (before, after) = (stored(&key, "before"), stored(&key, "after"));
+                store.insert(place_of(key.as_bytes()), after.bytes().clone());
+                let change = Some(before.fingerprint() ^ after.fingerprint());
+                tree.committed([LeafChange { place: place_of(key.as_bytes()), change }]);
+            }
+        };
+        let mut pages = 0;
+        while let Some(after) = tree.begin_page() {
+            let page = page(&store, &after);
+            commit(&mut store, &mut tree);
+            assert!(tree.end_page(Some(&page)).is_empty());
+            commit(&mut store, &mut tree);
+            pages += 1;
+        }
+        assert!(pages > 5, "{pages}");
+        assert_eq!(tree.leaves.known(), Some(truth(&store)));
+
+        // After a change of an unknown entry the partition is read again, even if a page is being read just
+        // then.
+        let place = place_of(b"key 77");
+        tree.doubt(partition_at(&place_of(b"key 78")));
+        let after = tree.begin_page().unwrap();
+        let read = page(&store, &after);
+        let lost = Stored::new(b"key 77", &Entry { is_incomplete: true, ..Entry::default() }, ODD);
+        store.insert(place.clone(), lost.bytes().clone());
+        tree.committed([LeafChange { place, change: None }]);
+        tree.end_page(Some(&read));
+        assert!(!tree.is_known());
+        while let Some(after) = tree.begin_page() {
+            tree.end_page(Some(&page(&store, &after)));
+        }
+        assert_eq!(tree.leaves.known(), Some(truth(&store)));
+    }
+
+    #[test]
+    fn damage_costs_the_partitions_around_it_and_no_others() {
+        let store = store();
+        let truth = truth(&store);
+        let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
+        let rotten = start_of(held[100])..start_of(held[120]);
+        let mut tree = MerkleTree::new(None, Start::Unclean, ODD);
+        while let Some(after) = tree.begin_page() {
+            let mut page = page(&store, &after);
+            if let Some(end) = page.entries.iter().position(|(place, _)| rotten.contains(place)) {
+                page.entries.truncate(end);
+                page.damage = Some(Damaged("a wrong checksum".into()));
+            }
+            tree.end_page(Some(&page));
+        }
+        let read = tree.leaves.known().unwrap();
+        let wrong: Vec<Partition> =
+            read.into_iter().filter(|leaf| !truth.contains(leaf)).map(|(at, _)| at).collect();
+        // The last partition before the damage counts as damaged too: its end was not seen.
+        assert_eq!((wrong.first(), wrong.last()), (Some(&held[99]), Some(&held[119])));
+
+        // A doubted partition is read again, unless it is empty.
+        tree.doubt(held[7]);
+        assert!(!tree.is_known());
+        let after = tree.begin_page().unwrap();
+        tree.end_page(Some(&page(&store, &after)));
+        assert_eq!(tree.leaves.get(held[7]), Some(truth[7].1));
+    }
+
+    #[test]
+    fn leaves_outlive_a_clean_stop_and_no_other_end() {
+        let mut tree = MerkleTree::new(None, Start::New, ODD);
+        let place = place_of(b"k");
+        assert_eq!(key_at(&place).as_deref(), Some(&b"k"[..]));
+        tree.committed([LeafChange { place, change: Some(stored("k", "v").fingerprint()) }]);
+        let mut batch = Batch::new();
+        tree.stage(&mut batch);
+        let kept = batch.writes().find_map(|(_, _, value)| value.cloned()).unwrap();
+        let again = MerkleTree::new(Some(&kept), Start::Clean, ODD);
+        assert_eq!(again.leaves.known(), tree.leaves.known());
+        let unclean = MerkleTree::new(Some(&kept), Start::Unclean, ODD);
+        let mut batch = Batch::new();
+        unclean.stage(&mut batch);
+        assert!(unclean.leaves.known().is_none() && batch.is_empty(), "nothing is known yet");
+        for len in 0..kept.len() {
+            assert!(decode(&kept.slice(..len)).is_none(), "{len} bytes");
+        }
+        for bit in 0..kept.len() * 8 {
+            let mut damaged = kept.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&damaged.into()).is_none(), "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The numbers in this server's dots: its incarnation, and the epochs that it has used.
+//!
+//! ```text
+//!   meta/"identity"   u8 layout version, 3 | u64 incarnation | u32 first epoch that is not spent |
+//!                     u32 CRC-32 of all before
+//! ```
+//! A clean stop writes down the next free epoch, and the next start goes on from there. After any other end
+//! the server cannot know its last dots, so it draws a new incarnation. Therefore the identity need not be
+//! written for each event.
+
+use bytes::Bytes;
+use dkvs_core::causal::version::{Dot, Dots, VersionVector};
+use dkvs_storage::{Batch, Contents, Keyspace, Start, StoreError};
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use crate::disk::pages::or_damaged;
+
+const KEY: &[u8] = b"identity";
+const LAYOUT_VERSION: u8 = 3;
+
+/// The stored identity: the incarnation and the first epoch that was not spent at the last clean stop. `None`
+/// when there is none, or it is damaged.
+pub(crate) fn stored(contents: &dyn Contents) -> Result<Option<(u64, u32)>, StoreError> {
+    let bytes = or_damaged(contents.get(Keyspace::Meta, KEY))?.unwrap_or_default();
+    Ok(bytes.as_ref().and_then(decode))
+}
+
+/// This server's numbering of events.
+pub(crate) struct Identity {
+    dots: Dots,
+    random: StdRng,
+}
+
+impl Identity {
+    /// Goes on with the `stored` identity after a clean stop, and draws a new one after anything else. The
+    /// caller writes the new one at once. Otherwise the run after a clean stop could go on with the old one.
+    pub(crate) fn new(stored: Option<(u64, u32)>, start: Start, mut random: StdRng) -> Self {
+        let found = stored.filter(|_| start == Start::Clean);
+        let (incarnation, next_epoch) = found.unwrap_or_else(|| (random.next_u64(), 1));
+        Self { dots: Dots::new(incarnation, next_epoch), random }
+    }
+
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.dots.incarnation()
+    }
+
+    /// The dot of the next event on a key; see [`Dots::next`]. Another server or a context may name events
+    /// that this server never made. The loop skips their epochs; one vector names only a limited number.
+    pub(crate) fn next_dot(&mut self, known: &VersionVector, own: Option<Dot>) -> Dot {
+        loop {
+            match self.dots.next(known, own) {
+                Some(dot) if !known.covers(dot) => return dot,
+                Some(_) => {}
+                None => self.dots = Dots::new(self.random.next_u64(), 1),
+            }
+        }
+    }
+
+    /// Writes down how far the server has counted.
+    pub(crate) fn stage(&self, batch: &mut Batch) {
+        let bytes = encode(self.dots.incarnation(), self.dots.next_epoch());
+        batch.put(Keyspace::Meta, Bytes::from_static(KEY), bytes);
+    }
+}
+
+fn encode(incarnation: u64, next_epoch: u32) -> Vec<u8> {
+    let bytes = [&[LAYOUT_VERSION][..], &incarnation.to_be_bytes(), &next_epoch.to_be_bytes()].concat();
+    let crc = crc32fast::hash(&bytes).to_be_bytes();
+    [&bytes[..], &crc].concat()
+}
+
+/// `None` for anything unreadable: a new incarnation is always safe.
+fn decode(bytes: &Bytes) -> Option<(u64, u32)> {
+    let (bytes, crc) = bytes.split_last_chunk()?;
+    if crc32fast::hash(bytes).to_be_bytes() != *crc {
+        return None;
+    }
+    let (&[LAYOUT_VERSION], rest) = bytes.split_first_chunk()? else { return None };
+    let (incarnation, rest) = rest.split_first_chunk()?;
+    let next_epoch = rest.try_into().ok()?;
+    Some((u64::from_be_bytes(*incarnation), u32::from_be_bytes(next_epoch)))
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::causal::version::Actor;
+    use rand::SeedableRng;
+
+    use super::*;
+
+    fn identity(stored: Option<(u64, u32)>, start: Start, seed: u64) -> Identity {
+        Identity::new(stored, start, StdRng::seed_from_u64(seed))
+    }
+
+    fn kept(identity: &Identity) -> Option<(u64, u32)> {
+        let mut batch = Batch::new();
+        identity.stage(&mut batch);
+        batch.writes().find_map(|(_, _, value)| decode(value?))
+    }
+
+    #[test]
+    fn after_a_clean_stop_the_incarnation_stays_and_no_epoch_is_used_again() {
+        let mut before = identity(None, Start::New, 1);
+        let dots: Vec<Dot> = (0..3).map(|_| before.next_dot(&VersionVector::new(), None)).collect();
+        let next = identity(kept(&before), Start::Clean, 2).next_dot(&VersionVector::new(), None);
+        assert_eq!(next.actor.incarnation, dots[0].actor.incarnation);
+        assert!(dots.iter().all(|dot| dot.actor.epoch < next.actor.epoch), "{dots:?} {next:?}");
+    }
+
+    #[test]
+    fn after_anything_but_a_clean_stop_the_incarnation_is_new() {
+        let before = identity(None, Start::New, 1);
+        assert_ne!(identity(kept(&before), Start::Unclean, 2).incarnation(), before.incarnation());
+    }
+
+    /// An identity that reads as an earlier one would number events twice.
+    #[test]
+    fn a_flipped_bit_in_the_identity_makes_it_unreadable() {
+        let bytes = encode(7, 1_025);
+        assert_eq!(decode(&bytes.clone().into()), Some((7, 1_025)));
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&damaged.into()), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn epochs_that_somebody_made_up_are_passed_over() {
+        let mut identity = identity(Some((7, 5)), Start::Clean, 3);
+        let invented = |epoch| Dot { actor: Actor { incarnation: 7, epoch }, counter: 9 };
+        let dot = identity.next_dot(&(5..9).map(invented).collect(), None);
+        assert_eq!((dot.actor.incarnation, dot.actor.epoch, dot.counter), (7, 9, 1));
+    }
+
+    #[test]
+    fn an_incarnation_without_epochs_left_is_replaced() {
+        let mut identity = identity(Some((7, u32::MAX - 1)), Start::Clean, 3);
+        let none = VersionVector::new();
+        assert_eq!(identity.next_dot(&none, None).actor.incarnation, 7);
+        let dot = identity.next_dot(&none, None);
+        assert_ne!(dot.actor.incarnation, 7);
+        assert_eq!(dot.actor.epoch, 1);
+    }
+}

@@ -1,0 +1,91 @@
+//! Keys on which requests or background work are busy, and keys that are watched before they are forgotten.
+//!
+//! [`dkvs_core::tombstone_gc`] has the rules. This file adds the clock, and a guard that reports the end of the
+//! work.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::tombstone_gc::{ForgetStep, WATCHES_MAX, Watches};
+use dkvs_metrics::Gauge;
+use tokio::time::Instant;
+
+use crate::replica::tombstone_gc::GcPace;
+
+/// The keys in use on one server. Clones share them.
+#[derive(Clone, Debug)]
+pub struct InUse {
+    watches: Rc<RefCell<Watches>>,
+    gauge: Arc<Gauge>,
+    pub(in crate::replica) gc_pace: Rc<GcPace>,
+    start: Instant,
+}
+
+/// Work that may hold a record of the key in memory, until dropped.
+#[derive(Debug)]
+pub struct UnderWay {
+    in_use: InUse,
+    key: Bytes,
+    number: u64,
+}
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        let now = self.in_use.now();
+        self.in_use.watches.borrow_mut().ended(&self.key, self.number, now);
+    }
+}
+
+impl InUse {
+    pub(crate) fn new(watches: Watches) -> Self {
+        Self {
+            watches: Rc::new(RefCell::new(watches)),
+            gauge: Arc::new(Gauge::new(WATCHES_MAX)),
+            gc_pace: Rc::default(),
+            start: Instant::now(),
+        }
+    }
+
+    /// Counts the keys that are watched.
+    pub fn gauge(&self) -> &Arc<Gauge> {
+        &self.gauge
+    }
+
+    /// Drops abandoned rounds; see [`Watches::expire`].
+    pub fn expire(&self) {
+        let watches = &mut *self.watches.borrow_mut();
+        watches.expire(self.now());
+        self.gauge.set(watches.watched());
+    }
+
+    fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    /// Work begins that reads, holds or sends records of this key.
+    pub fn begin(&self, key: &Bytes) -> UnderWay {
+        let number = self.watches.borrow_mut().begin(key);
+        UnderWay { in_use: self.clone(), key: key.clone(), number }
+    }
+
+    /// This server's record of a key, or a hint for it, changes.
+    pub(crate) fn changed(&self, key: &[u8]) {
+        self.gc_pace.changed();
+        self.watches.borrow_mut().changed(std::iter::once(key));
+    }
+
+    /// Takes a step with a key; see [`Watches::step`].
+    pub(crate) fn step(&self, from: ServerIndex, round: u64, step: ForgetStep, key: &Bytes) -> bool {
+        let watches = &mut *self.watches.borrow_mut();
+        let passes = watches.step(from, round, step, key, self.now());
+        self.gauge.set(watches.watched());
+        if step == ForgetStep::Watch && !passes && self.gauge.is_full() {
+            self.gauge.was_full();
+        }
+        passes
+    }
+}

@@ -1,0 +1,220 @@
+//! Reads entries, from memory or from the store.
+//!
+//! An entry has to be *at hand*, that is, in memory, before it is read or changed. [`Replica::load`] brings
+//! it there. Each entry is read once at a time, and all requests for the key wait for that read: an old read
+//! must not replace a newer entry.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_proto::message::Refusal;
+use dkvs_storage::{Contents, Keyspace, Store, StoreError};
+use tokio::sync::oneshot;
+
+use super::loading::{Found, LoadTarget};
+use super::{Replica, ReplicaError, State};
+use crate::disk::entry::Stored;
+use crate::disk::hint::{self, Hint, Target};
+use crate::disk::place_of;
+
+/// How many entries are read at once, and the bytes after which the others wait for the next read. Long values must
+/// not take all memory, nor hold back the answers to short ones.
+const READS_MAX: usize = 256;
+const READ_LEN_MAX: usize = 4 << 20;
+
+/// Keeps an entry in memory from its arrival on, so that entries for other requests cannot displace it before
+/// it is used. The caller uses it right after it drops this, before it waits for anything else.
+struct Hold<'a> {
+    state: &'a RefCell<State>,
+    place: LoadTarget,
+}
+
+impl<'a> Hold<'a> {
+    fn new(state: &'a RefCell<State>, place: LoadTarget) -> Self {
+        state.borrow_mut().table(place.0).hold(&place.1);
+        Self { state, place }
+    }
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        self.state.borrow_mut().table(self.place.0).release(&self.place.1);
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Whether a key's entry can be read and changed without a look into the store.
+    pub fn is_at_hand(&self, key: &[u8]) -> bool {
+        self.state.borrow().records.has(key)
+    }
+
+    /// Brings a key's entry into memory. The caller uses it before it waits for anything else.
+    pub async fn load(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
+        if self.is_at_hand(key) {
+            return Ok(());
+        }
+        let _hold = Hold::new(&self.state, (Keyspace::Records, key.clone()));
+        while !self.is_at_hand(key) {
+            self.read_once((Keyspace::Records, key.clone())).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings all hints for a key into memory, also the one for `target` if there may be one.
+    pub async fn load_hints(self: &Rc<Self>, target: Option<Target>, key: &[u8]) -> Result<(), ReplicaError> {
+        let mut holds = Vec::new();
+        loop {
+            let missing = {
+                let state = self.state.borrow();
+                let mut places = state.hints.places(key);
+                places.extend(target.map(|target| hint::place_of(target, key)));
+                places.into_iter().find(|place| !state.hints.cache.has(place))
+            };
+            let Some(place) = missing else { return Ok(()) };
+            holds.push(Hold::new(&self.state, (Keyspace::Hints, place.clone())));
+            self.read_once((Keyspace::Hints, place)).await?;
+        }
+    }
+
+    /// Brings a key's entry and all hints for the key into memory.
+    pub async fn load_with_hints(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
+        let _hold = Hold::new(&self.state, (Keyspace::Records, key.clone()));
+        loop {
+            self.load(key).await?;
+            self.load_hints(None, key).await?;
+            if self.is_at_hand(key) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads an entry, or waits if it is being read already: an old read must not replace a newer entry.
+    async fn read_once(self: &Rc<Self>, place: LoadTarget) -> Result<(), ReplicaError> {
+        let (done, read) = oneshot::channel();
+        let must_begin = {
+            let loading = &mut self.state.borrow_mut().loading;
+            let waiting = loading.waiting.entry(place.clone()).or_default();
+            waiting.push(done);
+            if waiting.len() == 1 {
+                loading.next.push_back(place);
+            }
+            !std::mem::replace(&mut loading.is_under_way, true)
+        };
+        if must_begin {
+            tokio::task::spawn_local(self.clone().read_wanted());
+        }
+        read.await.unwrap_or(Err(ReplicaError::Refused(Refusal::Stopping)))
+    }
+
+    /// Reads entries until nobody waits for one. While some are read, the next ones gather. So a busy server
+    /// hands many reads to the store's thread at once.
+    async fn read_wanted(self: Rc<Self>) {
+        loop {
+            let mut places: Vec<LoadTarget> = {
+                let loading = &mut self.state.borrow_mut().loading;
+                let len = loading.next.len().min(READS_MAX);
+                loading.is_under_way = len > 0;
+                loading.next.drain(..len).collect()
+            };
+            if places.is_empty() {
+                return;
+            }
+            let looked_for = places.clone();
+            let read = self.store.read(move |contents| {
+                let (mut all, mut len) = (Vec::new(), 0);
+                for place in &looked_for {
+                    let found = Found::look_up(contents, place);
+                    len += found.as_ref().map_or(0, Found::len);
+                    all.push(found);
+                    if len >= READ_LEN_MAX {
+                        break;
+                    }
+                }
+                Ok(all)
+            });
+            let found = match read.await {
+                Ok(found) => found,
+                Err(error) => places.iter().map(|_| Err(error.clone())).collect(),
+            };
+            for place in places.drain(found.len()..).rev() {
+                self.state.borrow_mut().loading.next.push_front(place);
+            }
+            for (place, found) in places.into_iter().zip(found) {
+                let read = found.map(|found| self.arrived(&place, found)).map_err(ReplicaError::from);
+                let waiting = self.state.borrow_mut().loading.waiting.remove(&place);
+                for done in waiting.into_iter().flatten() {
+                    // The caller may have stopped waiting.
+                    let _ = done.send(read.clone());
+                }
+            }
+        }
+    }
+
+    /// Takes an entry into memory.
+    fn arrived(&self, (_, key): &LoadTarget, found: Found) {
+        match found {
+            Found::Record(stored) => self.state.borrow_mut().records.insert(key, stored.bytes().clone()),
+            Found::Damaged(remains) => self.put_aside(key, &place_of(key), remains),
+            Found::Hint(bytes) => self.state.borrow_mut().hints.cache.insert(key, bytes),
+        }
+    }
+
+    /// The committed entry of a key that is at hand.
+    pub fn committed(&self, key: &[u8]) -> Stored {
+        Stored::trusted(self.state.borrow_mut().records.committed(key))
+    }
+
+    /// The committed entry of a key, if it is at hand.
+    pub fn committed_at_hand(&self, key: &[u8]) -> Option<Stored> {
+        self.state.borrow_mut().records.committed_if_here(key).map(Stored::trusted)
+    }
+
+    /// The committed record of a key.
+    ///
+    /// # Errors
+    /// When it cannot be read: others have to be asked.
+    pub async fn fetch(self: &Rc<Self>, key: &Bytes) -> Result<Stored, ReplicaError> {
+        self.load(key).await?;
+        Ok(self.committed(key))
+    }
+
+    /// The merge of all hints for a key; empty when there is none.
+    ///
+    /// # Errors
+    /// When one of them is damaged: others have to be asked.
+    pub async fn fetch_hints(self: &Rc<Self>, key: &[u8]) -> Result<Record, ReplicaError> {
+        self.load_hints(None, key).await?;
+        let hints = &mut self.state.borrow_mut().hints;
+        let mut all = Record::new();
+        for place in hints.places(key) {
+            let value = hints.cache.committed(&place);
+            if !value.is_empty() {
+                all.merge(&Hint::decode(&value).map_err(|_| ReplicaError::Damaged)?.record);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The committed hint for a server and a key, and its length in bytes. `None` when there is none.
+    pub async fn hint_for(
+        self: &Rc<Self>,
+        target: Target,
+        key: &[u8],
+    ) -> Result<Option<(Option<Hint>, u64)>, ReplicaError> {
+        self.load_hints(Some(target), key).await?;
+        let place = hint::place_of(target, key);
+        let value = self.state.borrow_mut().hints.cache.committed(&place);
+        let len = (place.len() + value.len()) as u64;
+        Ok((!value.is_empty()).then(|| (Hint::decode(&value).ok(), len)))
+    }
+
+    /// Reads in the store, beside the server's thread.
+    pub(crate) async fn read<A: Send + 'static>(
+        &self,
+        reading: impl FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
+    ) -> Result<A, StoreError> {
+        self.store.read(reading).await
+    }
+}

@@ -1,0 +1,439 @@
+//! Changes the records of this server.
+//!
+//! Each change takes effect at once, on the newest entry. It returns the commit that has to be done before
+//! the change is acknowledged. The entry must be at hand. The expiry of a request is checked right before the
+//! change, because a server that was paused must not replace newer writes.
+
+use bytes::Bytes;
+use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::{Body, OpId, Record};
+use dkvs_core::causal::version::{Dot, VersionVector};
+use dkvs_core::limits::RECORD_LEN_MAX;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::tombstone_gc::ForgetStep;
+use dkvs_net::Lease;
+use dkvs_proto::message::client::{Expiry, Token};
+use dkvs_proto::message::reap::ReapKey;
+use dkvs_proto::message::replica::Cause;
+use dkvs_proto::message::{self, Refusal};
+use dkvs_storage::{Durability, Keyspace, Store};
+use serde::Serialize;
+
+use super::corruption::Remains;
+use super::metadata::totals::Totals;
+use super::{Replica, ReplicaConfig, ReplicaError, State};
+use crate::disk::entry::Stored;
+use crate::disk::expiry::Expiring;
+use crate::disk::{key_at, note, place_of};
+
+/// The refusal of a record that exceeds its layout.
+pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
+
+/// Deletes and repairs need this part of `disk_free_bytes_min`. The rest is for the engine, which writes a whole
+/// file at a time.
+const BACKGROUND_SHARE: u64 = 4;
+
+/// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
+const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// Part of the room for changes that clients' puts may fill. The rest is for other servers, for which
+/// clients' puts wait.
+const CLIENTS_SHARE: usize = 2;
+
+/// The conditions of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Terms {
+    /// How durable the change has to be, if that is more than the server's own level.
+    pub durability: message::Durability,
+    /// Whether the change is a client's value or upkeep, which may use the last free space.
+    pub cause: Cause,
+    /// The copies that the request asks for; see [`Entry::copies`].
+    pub copies: u16,
+}
+
+impl Terms {
+    /// For work that makes copies equal.
+    pub const BACKGROUND: Self =
+        Self { durability: message::Durability::Memory, cause: Cause::Background, copies: 0 };
+}
+
+/// A level that was asked for, as the store knows it.
+pub(crate) fn level(asked: message::Durability) -> Durability {
+    match asked {
+        message::Durability::Memory => Durability::Memory,
+        message::Durability::Interval => Durability::Interval,
+        message::Durability::Fsync => Durability::Fsync,
+    }
+}
+
+/// A value or deletion that a client asks to be written.
+#[derive(Clone, Debug)]
+pub struct ClientWrite {
+    /// The name of the write.
+    pub op: OpId,
+    /// The value, or the deletion.
+    pub body: Body,
+    /// The events that the client has seen; `None` if it sent no context.
+    pub context: Option<VersionVector>,
+    /// Until when readers are to be shown it.
+    pub expires: Option<Expiry>,
+    /// The timestamp of the value, if it is written again and not new.
+    pub written: Option<Hlc>,
+}
+
+/// An event that was made here.
+#[derive(Clone, Debug)]
+pub struct Made {
+    /// The event.
+    pub event: Event,
+    /// The key's record with the event in it, in its bytes.
+    pub record: Bytes,
+    /// The commit that has it.
+    pub commit: u64,
+}
+
+/// A record that was merged here.
+#[derive(Clone, Debug)]
+pub struct Merged {
+    /// The events that this server knew before and the record had not heard of; see [`Record::missed_by`].
+    pub missed: Vec<Dot>,
+    /// The commit that has it.
+    pub commit: u64,
+}
+
+impl<T: Store> Replica<T> {
+    /// Refuses a change that has expired, or for which there is no room in memory or on the disk.
+    pub(super) fn admit(&self, valid: &Lease, cause: Cause) -> Result<(), ReplicaError> {
+        // All that this server holds now was written before the request expires. So a change that passes
+        // replaces nothing newer.
+        if !valid.holds() {
+            return Err(ReplicaError::Refused(Refusal::Overloaded));
+        }
+        self.admit_space(cause)?;
+        let state = self.state.borrow();
+        if let Some(error) = state.commits.failure() {
+            return Err(ReplicaError::Storage(error.for_later_writes()));
+        }
+        let changes = state.change_bytes + state.under_way.change_bytes;
+        if changes > self.config.change_bytes_max {
+            self.change_bytes.was_full();
+            return Err(ReplicaError::Refused(Refusal::Overloaded));
+        }
+        self.change_bytes.set(changes);
+        Ok(())
+    }
+
+    /// Refuses a client's put when its share of the room is full.
+    pub(super) fn admit_client(&self) -> Result<(), ReplicaError> {
+        let state = self.state.borrow();
+        let changes = state.change_bytes + state.under_way.change_bytes;
+        if changes > self.config.change_bytes_max / CLIENTS_SHARE {
+            self.change_bytes.was_full();
+            return Err(ReplicaError::Refused(Refusal::Overloaded));
+        }
+        Ok(())
+    }
+
+    /// Refuses a change for which the disk has no space: a commit that runs out of it would stop all writes
+    /// until a restart.
+    fn admit_space(&self, cause: Cause) -> Result<(), ReplicaError> {
+        let needed = self.free_space_needed();
+        let free = self.free_space().unwrap_or(u64::MAX);
+        let path = &self.config.data_dir;
+        let is_full = free < needed;
+        if is_full != self.was_full.replace(is_full) {
+            if is_full {
+                tracing::error!(path, free, needed, "disk full: puts are refused until there is space");
+            } else {
+                tracing::warn!(path, "there is space again: puts are accepted");
+            }
+        }
+        let needed = match cause {
+            Cause::Put => needed,
+            Cause::Background => self.config.disk_free_bytes_min / BACKGROUND_SHARE,
+        };
+        if free >= needed {
+            return Ok(());
+        }
+        Err(ReplicaError::Refused(Refusal::DiskFull { path: path.clone(), free, needed }))
+    }
+
+    /// Makes the event of a put or delete that this server coordinates.
+    pub fn put(
+        &self,
+        key: &Bytes,
+        write: ClientWrite,
+        terms: Terms,
+        valid: &Lease,
+    ) -> Result<Made, ReplicaError> {
+        self.admit_client()?;
+        self.admit(valid, terms.cause)?;
+        let state = &mut *self.state.borrow_mut();
+        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let (siblings, own) = (entry.record.siblings().len(), entry.own);
+        let event = self.event(state, key, &mut entry, write)?;
+        self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
+        if entry.ask_copies(terms.copies) || entry.own != own {
+            self.stage(state, key, &mut entry);
+        }
+        Ok(self.made(state, key, event, terms))
+    }
+
+    /// Makes a second event in place of this server's `first`, which also replaces the `missed` values.
+    /// Refused when the put has expired: the missed values may then be newer.
+    pub fn supersede(
+        &self,
+        key: &Bytes,
+        first: &Event,
+        missed: &VersionVector,
+        terms: Terms,
+        valid: &Lease,
+    ) -> Result<Made, ReplicaError> {
+        self.admit(valid, Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let identity = &mut state.identity;
+        let event = entry.supersede(first, missed, |known, own| identity.next_dot(known, own));
+        let event = event.map_err(|refused| refusal(refused, key, &entry, &self.config))?;
+        self.stage(state, key, &mut entry);
+        Ok(self.made(state, key, event, terms))
+    }
+
+    fn made(&self, state: &mut State, key: &Bytes, event: Event, terms: Terms) -> Made {
+        let record = Stored::trusted(state.records.newest(key)).record_bytes();
+        Made { event, record, commit: self.needed(state, state.records.commit_of(key), terms) }
+    }
+
+    /// The commit that an answer has to wait for, if the change that it reports is in commit `newest`.
+    pub(super) fn needed(&self, state: &mut State, newest: u64, terms: Terms) -> u64 {
+        let commit = state.commits.needed(newest, level(terms.durability));
+        if state.commits.is_asked_for() {
+            self.changed();
+        }
+        commit
+    }
+
+    pub(super) fn event(
+        &self,
+        state: &mut State,
+        key: &[u8],
+        entry: &mut Entry,
+        ClientWrite { op, body, context, expires, written }: ClientWrite,
+    ) -> Result<Event, ReplicaError> {
+        let expires = expires.map(|expiry| match expiry {
+            Expiry::After(ttl_ms) => self.clock.now().saturating_add(ttl_ms),
+            Expiry::At(time) => time,
+        });
+        let identity = &mut state.identity;
+        let next_dot = |known: &VersionVector, own| identity.next_dot(known, own);
+        let now = self.clock.tick();
+        let hlc = written.map_or(now, |written| written.min(now));
+        let made = entry.put(Wanted { op, body, context, expires }, self.config.siblings.max, hlc, next_dot);
+        made.map_err(|refused| refusal(refused, key, entry, &self.config))
+    }
+
+    /// Merges another server's record.
+    pub fn merge(
+        &self,
+        key: &Bytes,
+        theirs: &Record,
+        terms: Terms,
+        valid: &Lease,
+    ) -> Result<Merged, ReplicaError> {
+        self.admit(valid, terms.cause)?;
+        let state = &mut *self.state.borrow_mut();
+        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        let (siblings, missed) = (entry.record.siblings().len(), entry.record.missed_by(theirs));
+        let is_news = entry.merge(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
+        if entry.ask_copies(terms.copies) || is_news {
+            self.siblings.look(self.config.siblings, key, siblings, entry.record.siblings().len());
+            self.stage(state, key, &mut entry);
+        }
+        Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), terms) })
+    }
+
+    fn stage(&self, state: &mut State, key: &Bytes, entry: &mut Entry) {
+        if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
+            entry.record.drop_expired(self.clock.surely_long_ago());
+        }
+        let stored = Stored::new(key, entry, self.odd);
+        state.change_bytes += key.len() + stored.len();
+        let commit = state.commits.next();
+        state.records.stage(key, stored.bytes().clone(), commit);
+        self.in_use.changed(key);
+        self.changed();
+    }
+
+    // ----------------------------------------------------------------------------------------------- damage
+
+    /// Puts an incomplete entry in the place of a damaged one.
+    pub(super) fn put_aside(&self, key: &Bytes, place: &Bytes, remains: Remains) {
+        let state = &mut *self.state.borrow_mut();
+        let mut entry = Entry { is_incomplete: true, ..Entry::default() };
+        let stored = Stored::new(key, &entry, self.odd);
+        let before = Totals::of_one(!remains.was_deleted, place.len() + remains.bytes.len());
+        let after = Totals::of(place, &stored);
+        state.totals.replace(before, after);
+        // They replace the others when the commit is done.
+        state.under_way.totals.replace(before, after);
+        state.records.insert(key, stored.bytes().clone());
+        state.damage.put_aside(place, remains);
+        self.stage(state, key, &mut entry);
+    }
+
+    /// An entry on the disk seems damaged. If memory has it, it is written again; otherwise it is read again,
+    /// and put aside if it is damaged.
+    pub(crate) fn look_for_damage(self: &std::rc::Rc<Self>, place: &Bytes) {
+        let Some(key) = key_at(place) else { return };
+        if self.is_at_hand(&key) {
+            let state = &mut *self.state.borrow_mut();
+            let mut entry = Stored::trusted(state.records.newest(&key)).entry();
+            state.damage.written_again(place);
+            return self.stage(state, &key, &mut entry);
+        }
+        let replica = self.clone();
+        tokio::task::spawn_local(async move {
+            if let Err(error) = replica.load(&key).await {
+                tracing::debug!(%error, "a record that seems damaged cannot be read now");
+            }
+        });
+    }
+
+    /// Completes a record that was damaged here with the records of all other owners. `again` is the second number of
+    /// [`Replica::damage`] when the other owners were asked. If it has grown, this record may have been damaged once
+    /// more since, and is left as it is.
+    pub fn repair(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let place = place_of(key);
+        let mut entry = Stored::trusted(state.records.newest(key)).entry();
+        if state.damage.again != again || !entry.is_incomplete || state.damage.is_fresh(&place) {
+            return Ok(());
+        }
+        entry.repair(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
+        state.damage.repaired(&place);
+        self.stage(state, key, &mut entry);
+        Ok(())
+    }
+
+    /// Drops the bytes of values that have expired long ago, and marks a record that holds nothing but
+    /// tombstones as such.
+    pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let stored = Stored::trusted(state.records.newest(key));
+        let mut entry = stored.entry();
+        if entry.record.drop_expired(self.clock.surely_long_ago()) || entry.is_deleted() {
+            self.stage(state, key, &mut entry);
+        } else if let Some(time) = stored.next_expiry() {
+            // The expiry index may have lost it. This has another server asked for the time.
+            self.expires_at(time);
+        }
+        Ok(())
+    }
+
+    /// Drops the values that an entry of the expiry index stands for, or else the entry: damage may have left it.
+    pub(crate) fn expire(&self, expiring: &Expiring) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let stored = Stored::trusted(state.records.newest(&expiring.key));
+        if stored.next_expiry() == Some(expiring.time) {
+            self.stage(state, &expiring.key, &mut stored.entry());
+        } else {
+            state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
+            self.changed();
+        }
+        Ok(())
+    }
+
+    // ------------------------------------------------------------------------------------------- forgetting
+
+    /// Takes a step towards forgetting a tombstone. Returns whether the key passes: this server holds the
+    /// same record or nothing, and no hint. Both the entry and the key's hints are at hand.
+    pub fn forget_step(
+        &self,
+        from: ServerIndex,
+        round: u64,
+        step: ForgetStep,
+        ReapKey { key, hash }: &ReapKey,
+        long_ago: WallMs,
+    ) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        let stored = Stored::trusted(state.records.newest(key));
+        let is_same = stored.fingerprint() == *hash && stored.entry().record.is_deleted(long_ago);
+        if !(stored.is_nothing() || is_same) || state.hints.has(key) {
+            return false;
+        }
+        if !self.in_use.step(from, round, step, key) {
+            return false;
+        }
+        if step == ForgetStep::Forget && is_same {
+            self.stage(state, key, &mut Entry::default());
+        }
+        true
+    }
+
+    /// Removes the copy of a key that this server does not own any more. It stays if the key has so many copies
+    /// that they `reach` this server.
+    pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let state = &mut *self.state.borrow_mut();
+        let entry = Stored::trusted(state.records.newest(key)).entry();
+        if !reach(entry.copies) && !entry.is_nothing() {
+            self.stage(state, key, &mut Entry::default());
+        }
+        Ok(())
+    }
+
+    /// Writes down a fact about the server. It is on the disk when the returned commit is done.
+    pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
+        match self.admit(&Lease::unlimited(), Cause::Background) {
+            // A server that cannot note a view stays on an old ring, and serves no reads either.
+            Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
+            admitted => admitted?,
+        }
+        let state = &mut *self.state.borrow_mut();
+        if let Some(error) = state.commits.failure() {
+            return Err(ReplicaError::Storage(error.for_later_writes()));
+        }
+        state.notes.put(Keyspace::Meta, Bytes::from_static(name), note::encode(note));
+        let (newest, durability) = (state.commits.next(), message::Durability::Fsync);
+        self.changed();
+        Ok(self.needed(state, newest, Terms { durability, ..Terms::BACKGROUND }))
+    }
+
+    /// Waits until everything so far is committed, and is on the disk if `is_durable`.
+    pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let commit = {
+            let state = &mut *self.state.borrow_mut();
+            let newest = state.newest_commit();
+            let durability =
+                if is_durable { message::Durability::Fsync } else { message::Durability::Memory };
+            self.needed(state, newest, Terms { durability, ..Terms::BACKGROUND })
+        };
+        Ok(self.done(commit).await?)
+    }
+}
+
+pub(super) fn too_many_versions() -> ReplicaError {
+    ReplicaError::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into()))
+}
+
+pub(super) fn refusal(refused: Refused, key: &[u8], entry: &Entry, config: &ReplicaConfig) -> ReplicaError {
+    let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
+    ReplicaError::Refused(match refused {
+        Refused::TooManyVersions => return too_many_versions(),
+        Refused::TooLong { len } => Refusal::TooLong {
+            what: "record, all its siblings together".into(),
+            len: len as u64,
+            len_max: RECORD_LEN_MAX as u64,
+        },
+        Refused::TooManySiblings { siblings } => Refusal::TooManySiblings {
+            siblings: count(siblings),
+            siblings_max: count(config.siblings.max),
+            context: Token(config.keys.contexts().encode(key, entry.record.vv())),
+        },
+    })
+}

@@ -1,0 +1,418 @@
+//! The condition of the network. It decides the fate of each datagram.
+//!
+//! turmoil simulates latency, partitions, and links that hold back all messages. The weather adds loss,
+//! repetition, damage that no UDP checksum notices, and delays that reorder datagrams. Conditions apply to
+//! all hosts, or to everything that one host sends and receives. If both apply, the worse one counts.
+//!
+//! One direction of a link can also be late: everything sent there arrives at one moment, while the other
+//! direction and the sender's other links work normally. So a request arrives when its sender has long asked
+//! another server.
+//!
+//! A delayed datagram waits in its receiver's `Inbox`. So it arrives even if its sender is killed, and
+//! reaches the process that listens there by then.
+//!
+//! TCP repairs loss and order, but its 16-bit checksum misses some damage. So streams are damaged, but lose
+//! nothing. They also break: the sender notices at once, but everything sent still arrives.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::history::Micros;
+use crate::trace::{micros, now};
+
+/// Chances of faults for one datagram, each from 0 to 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Conditions {
+    /// The datagram is lost.
+    pub loss: f64,
+    /// The datagram arrives twice.
+    pub duplication: f64,
+    /// Some bits flip, or the end is missing.
+    pub corruption: f64,
+    /// Later datagrams overtake this one.
+    pub delay: f64,
+    /// The longest delay.
+    pub delay_max: Duration,
+}
+
+impl Conditions {
+    fn worse(self, other: Self) -> Self {
+        Self {
+            loss: self.loss.max(other.loss),
+            duplication: self.duplication.max(other.duplication),
+            corruption: self.corruption.max(other.corruption),
+            delay: self.delay.max(other.delay),
+            delay_max: self.delay_max.max(other.delay_max),
+        }
+    }
+}
+
+/// The travel time of a datagram that does not use its link.
+const PAST_THE_LINK: Duration = Duration::from_millis(1);
+
+/// The weather over one simulated network.
+#[derive(Debug)]
+pub struct NetworkFaults(Mutex<State>);
+
+/// Datagrams for one address, in the order of their arrival times.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    parcels: Mutex<BTreeMap<(Micros, u64), Parcel>>,
+    changed: Notify,
+}
+
+/// A datagram and its sender.
+pub(crate) type Parcel = (SocketAddr, Vec<u8>);
+
+impl Inbox {
+    fn put(&self, due: Micros, parcel: Parcel) {
+        let mut parcels = self.parcels();
+        // Datagrams with the same arrival time keep the order in which they were sent.
+        let number =
+            parcels.range((due, 0)..=(due, u64::MAX)).next_back().map_or(0, |((_, number), _)| number + 1);
+        parcels.insert((due, number), parcel);
+        drop(parcels);
+        self.changed.notify_one();
+    }
+
+    /// Waits until a datagram has arrived. Only one receiver may wait.
+    pub(crate) async fn arrived(&self) {
+        loop {
+            let due = self.parcels().keys().next().map(|&(due, _)| due);
+            let left = due.map(|due| Duration::from_micros(due.saturating_sub(now())));
+            match left {
+                None => self.changed.notified().await,
+                Some(Duration::ZERO) => return,
+                Some(left) => tokio::select! {
+                    biased;
+                    () = self.changed.notified() => {}
+                    () = sleep(left) => {}
+                },
+            }
+        }
+    }
+
+    /// Takes the first datagram that has arrived.
+    pub(crate) fn take(&self) -> Option<Parcel> {
+        let mut parcels = self.parcels();
+        let first = parcels.first_entry()?;
+        (first.key().0 <= now()).then(|| first.remove())
+    }
+
+    fn parcels(&self) -> MutexGuard<'_, BTreeMap<(Micros, u64), Parcel>> {
+        self.parcels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    inboxes: BTreeMap<SocketAddr, Arc<Inbox>>,
+    everywhere: Vec<Conditions>,
+    at: Vec<(IpAddr, Conditions)>,
+    /// Directions that are late now, or will be.
+    late: BTreeMap<(IpAddr, IpAddr), Late>,
+    /// Directions in which datagrams are lost.
+    cuts: BTreeSet<(IpAddr, IpAddr)>,
+    /// Directions in which streams break, once for each fault.
+    breaking: Vec<(IpAddr, IpAddr)>,
+    random: StdRng,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Late {
+    until: Micros,
+    /// Whether the direction becomes late only with the next datagram the other way.
+    once_spoken_to: bool,
+    /// Whether each message also arrives at once.
+    echoes: bool,
+}
+
+/// One copy of a datagram on its way.
+#[derive(Debug)]
+pub(crate) struct Flight {
+    pub(crate) delay: Duration,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl NetworkFaults {
+    /// Makes fair weather. `random` decides the fate of datagrams.
+    #[must_use]
+    pub fn new(random: StdRng) -> Self {
+        let (everywhere, at, cuts, breaking) = (Vec::new(), Vec::new(), BTreeSet::new(), Vec::new());
+        let (late, inboxes) = (BTreeMap::new(), BTreeMap::new());
+        Self(Mutex::new(State { inboxes, everywhere, at, late, cuts, breaking, random }))
+    }
+
+    /// Returns a new inbox for an address. Earlier datagrams for this address are lost.
+    pub(crate) fn listen(&self, at: SocketAddr) -> Arc<Inbox> {
+        let inbox = self.state().inboxes.entry(at).or_default().clone();
+        while inbox.take().is_some() {}
+        inbox
+    }
+
+    /// Delivers a datagram after a delay.
+    pub(crate) fn delay(&self, delay: Duration, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
+        let inbox = self.state().inboxes.entry(to).or_default().clone();
+        inbox.put(now() + micros(delay), (from, bytes));
+    }
+
+    /// Adds conditions for the whole network.
+    pub fn begin_everywhere(&self, conditions: Conditions) {
+        self.state().everywhere.push(conditions);
+    }
+
+    /// Removes conditions that [`NetworkFaults::begin_everywhere`] added.
+    pub fn end_everywhere(&self, conditions: Conditions) {
+        remove_one(&mut self.state().everywhere, &conditions);
+    }
+
+    /// Adds conditions for one host.
+    pub fn begin_at(&self, host: IpAddr, conditions: Conditions) {
+        self.state().at.push((host, conditions));
+    }
+
+    /// Removes conditions that [`NetworkFaults::begin_at`] added.
+    pub fn end_at(&self, host: IpAddr, conditions: Conditions) {
+        remove_one(&mut self.state().at, &(host, conditions));
+    }
+
+    /// Delays all messages from one host to another until this moment.
+    pub fn late_until(&self, from: IpAddr, to: IpAddr, until: Micros) {
+        self.state().late.insert((from, to), Late { until, once_spoken_to: false, echoes: false });
+    }
+
+    /// Delivers messages from one host to another at once, and a copy of each after this moment.
+    pub fn echo_until(&self, from: IpAddr, to: IpAddr, until: Micros) {
+        self.state().late.insert((from, to), Late { until, once_spoken_to: false, echoes: true });
+    }
+
+    /// Like [`NetworkFaults::late_until`], but begins with the next datagram in the other direction.
+    pub fn late_once_spoken_to(&self, from: IpAddr, to: IpAddr, until: Micros) {
+        self.state().late.insert((from, to), Late { until, once_spoken_to: true, echoes: false });
+    }
+
+    /// Breaks streams from one host to another after the next message on each. No new ones can be opened.
+    pub fn begin_breaking(&self, from: IpAddr, to: IpAddr) {
+        self.state().breaking.push((from, to));
+    }
+
+    /// Ends the effect of [`NetworkFaults::begin_breaking`].
+    pub fn end_breaking(&self, from: IpAddr, to: IpAddr) {
+        remove_one(&mut self.state().breaking, &(from, to));
+    }
+
+    /// Returns an error if streams from one host to another break.
+    pub(crate) fn breaks(&self, from: IpAddr, to: IpAddr) -> io::Result<()> {
+        let is_breaking = self.state().breaking.contains(&(from, to));
+        if is_breaking { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }
+    }
+
+    /// Starts or ends the loss of all datagrams from one host to another.
+    pub(crate) fn set_cut(&self, from: IpAddr, to: IpAddr, is_cut: bool) {
+        let cuts = &mut self.state().cuts;
+        if is_cut {
+            cuts.insert((from, to))
+        } else {
+            cuts.remove(&(from, to))
+        };
+    }
+
+    /// Decides the fate of a datagram: no copy, one, or two.
+    pub(crate) fn fate(&self, now: Micros, from: IpAddr, to: IpAddr, bytes: &[u8]) -> Vec<Flight> {
+        let mut state = self.state();
+        if state.cuts.contains(&(from, to)) {
+            return Vec::new();
+        }
+        // If the other direction is cut, the link holds back all messages. So this datagram does not use the
+        // link.
+        let past_the_link = if state.cuts.contains(&(to, from)) { PAST_THE_LINK } else { Duration::ZERO };
+        let conditions = state.between(from, to);
+        let (late, echoes) = state.lateness(now, from, to);
+        let random = &mut state.random;
+        if random.random_bool(conditions.loss) {
+            return Vec::new();
+        }
+        let copies = 1 + usize::from(random.random_bool(conditions.duplication)) + usize::from(echoes);
+        let lateness = |copy| if echoes && copy > 0 { Duration::ZERO } else { Duration::from_micros(late) };
+        let flight = |copy| Flight {
+            delay: past_the_link
+                + lateness(copy)
+                + if random.random_bool(conditions.delay) {
+                    conditions.delay_max.mul_f64(random.random_range(0.0..1.0))
+                } else {
+                    Duration::ZERO
+                },
+            bytes: {
+                let mut bytes = bytes.to_vec();
+                if random.random_bool(conditions.corruption) {
+                    damage(&mut bytes, random);
+                }
+                bytes
+            },
+        };
+        (0..copies).map(flight).collect()
+    }
+
+    /// Damages some of the bytes that arrive on a stream.
+    pub(crate) fn wear(&self, from: IpAddr, to: IpAddr, bytes: &mut [u8]) {
+        let mut state = self.state();
+        let corruption = state.between(from, to).corruption;
+        if state.random.random_bool(corruption) {
+            flip(bytes, &mut state.random);
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Returns the delay of a datagram sent now, and whether another copy arrives at once.
+    fn lateness(&mut self, now: Micros, from: IpAddr, to: IpAddr) -> (Micros, bool) {
+        if let Some(other_way) = self.late.get_mut(&(to, from)) {
+            other_way.once_spoken_to = false;
+        }
+        let late = self.late.get(&(from, to)).filter(|late| !late.once_spoken_to && late.until > now);
+        late.map_or((0, false), |late| (late.until - now, late.echoes))
+    }
+
+    fn between(&self, from: IpAddr, to: IpAddr) -> Conditions {
+        let local =
+            self.at.iter().filter(|(host, _)| [from, to].contains(host)).map(|(_, conditions)| conditions);
+        self.everywhere.iter().chain(local).copied().fold(Conditions::default(), Conditions::worse)
+    }
+}
+
+fn remove_one<A: PartialEq>(all: &mut Vec<A>, one: &A) {
+    if let Some(i) = all.iter().position(|other| other == one) {
+        all.remove(i);
+    }
+}
+
+/// Damages a datagram so that only a checksum notices: flips bits, cuts off the end, or overwrites a part.
+fn damage(bytes: &mut Vec<u8>, random: &mut StdRng) {
+    if bytes.is_empty() {
+        return;
+    }
+    match random.random_range(0..4) {
+        0 => bytes.truncate(random.random_range(0..bytes.len())),
+        1 => {
+            let start = random.random_range(0..bytes.len());
+            bytes[start..].iter_mut().take(16).for_each(|byte| *byte = random.random());
+        }
+        _ => flip(bytes, random),
+    }
+}
+
+/// Flips one to four bits.
+pub(crate) fn flip(bytes: &mut [u8], random: &mut StdRng) {
+    for _ in 0..random.random_range(1..=4) {
+        if !bytes.is_empty() {
+            let at = random.random_range(0..bytes.len());
+            bytes[at] ^= 1 << random.random_range(0..8);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+    const C: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 3));
+
+    fn arrived(network_faults: &NetworkFaults, from: IpAddr, to: IpAddr) -> Vec<Flight> {
+        (0..1_000).flat_map(|_| network_faults.fate(0, from, to, &[7; 100])).collect()
+    }
+
+    #[test]
+    fn fair_weather_changes_nothing() {
+        let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
+        let flights = arrived(&network_faults, A, B);
+        assert_eq!(flights.len(), 1_000);
+        assert!(flights.iter().all(|flight| flight.delay.is_zero() && flight.bytes == [7; 100]));
+    }
+
+    #[test]
+    fn bad_weather_at_a_host_hits_what_it_sends_and_gets_and_nothing_else() {
+        let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
+        let bad = Conditions { loss: 0.5, ..Conditions::default() };
+        network_faults.begin_at(A, bad);
+        for (from, to) in [(A, B), (B, A)] {
+            let count = arrived(&network_faults, from, to).len();
+            assert!((400..600).contains(&count), "{count}");
+        }
+        assert_eq!(arrived(&network_faults, B, C).len(), 1_000);
+        network_faults.end_at(A, bad);
+        assert_eq!(arrived(&network_faults, A, B).len(), 1_000);
+    }
+
+    #[test]
+    fn storms_that_overlap_end_one_by_one() {
+        let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
+        let (all, half) = (
+            Conditions { loss: 1.0, ..Conditions::default() },
+            Conditions { loss: 0.5, ..Conditions::default() },
+        );
+        network_faults.begin_everywhere(all);
+        network_faults.begin_everywhere(half);
+        assert_eq!(arrived(&network_faults, A, B).len(), 0);
+        network_faults.end_everywhere(all);
+        assert!((400..600).contains(&arrived(&network_faults, A, B).len()));
+        network_faults.end_everywhere(half);
+        assert_eq!(arrived(&network_faults, A, B).len(), 1_000);
+    }
+
+    #[test]
+    fn a_late_direction_is_late_until_one_moment_and_the_other_is_not() {
+        let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
+        network_faults.late_until(A, B, 900);
+        let delay = |now, from, to| network_faults.fate(now, from, to, &[7]).remove(0).delay;
+        assert_eq!(delay(200, A, B), Duration::from_micros(700));
+        assert_eq!(delay(900, A, B), Duration::ZERO);
+        assert_eq!(delay(1_000, A, B), Duration::ZERO);
+        assert_eq!(delay(200, B, A), Duration::ZERO);
+        assert_eq!(delay(200, A, C), Duration::ZERO);
+        network_faults.echo_until(C, A, 900);
+        let mut copies = network_faults.fate(200, C, A, &[7]);
+        copies.sort_by_key(|flight| flight.delay);
+        assert_eq!([copies[0].delay, copies[1].delay], [Duration::ZERO, Duration::from_micros(700)]);
+        assert_eq!(network_faults.fate(900, C, A, &[7]).len(), 1);
+        network_faults.late_once_spoken_to(B, C, 900);
+        assert_eq!(delay(200, B, C), Duration::ZERO);
+        assert_eq!(delay(200, C, B), Duration::ZERO);
+        assert_eq!(delay(200, B, C), Duration::from_micros(700));
+    }
+
+    #[test]
+    fn every_kind_of_trouble_happens_about_as_often_as_asked() {
+        let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
+        let delay_max = Duration::from_millis(100);
+        network_faults.begin_everywhere(Conditions {
+            loss: 0.1,
+            duplication: 0.2,
+            corruption: 0.3,
+            delay: 0.4,
+            delay_max,
+        });
+        let flights = arrived(&network_faults, A, B);
+        assert!((1_000..1_160).contains(&flights.len()), "{}", flights.len());
+        let damaged = flights.iter().filter(|flight| flight.bytes != [7; 100]).count();
+        assert!((250..400).contains(&damaged), "{damaged}");
+        let late = flights.iter().filter(|flight| !flight.delay.is_zero()).count();
+        assert!((350..520).contains(&late), "{late}");
+        assert!(flights.iter().all(|flight| flight.delay <= delay_max));
+    }
+}
