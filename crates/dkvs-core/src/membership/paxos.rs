@@ -36,25 +36,31 @@ impl Ballot {
     }
 }
 
-/// One server's votes on the next view.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Votes {
+/// An acceptor's state in one decision, by default that on the next view.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Votes<V = View> {
     /// The latest ballot that it has heard of.
     pub promised: Ballot,
-    /// The view that it has accepted, and when.
-    pub accepted: Option<(Ballot, View)>,
+    /// The value that it has accepted, and when.
+    pub accepted: Option<(Ballot, V)>,
+}
+
+impl<V> Default for Votes<V> {
+    fn default() -> Self {
+        Self { promised: Ballot::default(), accepted: None }
+    }
 }
 
 /// A voter takes part in a later ballot already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLate(pub Ballot);
 
-impl Votes {
-    /// Promises to take no older ballot. Returns the view that was accepted before.
+impl<V> Votes<V> {
+    /// Promises to take no older ballot. Returns the value that was accepted before.
     ///
     /// # Errors
     /// When there was a later ballot.
-    pub fn promise(&mut self, ballot: Ballot) -> Result<Option<&(Ballot, View)>, TooLate> {
+    pub fn promise(&mut self, ballot: Ballot) -> Result<Option<&(Ballot, V)>, TooLate> {
         if ballot < self.promised {
             return Err(TooLate(self.promised));
         }
@@ -62,20 +68,20 @@ impl Votes {
         Ok(self.accepted.as_ref())
     }
 
-    /// Accepts a view.
+    /// Accepts a value.
     ///
     /// # Errors
     /// When there was a later ballot.
-    pub fn accept(&mut self, ballot: Ballot, view: View) -> Result<(), TooLate> {
+    pub fn accept(&mut self, ballot: Ballot, value: V) -> Result<(), TooLate> {
         self.promise(ballot)?;
-        self.accepted = Some((ballot, view));
+        self.accepted = Some((ballot, value));
         Ok(())
     }
 }
 
-/// The view to propose, after a majority has promised: the one accepted last, or else the proposer's `own`.
+/// The value to propose, after a majority has promised: the one accepted last, or else the proposer's `own`.
 #[must_use]
-pub fn chosen(promises: impl IntoIterator<Item = Option<(Ballot, View)>>, own: View) -> View {
+pub fn chosen<V>(promises: impl IntoIterator<Item = Option<(Ballot, V)>>, own: V) -> V {
     let latest = promises.into_iter().flatten().max_by_key(|(ballot, _)| *ballot);
-    latest.map_or(own, |(_, view)| view)
+    latest.map_or(own, |(_, value)| value)
 }
