@@ -26,7 +26,7 @@ use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, e
 use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Mutex, Notify};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
@@ -165,7 +165,7 @@ impl<T: Store> Parts<T> {
             background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
         }
         // This server exchanges records with one other at a time.
-        let outgoing = Rc::new(Semaphore::new(1));
+        let outgoing = Rc::new(Mutex::new(()));
         for server in owners.peers.others() {
             background.spawn_local(owners.peers.clone().watch(server));
             background.spawn_local(hinted_handoff::run(owners.clone(), server));

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Json;
@@ -10,7 +9,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dkvs_metrics::Outcome;
-use dkvs_metrics::{Gauge, Held};
+use dkvs_metrics::{Budget, Permit};
 use hyper::body::{Body, Frame, SizeHint};
 use serde_json::json;
 
@@ -61,14 +60,14 @@ pub(crate) fn add_context(answer: &mut Response, context: &dkvs::Context) {
 /// A value that takes a part of the door's memory until it is sent.
 pub(crate) struct Value {
     rest: Bytes,
-    _capacity: Held<Arc<Gauge>>,
+    _permit: Permit,
 }
 
 impl Value {
     /// Returns `None` if other values have taken all memory.
-    pub(crate) fn new(value: Bytes, budget: &Arc<Gauge>) -> Option<Self> {
-        let capacity = Gauge::try_hold(budget.clone(), value.len())?;
-        Some(Self { rest: value, _capacity: capacity })
+    pub(crate) fn new(value: Bytes, budget: &Budget) -> Option<Self> {
+        let permit = budget.try_take(value.len())?;
+        Some(Self { rest: value, _permit: permit })
     }
 }
 

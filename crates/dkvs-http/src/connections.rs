@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
-use dkvs_metrics::{Gauge, Held};
+use dkvs_metrics::{Budget, Permit};
 use dkvs_tls::{Stream, Tls};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
     router: Router,
-    connections: Arc<Gauge>,
+    connections: Budget,
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
         };
         // This fails only if the connection has ended, which its first read shows.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        match Gauge::try_hold(connections.clone(), 1) {
+        match connections.try_take(1) {
             Some(place) => {
                 let (tls, router, stop) = (tls.clone(), router.clone(), stop.clone());
                 drop(tasks.spawn(connection(stream, caller, tls, router, place, stop)));
@@ -106,7 +106,7 @@ async fn connection(
     caller: Caller,
     tls: Option<Tls>,
     router: Router,
-    place: Held<Arc<Gauge>>,
+    place: Permit,
     stop: CancellationToken,
 ) {
     let moved = Arc::new(AtomicU64::new(0));
@@ -233,7 +233,7 @@ mod tests {
     async fn a_connection_beyond_the_limit_is_told_so_and_takes_no_place() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let places = Arc::new(Gauge::new(1));
+        let places = Budget::new(1);
         let router = Router::new().route("/", get(|| async { "here" }));
         let serving = tokio::spawn(serve(listener, None, router, places.clone(), stop.clone()));
 

@@ -22,7 +22,6 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dkvs::{Context, Got, Operation, Put, check_key};
-use dkvs_metrics::Gauge;
 use dkvs_metrics::Outcome;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -210,7 +209,7 @@ async fn try_put(
     if len > len_max {
         return Err(too_long());
     }
-    let _capacity = Gauge::try_hold(&*front_end.value_bytes, len).ok_or_else(no_capacity)?;
+    let _permit = front_end.value_bytes.try_take(len).ok_or_else(no_capacity)?;
     let value = match to_bytes(body, len_max).await {
         Ok(value) => value,
         // A client that has left gets no answer. So this is about the length.

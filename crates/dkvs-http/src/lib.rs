@@ -46,7 +46,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dkvs::{Client, Operation, RingId, ServerName};
 use dkvs_auth::Keys;
-use dkvs_metrics::Gauge;
+use dkvs_metrics::Budget;
 use dkvs_metrics::{Requests, Source};
 use dkvs_tls::Tls;
 use tokio::net::TcpListener;
@@ -91,8 +91,8 @@ struct FrontEnd {
     hosts: Vec<String>,
     value_len_max: usize,
     credentials: Keys,
-    value_bytes: Arc<Gauge>,
-    connections: Arc<Gauge>,
+    value_bytes: Budget,
+    connections: Budget,
     requests: Requests,
     page: Page,
     /// The last answer to `/v1/ring`, and its ring. To make one takes milliseconds.
@@ -109,8 +109,8 @@ pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToke
         hosts,
         value_len_max,
         credentials,
-        value_bytes: Arc::new(Gauge::new(VALUE_BYTES_MAX.max(2 * value_len_max))),
-        connections: Arc::new(Gauge::new(connections_max)),
+        value_bytes: Budget::new(VALUE_BYTES_MAX.max(2 * value_len_max)),
+        connections: Budget::new(connections_max),
         requests: Requests::new("http", &[Operation::Get, Operation::Put, Operation::Delete]),
         page: Page::new(),
         ring: Mutex::default(),

@@ -9,6 +9,8 @@
 //! This module knows no text format. A [`Source`] lists its numbers as [`Metric`]s, and `dkvs-http` writes them
 //! down. Names have no prefix, and counters no `_total`.
 
+mod budget;
+mod estimate;
 mod gauge;
 
 use std::fmt::Debug;
@@ -18,7 +20,9 @@ use std::time::Duration;
 use dkvs_proto::message::admin::{Operation, RequestsReport};
 use dkvs_proto::message::health::Health;
 
-pub use self::gauge::{Gauge, Held, Level, Share};
+pub use self::budget::{Budget, Permit};
+pub use self::estimate::LenEstimate;
+pub use self::gauge::{Gauge, Level};
 
 /// The buckets of durations: 100 µs to 10 s.
 pub const DURATION_BOUNDS_US: [u64; 16] = [

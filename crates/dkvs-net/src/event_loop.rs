@@ -19,7 +19,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +31,7 @@ use crate::socket::Socket;
 use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::{Datagrams, Leaving, Requests, Taken};
 use crate::udp::path_mtu::exceeds_mtu;
-use dkvs_metrics::Gauge;
+use dkvs_metrics::Budget;
 
 /// Time between two looks at the calls in flight. Deadlines and repetitions are late by up to this.
 const TICK: Duration = Duration::from_millis(20);
@@ -60,8 +59,7 @@ pub(crate) struct Shared<S: Socket> {
     pub(crate) stream_permits: StreamPermits,
     pub(crate) idle_streams: IdleStreams<SealedStream<S::Stream>>,
     /// Room for the answers that are read from streams.
-    pub(crate) answer_capacity: Semaphore,
-    pub(crate) answer_bytes: Gauge,
+    pub(crate) answer_bytes: Budget,
     /// Not a `watch`, which wakes those that wait in a random order: the simulator could not repeat a run.
     pub(crate) closed: CancellationToken,
     /// Where calls by stream run.

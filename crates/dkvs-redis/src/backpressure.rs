@@ -5,27 +5,26 @@
 //!
 //! The length of a value is unknown until it is read. A few reads at a time simply fetch it. The others ask for
 //! [short values only](Get::if_short), and wait for the budget if theirs is long. So short values never wait behind
-//! long ones. Long values also wait while clients have not taken those before them: see [`Budget`].
+//! long ones. Long values also wait while clients have not taken those before them: see [`crate::reply_memory`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Error, Get, Got, Put, Socket, Written};
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
-use crate::budget::Budget;
 use crate::failure::Failure;
+use dkvs_metrics::{Budget, LenEstimate};
 
-/// Reads under way have this many shares together, and so have writes. Each operation takes at least one.
-const SHARES: u32 = 32;
+/// Bytes of the reads under way, and of the writes.
+const BYTES_MAX: usize = 16 << 20;
 
-/// The bytes that a share stands for.
-const SHARE_LEN: usize = 512 << 10;
+/// Each operation counts as at least this long.
+const LEN_MIN: usize = BYTES_MAX / 32;
 
-/// A read of unknown length takes this many shares.
-const UNKNOWN_SHARES: u32 = 8;
+/// A read of unknown length counts as this long.
+const UNKNOWN_LEN: usize = BYTES_MAX / 4;
 
 /// Values up to this length are written at once. Hundreds of them are no more than the budget.
 const SHORT_LEN: usize = 32 << 10;
@@ -39,44 +38,37 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The budgets of a front end.
 pub(crate) struct Backpressure {
-    reads: Semaphore,
+    reads: Budget,
     read_queue: tokio::sync::Mutex<()>,
-    writes: Semaphore,
+    writes: Budget,
     timeout: Duration,
-    recent: Mutex<Recent>,
-    replies: Arc<Budget>,
-}
-
-/// What is known of the values that were read lately.
-struct Recent {
-    /// The longest one. It falls while shorter ones come.
-    len: usize,
-    /// When the last one beyond [`SHORT_LEN`] arrived.
-    long_at: Option<Instant>,
+    recent_len: LenEstimate,
+    /// When the last value beyond [`SHORT_LEN`] arrived.
+    long_at: Mutex<Option<Instant>>,
+    replies: Budget,
 }
 
 impl Backpressure {
     /// For a client whose operations have this timeout.
-    pub(crate) fn new(timeout: Duration, replies: Arc<Budget>) -> Arc<Self> {
-        let [reads, writes] = [(); 2].map(|()| Semaphore::new(SHARES as usize));
-        let recent = Mutex::new(Recent { len: 0, long_at: None });
+    pub(crate) fn new(timeout: Duration, replies: Budget) -> Arc<Self> {
         Arc::new(Self {
-            reads,
+            reads: Budget::new(BYTES_MAX),
             read_queue: tokio::sync::Mutex::default(),
-            writes,
+            writes: Budget::new(BYTES_MAX),
             timeout: timeout.saturating_mul(TIMEOUTS),
-            recent,
+            recent_len: LenEstimate::new(0),
+            long_at: Mutex::default(),
             replies,
         })
     }
 
     pub(crate) async fn get<S: Socket>(self: Arc<Self>, get: Get<S>) -> Result<Got, Failure> {
         let began = Instant::now();
-        let first = match self.reads.try_acquire_many(UNKNOWN_SHARES) {
-            Ok(_shares) if !self.replies.is_exhausted() => {
+        let first = match self.reads.try_take(UNKNOWN_LEN) {
+            Some(_permit) if !self.replies.is_overdrawn() => {
                 get.clone().await.map(Some).inspect(|got| self.saw(got.as_ref()))
             }
-            Ok(_) | Err(_) => get.clone().if_short().await,
+            Some(_) | None => get.clone().if_short().await,
         };
         match first {
             Ok(Some(got)) => return Ok(got),
@@ -87,15 +79,14 @@ impl Backpressure {
         }
         let get = get.timeout(self.timeout);
         let send = || async {
-            let _shares = {
+            let _permit = {
                 // The length is estimated at the head of the queue, when the reads before have shown theirs.
                 let _head = self.read_queue.lock().await;
-                let len = self.recent().len;
-                let shares = take(&self.reads, len).await;
-                if let Err(failure) = self.replies.admit().await {
+                let permit = self.reads.take(self.recent_len.get().max(LEN_MIN)).await;
+                if let Err(failure) = crate::reply_memory::admit(&self.replies).await {
                     return Ok(Err(failure));
                 }
-                shares
+                permit
             };
             get.clone().await.inspect(|got| self.saw(Some(got))).map(Ok)
         };
@@ -105,7 +96,7 @@ impl Backpressure {
 
     /// Writes a value of `len` bytes.
     pub(crate) async fn put<S: Socket>(self: Arc<Self>, put: Put<S>, len: usize) -> Result<Written, Error> {
-        let (_shares, put) = (take(&self.writes, len).await, put.timeout(self.timeout));
+        let (_permit, put) = (self.writes.take(len.max(LEN_MIN)).await, put.timeout(self.timeout));
         persist(|| put.clone().into_future()).await
     }
 
@@ -116,26 +107,19 @@ impl Backpressure {
 
     fn saw(&self, got: Option<&Got>) {
         let len = got.into_iter().flat_map(Got::siblings).flatten().map(Bytes::len).sum();
-        let recent = &mut *self.recent();
-        recent.len = (recent.len - recent.len / 4).max(len);
+        self.recent_len.saw(len);
         if Self::is_long(len) {
-            recent.long_at = Some(Instant::now());
+            *self.long_at() = Some(Instant::now());
         }
     }
 
     fn has_long_since(&self, time: Instant) -> bool {
-        self.recent().long_at.is_some_and(|long_at| long_at + self.timeout >= time)
+        self.long_at().is_some_and(|long_at| long_at + self.timeout >= time)
     }
 
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    fn long_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.long_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Waits for the shares of `len` bytes. A value beyond the budget takes all of it.
-async fn take(budget: &Semaphore, len: usize) -> Option<SemaphorePermit<'_>> {
-    let shares = u32::try_from(len.div_ceil(SHARE_LEN)).unwrap_or(SHARES).clamp(1, SHARES);
-    budget.acquire_many(shares).await.ok()
 }
 
 /// Repeats an operation that has certainly had no effect.

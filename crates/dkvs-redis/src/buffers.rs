@@ -9,8 +9,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use crate::budget::{Budget, Charge};
 use crate::protocol::{Reply, Version};
+use dkvs_metrics::{Budget, Permit};
 
 /// Longer values are not copied into the output. So clients that ask for the same value share its memory.
 pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
@@ -33,7 +33,7 @@ pub(crate) struct Output {
 
 /// Requests that were read while the client took no replies. They are not decoded yet.
 #[derive(Default)]
-pub(crate) struct Backlog(VecDeque<(BytesMut, Charge)>);
+pub(crate) struct Backlog(VecDeque<(BytesMut, Permit)>);
 
 impl Output {
     pub(crate) fn len(&self) -> usize {
@@ -135,7 +135,7 @@ impl Backlog {
     pub(crate) fn poll_fill(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
-        budget: &Arc<Budget>,
+        budget: &Budget,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         if let Some((chunk, _)) = self.0.back_mut().filter(|(chunk, _)| chunk.len() < CHUNK_LEN) {

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use dkvs_auth::Keys;
 use dkvs_tls::Tls;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::budget::Budget;
 use crate::clients::Clients;
 use crate::coalesce::{Reads, Writes};
 use crate::metrics::Metrics;
 use crate::store::Store;
+use dkvs_metrics::Budget;
 
 /// The settings of the door.
 #[derive(Clone, Debug)]
@@ -51,19 +50,16 @@ impl Default for Config {
     }
 }
 
-/// The unit in which memory for requests is counted. A semaphore counts to less than 2^32 on small machines.
-pub(crate) const CAPACITY_UNIT: usize = 1024;
-
 pub(crate) struct FrontEnd {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
-    pub(crate) budget: Arc<Budget>,
+    pub(crate) budget: Budget,
     pub(crate) config: Config,
     pub(crate) clients: Clients,
     pub(crate) started: Instant,
-    /// Free memory for long requests, in units.
-    pub(crate) capacity: Arc<Semaphore>,
+    /// Memory for long requests.
+    pub(crate) request_bytes: Budget,
     commands: AtomicU64,
     /// The number of commands at the last tick, and in the second before it.
     commands_at_tick: AtomicU64,
@@ -71,14 +67,14 @@ pub(crate) struct FrontEnd {
 }
 
 impl FrontEnd {
-    pub(crate) fn new(store: Arc<dyn Store>, budget: Arc<Budget>, config: Config) -> Self {
+    pub(crate) fn new(store: Arc<dyn Store>, budget: Budget, config: Config) -> Self {
         let reads = Reads::new(store.clone(), budget.clone());
         Self {
             writes: Writes::new(store.clone(), reads.clone()),
             reads,
             store,
             budget,
-            capacity: Arc::new(Semaphore::new(config.request_bytes_max / CAPACITY_UNIT)),
+            request_bytes: Budget::new(config.request_bytes_max),
             config,
             clients: Clients::default(),
             started: Instant::now(),

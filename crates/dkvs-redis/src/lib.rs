@@ -15,7 +15,6 @@
 //! as `INCR`, are refused: a key with siblings cannot count.
 
 mod backpressure;
-mod budget;
 mod buffers;
 mod clients;
 mod coalesce;
@@ -28,6 +27,7 @@ mod glob;
 mod metrics;
 pub mod protocol;
 mod queue;
+mod reply_memory;
 mod session;
 mod spec;
 mod store;
@@ -48,10 +48,10 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::budget::Budget;
 use crate::front_end::FrontEnd;
 use crate::session::Session;
 use crate::store::Cluster;
+use dkvs_metrics::Budget;
 
 /// Time between two looks at all connections. [`FrontEnd::tick`] also counts the commands of a second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ pub async fn serve<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
-    let budget = Budget::new(config.reply_bytes_max, config.metrics.clone());
+    let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
     let front_end = Arc::new(FrontEnd::new(Arc::new(Cluster::new(client, budget.clone())), budget, config));
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);

@@ -1,11 +1,11 @@
 //! The numbers of this door for monitoring.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs::Operation;
-use dkvs_metrics::{Gauge, Held};
-use dkvs_metrics::{Metric, Outcome, Requests, Source, Value, to_f64};
+use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
 
 /// The name of this door in labels.
 const FRONT_END: &str = "redis";
@@ -15,19 +15,20 @@ const FRONT_END: &str = "redis";
 #[derive(Debug)]
 pub struct Metrics {
     requests: Requests,
-    connections: Gauge,
-    reply_bytes: Gauge,
+    connections: Budget,
+    /// Set when the front end starts.
+    pub(crate) reply_bytes: OnceLock<Budget>,
     evicted: AtomicU64,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
         let operations = &[Operation::Get, Operation::Put, Operation::Delete, Operation::List];
-        // The door itself limits its connections and its memory.
+        // The door itself limits its connections.
         Self {
             requests: Requests::new(FRONT_END, operations),
-            connections: Gauge::new(usize::MAX),
-            reply_bytes: Gauge::new(usize::MAX),
+            connections: Budget::new(usize::MAX),
+            reply_bytes: OnceLock::new(),
             evicted: AtomicU64::new(0),
         }
     }
@@ -35,12 +36,8 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Counts a connection until the result is dropped.
-    pub(crate) fn connected(&self) -> Held<&Gauge> {
-        Gauge::hold(&self.connections, 1)
-    }
-
-    pub(crate) fn set_reply_bytes(&self, len: usize) {
-        self.reply_bytes.set(len);
+    pub(crate) fn connected(&self) -> Permit {
+        self.connections.charge(1)
     }
 
     /// Counts a connection that was closed to free the memory of its replies.
@@ -60,7 +57,8 @@ impl Source for Metrics {
         let connections = Metric::new("connections", "Open connections of clients.", connections);
         let mut metrics = self.requests.metrics();
         metrics.push(connections.label("door", FRONT_END));
-        let reply_bytes = Value::Gauge(to_f64(self.reply_bytes.level("replies").now));
+        let reply_bytes =
+            Value::Gauge(to_f64(self.reply_bytes.get().map_or(0, |budget| budget.level("replies").now)));
         metrics.push(Metric::new(
             "redis_reply_bytes",
             "Memory that waits for Redis clients to read.",

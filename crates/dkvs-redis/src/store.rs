@@ -12,8 +12,8 @@ use dkvs::{
 use futures::future::{BoxFuture, join_all};
 
 use crate::backpressure::Backpressure;
-use crate::budget::Budget;
 use crate::failure::Failure;
+use dkvs_metrics::Budget;
 
 /// The numbers of copies that a connection has chosen. The cluster decides about the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -102,7 +102,7 @@ pub(crate) struct Cluster<S: Socket> {
 }
 
 impl<S: Socket> Cluster<S> {
-    pub(crate) fn new(client: Client<S>, budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(client: Client<S>, budget: Budget) -> Self {
         Self { backpressure: Backpressure::new(client.timeout(), budget), client }
     }
 }

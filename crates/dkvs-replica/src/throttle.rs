@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -30,7 +30,7 @@ pub const PIECE_LEN: usize = 64;
 /// pieces.
 #[derive(Debug)]
 pub struct Pieces {
-    turn: Semaphore,
+    turn: Mutex<()>,
     /// When the next piece may begin, if there are clients.
     free_at: Cell<Instant>,
     /// When the last request of a client came.
@@ -39,7 +39,7 @@ pub struct Pieces {
 
 impl Default for Pieces {
     fn default() -> Self {
-        Self { turn: Semaphore::new(1), free_at: Cell::new(Instant::now()), asked: Cell::new(None) }
+        Self { turn: Mutex::new(()), free_at: Cell::new(Instant::now()), asked: Cell::new(None) }
     }
 }
 
@@ -56,7 +56,7 @@ impl Pieces {
 
     /// Does a piece of work when it is its turn.
     pub async fn next<A>(&self, work: impl Future<Output = A>) -> A {
-        let _turn = self.turn.acquire().await;
+        let _turn = self.turn.lock().await;
         yield_now().await;
         if self.has_clients() {
             sleep_until(self.free_at.get()).await;

@@ -9,7 +9,7 @@ use crate::{
     engine::{
         Engine,
         blob_gc::{BlobGc, STEP_BYTES},
-        budget::{Budget, Planner},
+        budget::{GarbageBudget, Planner},
         compaction::edit_delay,
         manifest::Manifest,
     },
@@ -122,7 +122,7 @@ impl Flusher<'_> {
         has_collected
     }
 
-    fn budget(&self) -> Budget {
+    fn budget(&self) -> GarbageBudget {
         self.planner.budget(self.condition.usage.reserved_bytes.load(Ordering::Relaxed))
     }
 }

@@ -50,7 +50,7 @@ use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
 use dkvs_replica::{HashPage, key_at, place_of, start_of};
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::transfer::{CAPACITY_PAUSE, RECORD_LEN};
@@ -110,7 +110,7 @@ pub(crate) fn takes_at_most(anti_entropy: &AntiEntropy, entries: u64, bytes: u64
 pub(crate) async fn run<S: Socket, T: Store>(
     owners: Rc<Owners<S, T>>,
     anti_entropy: Rc<AntiEntropy>,
-    outgoing: Rc<Semaphore>,
+    outgoing: Rc<Mutex<()>>,
     server: ServerIndex,
     message_max: Duration,
 ) {
@@ -188,7 +188,7 @@ impl Unwanted {
 struct Round<'a, S: Socket, T> {
     owners: &'a Rc<Owners<S, T>>,
     anti_entropy: &'a AntiEntropy,
-    outgoing: &'a Semaphore,
+    outgoing: &'a Mutex<()>,
     server: ServerIndex,
     pair: &'a Pair,
     record_max: Duration,
@@ -205,7 +205,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             self.pair.agreed();
             return Ok(Ended::Agreed);
         }
-        let _permit = self.outgoing.acquire().await;
+        let _only_one = self.outgoing.lock().await;
         let exchanged = self.exchange_all().await;
         // Always tell the other server that the exchange is over. If this message is lost, it stops waiting
         // after a while.

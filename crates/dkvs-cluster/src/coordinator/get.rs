@@ -15,7 +15,6 @@ use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::{Answer, Progress, Quorum};
 use dkvs_core::ring::placement::copies_asked;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_metrics::Gauge;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
@@ -91,8 +90,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             }
         }
         let len = known.1.value_len().min(READ_BYTES_MAX);
-        let _capacity =
-            Gauge::try_hold(&*self.read_bytes, len).ok_or(Failure::Refused(Refusal::Overloaded))?;
+        let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
         let terms = Terms { copies: copies_asked(&self.owners.peers.ring, &quorums), ..Terms::BACKGROUND };
         self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, times).await;
 

@@ -34,7 +34,7 @@ use dkvs_core::quorum::{Answer, Quorum};
 use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_metrics::Gauge;
+use dkvs_metrics::Budget;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed, StandIn};
@@ -70,9 +70,9 @@ pub(crate) struct Coordinator<S: Socket, T> {
     pub(crate) value_len_max: usize,
     pub(crate) timeout_max: Duration,
     /// Bytes of values that gets have at hand.
-    pub(crate) read_bytes: Rc<Gauge>,
+    pub(crate) read_bytes: Budget,
     /// Bytes held for owners that had not answered when the client was.
-    pub(crate) background_bytes: Rc<Gauge>,
+    pub(crate) background_bytes: Budget,
     /// Requests under way, also after their clients were answered. A stop waits for them.
     pub(crate) tasks: TaskTracker,
     /// Cancelled when the server stops. Puts then wait for no owner any more, and leave hints.
@@ -104,8 +104,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             configured,
             value_len_max,
             timeout_max,
-            read_bytes: Rc::new(Gauge::new(READ_BYTES_MAX)),
-            background_bytes: Rc::new(Gauge::new(background_bytes_max)),
+            read_bytes: Budget::new(READ_BYTES_MAX),
+            background_bytes: Budget::new(background_bytes_max),
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             arrived: RefCell::default(),

@@ -16,13 +16,12 @@
 //! [`dkvs_core::quorum::write`] decides the steps.
 
 use std::future::pending;
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Body;
-use dkvs_core::causal::version::Dot;
+use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::quorum::route::End;
 use dkvs_core::quorum::slots::{Needed, Slots};
@@ -31,7 +30,7 @@ use dkvs_core::quorum::{Answer as Part, Progress, Quorum};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::placement::copies_asked;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_metrics::{Gauge, Held};
+use dkvs_metrics::Permit;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, OwnerAnswer, Put, PutBody, PutDone, Token};
@@ -46,7 +45,7 @@ use tokio::time::{sleep_until, timeout_at};
 use super::forward::InVain;
 use super::{Coordinator, Times, missed, number, on_one_ring, stand_ins};
 use crate::metrics::ClientReply;
-use crate::owners::{read_record, told};
+use crate::owners::{Owners, read_record, told};
 
 /// Memory that a call takes beside the key and the values, for its task and its entries in tables.
 const CALL_LEN: usize = 1_024;
@@ -70,7 +69,7 @@ enum Spread {
 /// A put that this server coordinates.
 pub(super) struct Coordinated {
     pub(super) key: Bytes,
-    pub(super) write: ClientWrite,
+    write: ClientWrite,
     /// The numbers that the client has sent.
     asked: (u16, u16),
     /// Copies that the put waits for.
@@ -79,7 +78,7 @@ pub(super) struct Coordinated {
     pub(super) terms: Terms,
     /// The hint in which the events are made, if this server does not own the key.
     hint_for: Option<Target>,
-    pub(super) lease: Lease,
+    lease: Lease,
     /// The ring that the client knows. The answer names servers by their numbers there.
     ring: Arc<Ring>,
 }
@@ -95,19 +94,13 @@ pub(super) struct Sent {
     pub(super) times: Times,
     client: Client,
     /// Memory for the copies that owners lacked when the client was answered.
-    capacity: Option<Held<Shared>>,
+    permit: Option<Permit>,
     _in_use: UnderWay,
 }
 
 impl Sent {
-    pub(super) fn new(
-        (put, made): (Coordinated, Made),
-        write: Write<OwnerAnswer>,
-        times: Times,
-        client: Client,
-        in_use: UnderWay,
-    ) -> Self {
-        Self { put, made, write, times, client, capacity: None, _in_use: in_use }
+    pub(super) fn for_client(self, client: Client) -> Self {
+        Self { client, ..self }
     }
 }
 
@@ -149,16 +142,44 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 },
             }
         }
-        let put = self.checked(put, &quorums, lease, hint_for).map_err(Failure::Refused)?;
-        match self.coordinate(put, (slots, Needed::of(&quorums, Quorum::w)), client, times).await {
-            // The refusal is true for this server only: an owner may have done the put.
-            Err(Failure::Refused(_)) if in_vain.is_some() => Err(in_vain.expect("it was looked at")),
-            done => done,
-        }
+        let in_use = self.owners.replica.in_use().begin(&put.key);
+        let sent = match timeout_at(times.deadline, self.load(&put.key, hint_for)).await {
+            Ok(loaded) => loaded
+                .map_err(ReplicaError::refusal)
+                .and_then(|()| self.admit(put, lease, (slots, &quorums), hint_for, times, in_use)),
+            Err(_) => return Err(self.too_late(number(quorums[0].w()), times)),
+        };
+        // The refusal is true for this server only: an owner may have done the put.
+        let sent = sent.map_err(|refusal| in_vain.unwrap_or(Failure::Refused(refusal)))?;
+        self.clone().finish(sent.for_client(client.take()), None).await;
+        Ok(())
+    }
+
+    /// Admits a put, alone or in a batch: checks it and makes its event. The key's entry must be loaded. A refusal
+    /// means that nothing was written.
+    pub(super) fn admit(
+        &self,
+        put: Put,
+        lease: Lease,
+        (slots, quorums): (Slots, &[Quorum]),
+        hint_for: Option<Target>,
+        times: Times,
+        in_use: UnderWay,
+    ) -> Result<Sent, Refusal> {
+        let Owners { peers, replica, .. } = &*self.owners;
+        peers.check()?;
+        let put = self.checked(put, quorums, lease, hint_for)?;
+        let made = match hint_for {
+            None => replica.put(&put.key, put.write.clone(), put.terms, &put.lease),
+            Some(target) => replica.put_in_hint(target, &put.key, put.write.clone(), put.terms, &put.lease),
+        };
+        let made = made.map_err(ReplicaError::refusal)?;
+        let write = Write::new(slots, Needed::of(quorums, Quorum::w), peers.me, put.write.context.is_none());
+        Ok(Sent { put, made, write, times, client: None, permit: None, _in_use: in_use })
     }
 
     /// Checks the value, the context and the expiry of a put.
-    pub(super) fn checked(
+    fn checked(
         &self,
         put: Put,
         quorums: &[Quorum],
@@ -193,27 +214,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Ok(Coordinated { key: put.key, write, asked, w, is_sloppy, terms, hint_for, lease, ring })
     }
 
-    /// Makes the event, and brings its record to every owner.
-    async fn coordinate(
-        self: &Rc<Self>,
-        put: Coordinated,
-        (slots, needed): (Slots, Needed),
-        client: &mut Client,
-        times: Times,
-    ) -> Result<(), Failure> {
-        let in_use = self.owners.replica.in_use().begin(&put.key);
-        // Until an event is made, a refusal means that nothing was done.
-        let made = match timeout_at(times.deadline, self.make_event(&put)).await {
-            Ok(made) => made.map_err(|error| Failure::Refused(error.refusal()))?,
-            Err(_) => return Err(self.too_late(&put, times)),
-        };
-        let write = Write::new(slots, needed, self.owners.peers.me, put.write.context.is_none());
-        self.clone().finish(Sent::new((put, made), write, times, client.take(), in_use), None).await;
-        Ok(())
-    }
-
-    fn too_late(&self, put: &Coordinated, times: Times) -> Failure {
-        missed(put.w, std::iter::once((self.owners.peers.me, Part::Waiting)), Vec::new(), times)
+    fn too_late(&self, w: u16, times: Times) -> Failure {
+        missed(w, std::iter::once((self.owners.peers.me, Part::Waiting)), Vec::new(), times)
     }
 
     /// Goes on with a put until every owner has its record, or a hint. `next` is a step that was decided and not
@@ -236,7 +238,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             write.moved(slots, Needed::of(&quorums, Quorum::w), me);
         }
         if sent.client.is_some() {
-            let failure = coordinator.too_late(&sent.put, sent.times);
+            let failure = coordinator.too_late(sent.put.w, sent.times);
             answer(&mut sent.client, ClientAnswer::Failed(failure));
         }
     }
@@ -330,14 +332,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Answers the client. Returns false if there is no room for the copies that owners still lack.
     pub(super) fn try_answer(&self, sent: &mut Sent) -> bool {
         let len = CALL_LEN + sent.put.key.len() + 2 * sent.made.record.len();
-        let capacity =
-            Gauge::try_hold(Shared(self.background_bytes.clone()), sent.write.awaited().count() * len);
-        sent.capacity = capacity;
-        if sent.capacity.is_some() {
+        sent.permit = self.background_bytes.try_take(sent.write.awaited().count() * len);
+        if sent.permit.is_some() {
             let done = self.done(sent);
             answer(&mut sent.client, done);
         }
-        sent.capacity.is_some()
+        sent.permit.is_some()
     }
 
     /// The answer to the client.
@@ -362,23 +362,11 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         })
     }
 
-    async fn make_event(
-        &self,
-        Coordinated { key, write, terms, hint_for, lease, .. }: &Coordinated,
-    ) -> Result<Made, ReplicaError> {
-        let replica = &self.owners.replica;
-        let still = || self.owners.peers.check().map_err(ReplicaError::Refused);
+    /// Reads the entry in which a put's events are made: the key's record, or the hint for an owner.
+    async fn load(&self, key: &Bytes, hint_for: Option<Target>) -> Result<(), ReplicaError> {
         match hint_for {
-            None => {
-                replica.load(key).await?;
-                still()?;
-                replica.put(key, write.clone(), *terms, lease)
-            }
-            Some(target) => {
-                replica.load_hints(Some(*target), key).await?;
-                still()?;
-                replica.put_in_hint(*target, key, write.clone(), *terms, lease)
-            }
+            None => self.owners.replica.load(key).await,
+            Some(_) => self.owners.replica.load_hints(hint_for, key).await,
         }
     }
 
@@ -386,20 +374,15 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         &self,
         Coordinated { key, terms, hint_for, lease, .. }: &Coordinated,
         first: &Made,
-        missed: &dkvs_core::causal::version::VersionVector,
+        missed: &VersionVector,
     ) -> Result<Made, ReplicaError> {
-        let replica = &self.owners.replica;
-        let still = || self.owners.peers.check().map_err(ReplicaError::Refused);
+        let Owners { peers, replica, .. } = &*self.owners;
+        self.load(key, *hint_for).await?;
+        peers.check().map_err(ReplicaError::Refused)?;
         match hint_for {
-            None => {
-                replica.load(key).await?;
-                still()?;
-                replica.supersede(key, &first.event, missed, *terms, lease)
-            }
+            None => replica.supersede(key, &first.event, missed, *terms, lease),
             Some(target) => {
                 let record = read_record(&first.record)?;
-                replica.load_hints(Some(*target), key).await?;
-                still()?;
                 replica.supersede_in_hint(*target, key, (&first.event, &record), missed, *terms, lease)
             }
         }
@@ -441,17 +424,6 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             let merged = on_one_ring(times.deadline, stand_in).await;
             Event::StoodIn { owner, server, merged }
         })
-    }
-}
-
-/// A gauge of which each task holds a part.
-struct Shared(Rc<Gauge>);
-
-impl Deref for Shared {
-    type Target = Gauge;
-
-    fn deref(&self) -> &Gauge {
-        &self.0
     }
 }
 

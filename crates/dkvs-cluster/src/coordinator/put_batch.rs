@@ -19,15 +19,13 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use dkvs_core::causal::version::Dot;
-use dkvs_core::quorum::Quorum;
-use dkvs_core::quorum::slots::Needed;
-use dkvs_core::quorum::write::{Write, WriteStep};
+use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
 use dkvs_proto::message::client::{ClientAnswer, Failure, OwnerAnswer, Put};
 use dkvs_proto::message::replica::Entry;
-use dkvs_replica::{ReplicaError, Terms};
+use dkvs_replica::Terms;
 use dkvs_storage::{Store, StoreError};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
@@ -56,7 +54,7 @@ pub(super) struct Arrived {
 }
 
 /// Puts that travel together, each until it is done or goes on alone.
-type Group = Vec<Option<Box<Sent>>>;
+type Batch = Vec<Option<Box<Sent>>>;
 
 /// The result of one step, for some puts of the group.
 enum Event {
@@ -84,21 +82,21 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     async fn put_all(self: Rc<Self>) {
-        let mut groups: Vec<(Terms, Group)> = Vec::new();
+        let mut batches: Vec<(Terms, Batch)> = Vec::new();
         for arrived in self.arrived.take() {
             let Some(sent) = self.begin(arrived) else { continue };
             let terms = sent.put.terms;
-            match groups.iter_mut().find(|(others, _)| *others == terms) {
-                Some((_, group)) => group.push(Some(sent)),
-                None => groups.push((terms, vec![Some(sent)])),
+            match batches.iter_mut().find(|(others, _)| *others == terms) {
+                Some((_, batch)) => batch.push(Some(sent)),
+                None => batches.push((terms, vec![Some(sent)])),
             }
         }
         // Usually there is one group. It needs no task of its own.
-        let Some((terms, last)) = groups.pop() else { return };
-        for (terms, group) in groups {
-            drop(self.tasks.spawn_local(self.clone().send_together(terms, group)));
+        let Some((terms, last)) = batches.pop() else { return };
+        for (terms, batch) in batches {
+            drop(self.tasks.spawn_local(self.clone().replicate_batch(terms, batch)));
         }
-        self.send_together(terms, last).await;
+        self.replicate_batch(terms, last).await;
     }
 
     /// Reads the entry of a put's key. The disk returns many entries at once, so their puts arrive together again.
@@ -125,17 +123,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             return None;
         };
         let in_use = replica.in_use().begin(&put.key);
-        let made = self.owners.peers.check().and_then(|()| {
-            let put = self.checked(put, &quorums, lease, None)?;
-            let made = replica.put(&put.key, put.write.clone(), put.terms, &put.lease);
-            made.map(|made| (put, made)).map_err(ReplicaError::refusal)
-        });
-        match made {
-            Ok((put, made)) => {
-                let write =
-                    Write::new(slots, Needed::of(&quorums, Quorum::w), me, put.write.context.is_none());
-                Some(Box::new(Sent::new((put, made), write, times, Some(reply), in_use)))
-            }
+        match self.admit(put, lease, (slots, &quorums), None, times, in_use) {
+            Ok(sent) => Some(Box::new(sent.for_client(Some(reply)))),
             Err(refusal) => {
                 reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
                 None
@@ -144,25 +133,25 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// Brings the records of a group to their owners.
-    async fn send_together(self: Rc<Self>, terms: Terms, mut group: Group) {
+    async fn replicate_batch(self: Rc<Self>, terms: Terms, mut batch: Batch) {
         let peers = &self.owners.peers;
-        let sent = || group.iter().flatten();
+        let sent = || batch.iter().flatten();
         let deadline = sent().map(|sent| sent.times.deadline).min().unwrap_or_else(Instant::now);
         let commit = sent().map(|sent| sent.made.commit).max().unwrap_or_default();
         let mut under_way = FuturesUnordered::new();
         under_way.push(self.own_copies(commit));
         let mut time = pin!(sleep_until(deadline));
         let (mut moved, mut stopping) = (pin!(peers.over.cancelled()), pin!(self.stopping.cancelled()));
-        let mut news: Vec<usize> = (0..group.len()).collect();
+        let mut news: Vec<usize> = (0..batch.len()).collect();
         loop {
             let mut wanted: BTreeMap<ServerIndex, Vec<usize>> = BTreeMap::new();
             for place in news.drain(..) {
-                self.go_on(&mut group, place, |owner| wanted.entry(owner).or_default().push(place));
+                self.go_on(&mut batch, place, |owner| wanted.entry(owner).or_default().push(place));
             }
             for (owner, puts) in wanted {
-                self.merge_together((&group, &puts), owner, (terms, deadline), |call| under_way.push(call));
+                self.merge_batch((&batch, &puts), owner, (terms, deadline), |call| under_way.push(call));
             }
-            if group.iter().all(Option::is_none) {
+            if batch.iter().all(Option::is_none) {
                 return;
             }
             let event = tokio::select! {
@@ -174,7 +163,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             };
             match event {
                 Some(Event::OwnCopies(done)) => {
-                    for (place, sent) in group.iter_mut().enumerate() {
+                    for (place, sent) in batch.iter_mut().enumerate() {
                         if let Some(sent) = sent {
                             sent.write.own_copy(done.clone().map_err(|error| told(error.into())));
                             news.push(place);
@@ -186,30 +175,30 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     if missed.is_empty() || puts.len() == 1 =>
                 {
                     for &place in &puts {
-                        group[place].iter_mut().for_each(|sent| sent.write.acked(owner, &missed));
+                        batch[place].iter_mut().for_each(|sent| sent.write.acked(owner, &missed));
                     }
                     news = puts;
                 }
                 Some(Event::Merged { puts, .. }) => {
-                    puts.iter().for_each(|&place| self.leave(&mut group[place], None));
+                    puts.iter().for_each(|&place| self.leave(&mut batch[place], None));
                 }
-                None => group.iter_mut().for_each(|sent| self.leave(sent, None)),
+                None => batch.iter_mut().for_each(|sent| self.leave(sent, None)),
             }
         }
     }
 
     /// Takes the next steps of a put. `merge` has an owner merge its record.
-    fn go_on(self: &Rc<Self>, group: &mut Group, place: usize, mut merge: impl FnMut(ServerIndex)) {
-        while let Some(sent) = &mut group[place] {
+    fn go_on(self: &Rc<Self>, batch: &mut Batch, place: usize, mut merge: impl FnMut(ServerIndex)) {
+        while let Some(sent) = &mut batch[place] {
             match sent.write.next(|server| self.owners.peers.is_up(server)) {
                 WriteStep::Merge(owner) => merge(owner),
                 WriteStep::Answer if self.try_answer(sent) => {}
                 WriteStep::Wait => return,
-                WriteStep::Done => group[place] = None,
+                WriteStep::Done => batch[place] = None,
                 step @ (WriteStep::Answer
                 | WriteStep::StandIn { .. }
                 | WriteStep::SecondEvent(_)
-                | WriteStep::Hint(_)) => self.leave(&mut group[place], Some(step)),
+                | WriteStep::Hint(_)) => self.leave(&mut batch[place], Some(step)),
             }
         }
     }
@@ -227,16 +216,16 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// Sends an owner the records of these puts, as many in a message as fit a datagram.
-    fn merge_together(
+    fn merge_batch(
         &self,
-        (group, puts): (&Group, &[usize]),
+        (batch, puts): (&Batch, &[usize]),
         owner: ServerIndex,
         (terms, deadline): (Terms, Instant),
         mut call: impl FnMut(LocalBoxFuture<'static, Event>),
     ) {
         let (mut message, mut len) = (Vec::new(), 0);
         for &place in puts {
-            let Some(Sent { put, made, .. }) = group[place].as_deref() else { continue };
+            let Some(Sent { put, made, .. }) = batch[place].as_deref() else { continue };
             let entry = Entry { key: put.key.clone(), record: made.record.clone() };
             let entry_len = ENTRY_LEN + entry.key.len() + entry.record.len();
             if len + entry_len > RECORDS_LEN_MAX && !message.is_empty() {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -19,11 +18,11 @@ use crate::rpc::client::in_flight::Peers;
 use crate::rpc::lease::ExpiryClock;
 use crate::seal::channels::Channels;
 use crate::socket::Socket;
-use crate::tcp::pool::{IdleStreams, StreamPermits, answer_capacity_len, answer_capacity_units};
+use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::Datagrams;
 use crate::udp::outbox::Outbox;
 use dkvs_auth::Keys;
-use dkvs_metrics::{Gauge, Level};
+use dkvs_metrics::{Budget, Level};
 
 /// One port. Clones share it; it closes when the last is dropped, or by [`Endpoint::abort`].
 pub struct Endpoint<S: Socket> {
@@ -90,8 +89,7 @@ impl<S: Socket> Endpoint<S> {
             counters: Arc::default(),
             stream_permits: StreamPermits::new(&config),
             idle_streams: IdleStreams::default(),
-            answer_capacity: Semaphore::new(answer_capacity_units(&config)),
-            answer_bytes: Gauge::new(answer_capacity_len(&config)),
+            answer_bytes: Budget::new(config.stream_bytes_max.max(1)),
             closed: CancellationToken::new(),
             runtime: Handle::current(),
             socket,
@@ -136,7 +134,7 @@ impl<S: Socket> Endpoint<S> {
     /// How full everything here is that has a limit, and was at most.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
-        let Shared { idle_streams, answer_bytes, datagrams, .. } = &*self.shared;
+        let Shared { idle_streams, answer_bytes, stream_permits, datagrams, .. } = &*self.shared;
         let Datagrams { channels, peers, outbox, .. } = &*lock(datagrams);
         vec![
             channels.channels_gauge.level("channels"),
@@ -145,6 +143,7 @@ impl<S: Socket> Endpoint<S> {
             peers.calls_gauge.level("calls"),
             peers.peers_gauge.level("peers"),
             idle_streams.gauge.level("idle_streams"),
+            stream_permits.total.level("outgoing_streams"),
             answer_bytes.level("answer_bytes"),
         ]
     }

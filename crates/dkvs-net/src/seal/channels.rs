@@ -123,7 +123,7 @@ pub(crate) struct Greeted {
 
 /// Limits the time that a server spends on handshakes.
 #[derive(Debug)]
-struct Budget {
+struct HandshakeRate {
     second: Instant,
     in_second: u32,
     needless: u32,
@@ -141,7 +141,7 @@ enum Need {
     None,
 }
 
-impl Budget {
+impl HandshakeRate {
     fn take(&mut self, need: Need, now: Instant) -> bool {
         if now - self.second >= Duration::from_secs(1) {
             (self.second, self.in_second, self.needless) = (now, 0, 0);
@@ -173,7 +173,7 @@ pub(crate) struct Channels {
     asked: BTreeMap<SocketAddr, Asked>,
     /// The oldest first.
     half_open: VecDeque<Answered>,
-    budget: Budget,
+    budget: HandshakeRate,
     swept: Instant,
     pub(crate) channels_gauge: Gauge,
     pub(crate) half_open_gauge: Gauge,
@@ -199,7 +199,7 @@ impl Channels {
             outgoing: BTreeMap::new(),
             asked: BTreeMap::new(),
             half_open: VecDeque::new(),
-            budget: Budget { second: now, in_second: 0, needless: 0, in_tick: 0 },
+            budget: HandshakeRate { second: now, in_second: 0, needless: 0, in_tick: 0 },
             swept: now,
             channels_gauge: Gauge::new(CHANNELS_MAX),
             half_open_gauge: Gauge::new(HALF_OPEN_MAX),

@@ -4,20 +4,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 
+use dkvs_metrics::{Budget, Gauge};
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::Semaphore;
 
 use crate::config::EndpointConfig;
 use crate::lock;
 use crate::rpc::client::in_flight::PEERS_MAX;
-use dkvs_metrics::Gauge;
 
 /// Connections kept for all servers. One more is closed instead.
 const IDLE_MAX: usize = 8 * PEERS_MAX;
-
-/// The unit in which room for answers is counted, in bytes.
-pub(crate) const CAPACITY_UNIT_LEN: usize = 1_024;
 
 /// Calls of different purposes do not wait for each other's connections.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,22 +38,22 @@ impl Purpose {
 
 /// Limits the connections in use. Further calls wait for one, because a new connection costs as much as several calls.
 pub(crate) struct StreamPermits {
-    by_peer: Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Semaphore>>>,
+    by_peer: Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Budget>>>,
     /// For all servers and purposes together. A call takes one after that of its server.
-    pub(crate) total: Semaphore,
+    pub(crate) total: Budget,
 }
 
 impl StreamPermits {
     pub(crate) fn new(config: &EndpointConfig) -> Self {
-        let total = Semaphore::new(config.outgoing_streams_max.clamp(1, Semaphore::MAX_PERMITS));
+        let total = Budget::new(config.outgoing_streams_max.max(1));
         Self { by_peer: Mutex::default(), total }
     }
 
     /// The permits for one server and purpose. They exist while calls use them.
-    pub(crate) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Semaphore> {
+    pub(crate) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Budget> {
         let mut all = lock(&self.by_peer);
         all.get(&(to, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let permits = Arc::new(Semaphore::new(purpose.streams_max(config)));
+            let permits = Arc::new(Budget::new(purpose.streams_max(config)));
             all.retain(|_, permits| permits.strong_count() > 0);
             all.insert((to, purpose), Arc::downgrade(&permits));
             permits
@@ -129,14 +125,4 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         kept.count += 1;
         self.gauge.set(kept.count);
     }
-}
-
-/// Bytes of answers that callers may be reading from streams at one time.
-pub(crate) fn answer_capacity_len(config: &EndpointConfig) -> usize {
-    answer_capacity_units(config) * CAPACITY_UNIT_LEN
-}
-
-/// The same in units.
-pub(crate) fn answer_capacity_units(config: &EndpointConfig) -> usize {
-    (config.stream_bytes_max / CAPACITY_UNIT_LEN).max(1)
 }

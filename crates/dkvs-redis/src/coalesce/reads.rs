@@ -12,9 +12,9 @@ use dkvs::Got;
 use tokio::sync::oneshot;
 
 use super::waiting::{Waiting, answered, tell};
-use crate::budget::{Budget, Charge};
 use crate::failure::Failure;
 use crate::store::{Numbers, Store};
+use dkvs_metrics::{Budget, Permit};
 
 /// Keys in a group. The door answers the first groups while servers work on the later ones.
 const KEYS_MAX: usize = 112;
@@ -25,13 +25,13 @@ const FREE_LEN_MAX: usize = 2 * 1024;
 /// The result of a read. It counts against the budget until all its commands have taken it.
 pub(crate) struct Fetched {
     got: Got,
-    _charge: Option<Charge>,
+    _charge: Option<Permit>,
 }
 
 /// Sends reads to the cluster.
 pub(crate) struct Reads {
     store: Arc<dyn Store>,
-    budget: Arc<Budget>,
+    budget: Budget,
     /// The groups that have not left yet.
     open: Mutex<Vec<Group>>,
     generation: AtomicU64,
@@ -52,7 +52,7 @@ impl Deref for Fetched {
 }
 
 impl Reads {
-    pub(crate) fn new(store: Arc<dyn Store>, budget: Arc<Budget>) -> Arc<Self> {
+    pub(crate) fn new(store: Arc<dyn Store>, budget: Budget) -> Arc<Self> {
         Arc::new(Self { store, budget, open: Mutex::default(), generation: AtomicU64::new(0) })
     }
 

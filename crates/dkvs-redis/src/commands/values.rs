@@ -143,7 +143,7 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
             }
             if len - charged >= CHARGE_LEN {
                 if short_len >= SHORT_VALUES_LEN {
-                    keys.front_end.budget.admit().await?;
+                    crate::reply_memory::admit(&keys.front_end.budget).await?;
                 }
                 charges.push(keys.front_end.budget.charge(len - charged));
                 charged = len;

@@ -9,15 +9,13 @@ use std::task::Poll;
 
 use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, End};
-use crate::budget::STALL_MAX;
 use crate::clients::State;
-use crate::front_end::CAPACITY_UNIT;
 use crate::protocol::ProtocolError;
+use crate::reply_memory::STALL_MAX;
 use crate::session::Session;
 
 /// Bytes to read at once.
@@ -82,19 +80,11 @@ impl Connection {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
         let needed = self.decoder.needed() + queued;
         if needed <= SHORT_LEN {
-            self.capacity = None;
+            self.request_bytes.release();
             return Ok(READ_LEN);
         }
-        let needed = needed.div_ceil(CAPACITY_UNIT);
-        let held = self.capacity.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        if needed > held {
-            let more = u32::try_from(needed - held).unwrap_or(u32::MAX);
-            let more = self.session.keys.front_end.capacity.clone().try_acquire_many_owned(more);
-            let more = more.map_err(|_| End::Protocol(ProtocolError::TooBig("requests at the same time")))?;
-            match &mut self.capacity {
-                Some(capacity) => capacity.merge(more),
-                None => self.capacity = Some(more),
-            }
+        if !self.request_bytes.try_grow(needed.saturating_sub(self.request_bytes.amount())) {
+            return Err(End::Protocol(ProtocolError::TooBig("requests at the same time")));
         }
         Ok(self.decoder.needed().clamp(READ_LEN, READ_LEN_LONG))
     }
@@ -121,7 +111,7 @@ impl Connection {
         loop {
             // One client's requests leave half of the budget to the replies of all.
             let wants_more = is_reading && backlog.len() < budget.limit() / 2;
-            let (is_exhausted, unsent) = (budget.is_exhausted(), output.len());
+            let (is_exhausted, unsent) = (budget.is_overdrawn(), output.len());
             let progress = poll_fn(|cx| {
                 if let Poll::Ready(sent) = output.poll_send(stream, cx) {
                     return Poll::Ready(sent.map(|()| Progress::Sent));
@@ -140,12 +130,12 @@ impl Connection {
             });
             let evicted = async {
                 sleep_until(moved_at + STALL_MAX).await;
-                budget.exhausted().await;
+                budget.until_overdrawn(true).await;
             };
             let progress = tokio::select! {
                 biased;
                 progress = progress => progress?,
-                () = budget.available(), if wants_more && is_exhausted => continue,
+                () = budget.until_overdrawn(false), if wants_more && is_exhausted => continue,
                 () = evicted => {
                     keys.front_end.config.metrics.evicted();
                     tracing::warn!(

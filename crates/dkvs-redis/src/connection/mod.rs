@@ -15,10 +15,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use dkvs_metrics::Permit;
 use dkvs_tls::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +47,7 @@ pub(crate) struct Connection {
     /// The longest reply of late.
     value_len: usize,
     /// Room for a long request, and for commands that wait for `EXEC`.
-    capacity: Option<OwnedSemaphorePermit>,
+    request_bytes: Permit,
 }
 
 /// The end of a connection.
@@ -74,11 +74,11 @@ impl Connection {
             input: BytesMut::new(),
             backlog: Backlog::default(),
             output: Output::default(),
+            request_bytes: session.keys.front_end.request_bytes.empty_permit(),
             session,
             queue: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
-            capacity: None,
         }
     }
 

@@ -6,7 +6,7 @@
 use super::{
     Engine,
     blob::Listed,
-    budget::{Budget, COPIES_MAX},
+    budget::{COPIES_MAX, GarbageBudget},
     edit::Edit,
     manifest::{BlobFile, Manifest},
     value::Value,
@@ -36,7 +36,7 @@ impl BlobGc {
         &mut self,
         engine: &Engine,
         manifest: &mut Manifest,
-        budget: Budget,
+        budget: GarbageBudget,
     ) -> Result<bool, StoreError> {
         let chosen = choose(&manifest.blobs, &self.stuck, budget);
         if chosen.is_empty() {
@@ -58,7 +58,11 @@ impl BlobGc {
 }
 
 /// The files of the next step; none while the garbage is within the budget.
-fn choose(files: &BTreeMap<u64, BlobFile>, stuck: &BTreeSet<u64>, budget: Budget) -> Vec<(u64, BlobFile)> {
+fn choose(
+    files: &BTreeMap<u64, BlobFile>,
+    stuck: &BTreeSet<u64>,
+    budget: GarbageBudget,
+) -> Vec<(u64, BlobFile)> {
     let garbage = |file: &BlobFile| (file.len + FILE_COST).saturating_sub(file.live);
     let files = files.iter().filter(|(id, _)| !stuck.contains(id));
     let live: u64 = files.clone().map(|(_, file)| file.live).sum();
@@ -107,10 +111,10 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const ROOMY: Budget = Budget { is_quiet: false, free_bytes: u64::MAX, capacity: u64::MAX };
+    const ROOMY: GarbageBudget = GarbageBudget { is_quiet: false, free_bytes: u64::MAX, capacity: u64::MAX };
 
     /// Chooses among files of 16 MiB, of which these are live.
-    fn chosen(live: &[u64], budget: Budget) -> Vec<u64> {
+    fn chosen(live: &[u64], budget: GarbageBudget) -> Vec<u64> {
         let files =
             (0..).zip(live).map(|(id, live)| (id, BlobFile { len: 16 * MIB, live: live * MIB })).collect();
         choose(&files, &BTreeSet::new(), budget).into_iter().map(|(id, _)| id).collect()
@@ -121,14 +125,14 @@ mod tests {
         assert_eq!(chosen(&[16, 8, 1, 16, 0, 9], ROOMY), [4, 2, 1]);
         let some = [16, 16, 8, 16, 8];
         assert!(chosen(&some, ROOMY).is_empty());
-        assert_eq!(chosen(&[16, 16, 6, 16, 8], Budget { is_quiet: true, ..ROOMY }), [2, 4]);
+        assert_eq!(chosen(&[16, 16, 6, 16, 8], GarbageBudget { is_quiet: true, ..ROOMY }), [2, 4]);
     }
 
     #[test]
     fn a_full_disk_keeps_no_garbage_and_a_step_fits_what_is_free() {
-        let full = Budget { capacity: 0, ..ROOMY };
+        let full = GarbageBudget { capacity: 0, ..ROOMY };
         assert_eq!(chosen(&[16, 16, 16, 11, 16], full), [3]);
-        assert_eq!(chosen(&[2, 0, 2], Budget { free_bytes: MIB, ..full }), [1]);
+        assert_eq!(chosen(&[2, 0, 2], GarbageBudget { free_bytes: MIB, ..full }), [1]);
         assert!(chosen(&[16; 1_000], full).is_empty(), "copies of whole files free nothing");
     }
 }

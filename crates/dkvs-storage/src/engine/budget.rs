@@ -25,7 +25,7 @@ pub(crate) const COPIES_MAX: u64 = 64;
 /// Background work leaves this much of the disk to the WAL, which must never find it full.
 const FREE_BYTES_KEPT: u64 = 4 << 20;
 
-/// Makes the [`Budget`] of the moment.
+/// Makes the [`GarbageBudget`] of the moment.
 #[derive(Debug)]
 pub(crate) struct Planner {
     dir: PathBuf,
@@ -36,7 +36,7 @@ pub(crate) struct Planner {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Budget {
+pub(crate) struct GarbageBudget {
     pub(crate) is_quiet: bool,
     /// Bytes that background work may write.
     pub(crate) free_bytes: u64,
@@ -53,10 +53,10 @@ impl Planner {
         *self.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    pub(crate) fn budget(&self, reserved_bytes: u64) -> Budget {
+    pub(crate) fn budget(&self, reserved_bytes: u64) -> GarbageBudget {
         let free = files::free_bytes(&self.dir).unwrap_or(u64::MAX);
         let last_flush = *self.last_flush.lock().unwrap_or_else(PoisonError::into_inner);
-        Budget {
+        GarbageBudget {
             is_quiet: last_flush.elapsed() >= self.quiet_after,
             free_bytes: free.saturating_sub(FREE_BYTES_KEPT),
             capacity: free.saturating_sub(self.free_bytes_min).saturating_sub(reserved_bytes),
@@ -64,7 +64,7 @@ impl Planner {
     }
 }
 
-impl Budget {
+impl GarbageBudget {
     /// The garbage that may stay beside `live` bytes, in one of `parts` that share the room.
     pub(crate) fn garbage_max(self, live: u64, parts: usize) -> u64 {
         let share = if self.is_quiet { QUIET_SHARE } else { BUSY_SHARE };

@@ -9,7 +9,7 @@
 
 use super::{
     Engine,
-    budget::{Budget, COPIES_MAX, Planner},
+    budget::{COPIES_MAX, GarbageBudget, Planner},
     tree::{TREES, Tree},
 };
 use crate::{
@@ -29,7 +29,7 @@ const L0_PAUSE: Duration = Duration::from_millis(200);
 const L0_RUNS_MAX: usize = 80;
 
 /// A kind of compaction. Returns whether there may be more to do.
-pub(crate) type Step = fn(&Tree, Budget) -> Result<bool, StoreError>;
+pub(crate) type Step = fn(&Tree, GarbageBudget) -> Result<bool, StoreError>;
 
 /// Compacts one tree after the other, until the store closes or fails.
 pub(crate) fn run(engine: &Engine, planner: &Planner, condition: &Condition, step: Step) {
@@ -50,7 +50,7 @@ pub(crate) fn run(engine: &Engine, planner: &Planner, condition: &Condition, ste
     }
 }
 
-pub(crate) fn levelled(tree: &Tree, budget: Budget) -> Result<bool, StoreError> {
+pub(crate) fn levelled(tree: &Tree, budget: GarbageBudget) -> Result<bool, StoreError> {
     // The library does not tell what a step needs. It writes no more than the tree has.
     if tree.disk_bytes() > budget.free_bytes {
         return Ok(false);
@@ -59,7 +59,7 @@ pub(crate) fn levelled(tree: &Tree, budget: Budget) -> Result<bool, StoreError> 
     tree.compact_level()
 }
 
-pub(crate) fn major(tree: &Tree, budget: Budget) -> Result<bool, StoreError> {
+pub(crate) fn major(tree: &Tree, budget: GarbageBudget) -> Result<bool, StoreError> {
     let live = tree.live_bytes().unwrap_or(0);
     let garbage_max = budget.garbage_max(live, TREES).max(live / COPIES_MAX) + SLACK;
     if tree.disk_bytes() <= live + garbage_max || live > budget.free_bytes {

@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_proto::frame::{Frame, Kind};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -27,9 +26,8 @@ use crate::seal::channels::Way;
 use crate::seal::stream::{self, SealedStream};
 use crate::socket::Socket;
 use crate::tcp::framing::{Head, malformed, read_answer_body, read_head, write_frame};
-use crate::tcp::pool::{CAPACITY_UNIT_LEN, Purpose, answer_capacity_units};
+use crate::tcp::pool::Purpose;
 use crate::udp::datagrams::Datagrams;
-use dkvs_metrics::{Gauge, Held};
 
 /// Pause before asking again about a request that is being executed.
 pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
@@ -122,7 +120,7 @@ impl<S: Socket> Shared<S> {
         let purpose = if frame.kind == Kind::ClientRequest { of_client } else { Purpose::Other };
         let (start, permits) = (Instant::now(), self.stream_permits.of(to, purpose, &self.config));
         let total = &self.stream_permits.total;
-        let both = async { (permits.acquire().await, total.acquire().await) };
+        let both = async { (permits.take(1).await, total.take(1).await) };
         let permit = timeout_at(halfway(options.deadline), both).await;
         copies.is_busy |= start.elapsed() >= BUSY_WAIT;
         let _permit = permit.map_err(|_| copies.refused())?;
@@ -214,7 +212,7 @@ impl<S: Socket> Shared<S> {
             stream.flush().await?;
             let Head { frame: header, .. } = read_head(stream).await?;
             // Held until the answer is read: all answers that are being read have a limit, too.
-            let _capacity = self.capacity_for_answer(header.body_len).await;
+            let _permit = self.answer_bytes.take(header.body_len).await;
             let body = read_answer_body(stream, header.body_len).await?;
             if header.id != frame.id {
                 return Err(malformed("an answer to another request"));
@@ -234,17 +232,6 @@ impl<S: Socket> Shared<S> {
                 | Kind::UseStream => return Ok(Exchanged::Answered(header.kind, body)),
             }
         }
-    }
-
-    /// Waits for a share of the room for answers.
-    async fn capacity_for_answer(&self, body_len: usize) -> Option<(SemaphorePermit<'_>, Held<&Gauge>)> {
-        let (capacity, gauge): (&Semaphore, _) = (&self.answer_capacity, &self.answer_bytes);
-        let share = body_len.div_ceil(CAPACITY_UNIT_LEN).min(answer_capacity_units(&self.config));
-        if share > capacity.available_permits() {
-            gauge.was_full();
-        }
-        let permit = capacity.acquire_many(u32::try_from(share).unwrap_or(u32::MAX)).await.ok()?;
-        Some((permit, Gauge::hold(gauge, share * CAPACITY_UNIT_LEN)))
     }
 }
 

@@ -14,7 +14,6 @@ mod tcp;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -39,7 +38,7 @@ use crate::tcp::connections::StreamPlaces;
 use crate::udp::datagrams::{Datagrams, Requests};
 use crate::udp::outbox::Pushed;
 use dkvs_auth::Role;
-use dkvs_metrics::{Gauge, Held, Level};
+use dkvs_metrics::{Budget, Level, Permit};
 
 /// Clients' long requests may take this part of the room for long requests: for each of them the server asks
 /// others, and holds copies.
@@ -72,30 +71,17 @@ pub trait Service: 'static {
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder);
 }
 
-/// Room for requests of one kind.
+/// The limits for requests of one kind: those of clients, or those of servers.
 #[derive(Debug)]
-struct Budget {
-    /// Requests that are being served.
-    requests: Gauge,
-    /// Bytes of long requests and answers, which travel by stream.
-    stream_bytes: Gauge,
+struct Budgets {
+    requests: Budget,
+    /// Bytes of requests and answers that travel by TCP.
+    stream_bytes: Budget,
 }
 
-impl Budget {
+impl Budgets {
     fn new(requests_max: usize, stream_bytes_max: usize) -> Self {
-        Self { requests: Gauge::new(requests_max), stream_bytes: Gauge::new(stream_bytes_max.max(1)) }
-    }
-}
-
-/// A budget's count of requests, as [`Held`] needs it.
-#[derive(Debug)]
-struct RequestBudget(Rc<Budget>);
-
-impl Deref for RequestBudget {
-    type Target = Gauge;
-
-    fn deref(&self) -> &Gauge {
-        &self.0.requests
+        Self { requests: Budget::new(requests_max), stream_bytes: Budget::new(stream_bytes_max.max(1)) }
     }
 }
 
@@ -123,7 +109,7 @@ pub struct Responder {
     /// Whether repetitions are told that the request is being worked on.
     is_known: bool,
     is_put: bool,
-    _capacity: Held<RequestBudget>,
+    _permit: Permit,
 }
 
 impl std::fmt::Debug for Responder {
@@ -175,8 +161,8 @@ struct Serving<S: Socket> {
     sessions: RefCell<Sessions>,
     queue: RefCell<AdmissionQueue<(Arrived, Responder)>>,
     clock: ExpiryClock,
-    clients: Rc<Budget>,
-    servers: Rc<Budget>,
+    clients: Budgets,
+    servers: Budgets,
     streams: Rc<StreamPlaces>,
     /// Requests that have no answer yet, and answers that are being written to a stream.
     open: Cell<usize>,
@@ -218,8 +204,8 @@ impl<S: Socket, V: Service> Server<S, V> {
             sessions: RefCell::new(Sessions::new(config.sessions_max)),
             queue: RefCell::new(AdmissionQueue::new()),
             clock,
-            clients: Rc::new(Budget::new(config.requests_max, config.stream_bytes_max / CLIENTS_PART)),
-            servers: Rc::new(Budget::new(config.requests_max, config.stream_bytes_max)),
+            clients: Budgets::new(config.requests_max, config.stream_bytes_max / CLIENTS_PART),
+            servers: Budgets::new(config.requests_max, config.stream_bytes_max),
             streams: StreamPlaces::new(config.streams_max, config.stream_idle_max),
             open: Cell::new(0),
             on_streams: Cell::new(0),
@@ -380,12 +366,11 @@ impl<S: Socket> Serving<S> {
             }
             lease
         };
-        let budget = self.budget(frame.kind).clone();
         // Streams have limits of their own.
         let waits = is_known && frame.kind == Kind::ClientRequest && matches!(caller, Caller::Datagram(_));
         let is_refused = self.is_closing.get() || waits && !self.queue.borrow().has_capacity();
-        let capacity = if is_refused { None } else { Gauge::try_hold(RequestBudget(budget), 1) };
-        let Some(capacity) = capacity else {
+        let permit = if is_refused { None } else { self.budgets(frame.kind).requests.try_take(1) };
+        let Some(permit) = permit else {
             Counters::count(&self.shared.counters.overloaded);
             if is_known {
                 let refusal = is_put.then_some((Kind::Overloaded, Bytes::new()));
@@ -402,7 +387,7 @@ impl<S: Socket> Serving<S> {
             id: frame.id,
             is_known,
             is_put,
-            _capacity: capacity,
+            _permit: permit,
         };
         let arrived = Arrived { from, role, request, lease };
         if waits {
@@ -432,7 +417,7 @@ impl<S: Socket> Serving<S> {
         self.open.set(self.open.get() + 1);
     }
 
-    fn budget(&self, kind: Kind) -> &Rc<Budget> {
+    fn budgets(&self, kind: Kind) -> &Budgets {
         if kind == Kind::ClientRequest { &self.clients } else { &self.servers }
     }
 

@@ -24,7 +24,7 @@ use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPlace};
 use crate::tcp::framing::{Head, STEP_LEN, malformed, read_head, write_frame};
 use crate::udp::datagrams::Datagrams;
-use dkvs_metrics::Share;
+use dkvs_metrics::Permit;
 
 /// Answers up to this length are always sent. Those to puts are much shorter: a put that was executed is
 /// never called refused.
@@ -121,15 +121,14 @@ impl<S: Socket> Serving<S> {
             let head = place.wait(Awaited::Request, read_head(&mut stream)).await?;
             let id = head.frame.id;
             // Held until the caller has taken the answer.
-            let mut capacity = Share::of(&self.budget(head.frame.kind).stream_bytes);
-            let body = self.read_body(&mut stream, place, &head, &mut capacity).await?;
+            let mut permit = self.budgets(head.frame.kind).stream_bytes.empty_permit();
+            let body = self.read_body(&mut stream, place, &head, &mut permit).await?;
             let _unanswered = Unanswered::begin(self);
             let (kind, body) = match body {
                 Some(body) => self.answer_to(sender, &head, body, from, service).await?,
                 None => (Kind::Overloaded, Bytes::new()),
             };
-            let has_capacity =
-                body.len() <= SHORT_ANSWER_LEN || self.take_capacity(&mut capacity, body.len());
+            let has_capacity = body.len() <= SHORT_ANSWER_LEN || self.take_capacity(&mut permit, body.len());
             let answer = if has_capacity {
                 Frame::answer(kind, id, &body)
             } else {
@@ -145,8 +144,8 @@ impl<S: Socket> Serving<S> {
 
     /// Takes room for so many bytes more. If there is none, callers that have stopped in the middle lose
     /// theirs.
-    fn take_capacity(&self, capacity: &mut Share<'_>, len: usize) -> bool {
-        let has_capacity = capacity.grow(len);
+    fn take_capacity(&self, permit: &mut Permit, len: usize) -> bool {
+        let has_capacity = permit.try_grow_capped(len);
         if !has_capacity {
             Counters::count(&self.shared.counters.overloaded);
             self.streams.close_stalled();
@@ -161,15 +160,15 @@ impl<S: Socket> Serving<S> {
         stream: &mut SealedStream<S::Stream>,
         place: &StreamPlace,
         head: &Head,
-        capacity: &mut Share<'_>,
+        permit: &mut Permit,
     ) -> io::Result<Option<Vec<u8>>> {
         let mut body = Vec::new();
         let (mut left, mut has_capacity) = (head.frame.body_len, true);
         while left > 0 {
             let step = left.min(STEP_LEN);
-            if has_capacity && !self.take_capacity(capacity, step) {
+            if has_capacity && !self.take_capacity(permit, step) {
                 has_capacity = false;
-                *capacity = Share::of(capacity.budget());
+                permit.release();
             }
             if !has_capacity {
                 body = Vec::new();

@@ -1,0 +1,252 @@
+//! The one type for limits that requests share: bytes in flight, connections, requests under way.
+//!
+//! A request holds its part as a [`Permit`], and returns it by dropping it. What happens at the limit is the caller's
+//! choice: [`Budget::try_take`] sheds load, [`Budget::take`] applies backpressure, and [`Budget::charge`] accounts for
+//! memory that is allocated already. ARCHITECTURE.md lists all limits.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::gauge::{Gauge, Level};
+
+/// A limit with its gauge. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Budget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    limit: usize,
+    taken: AtomicUsize,
+    gauge: Gauge,
+    /// Tasks that wait for a change. Without any, a change wakes nobody and takes no lock.
+    waiters: AtomicUsize,
+    changed: Notify,
+    /// Held by the first task in [`Budget::take`], so that small requests cannot starve a large one.
+    queue: tokio::sync::Mutex<()>,
+    overdrawn_at: Mutex<Option<Instant>>,
+}
+
+/// A part of a [`Budget`], until it is dropped.
+#[derive(Debug)]
+pub struct Permit {
+    budget: Budget,
+    amount: usize,
+}
+
+impl Budget {
+    /// A budget of which nothing is taken.
+    #[must_use]
+    pub fn new(limit: usize) -> Self {
+        let (taken, waiters, changed, queue, overdrawn_at) = Default::default();
+        Self(Arc::new(Shared {
+            limit,
+            taken,
+            gauge: Gauge::new(limit),
+            waiters,
+            changed,
+            queue,
+            overdrawn_at,
+        }))
+    }
+
+    /// The most that [`Budget::try_take`] and [`Budget::take`] give out together.
+    #[must_use]
+    pub fn limit(&self) -> usize {
+        self.0.limit
+    }
+
+    /// The numbers of its gauge, under this name.
+    #[must_use]
+    pub fn level(&self, name: &'static str) -> Level {
+        Level { now: self.0.taken.load(SeqCst) as u64, ..self.0.gauge.level(name) }
+    }
+
+    /// A permit for nothing, which can [grow](Permit::try_grow).
+    #[must_use]
+    pub fn empty_permit(&self) -> Permit {
+        self.permit(0)
+    }
+
+    /// Takes `amount` if it fits, and nobody waits.
+    #[must_use]
+    pub fn try_take(&self, amount: usize) -> Option<Permit> {
+        self.try_add(amount).then(|| self.permit(amount))
+    }
+
+    /// Waits for `amount`, first come first served. An amount beyond the limit takes the whole budget.
+    pub async fn take(&self, amount: usize) -> Permit {
+        let amount = amount.min(self.0.limit);
+        if !self.try_add(amount) {
+            let _waiting = Waiting::begin(&self.0);
+            let _first = self.0.queue.lock().await;
+            self.until(|| self.add_if_fits(amount)).await;
+        }
+        self.permit(amount)
+    }
+
+    /// Takes `amount` even beyond the limit.
+    #[must_use]
+    pub fn charge(&self, amount: usize) -> Permit {
+        let before = self.0.taken.fetch_add(amount, SeqCst);
+        self.0.gauge.rose_to(before + amount);
+        if before <= self.0.limit && before + amount > self.0.limit {
+            *self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            self.0.gauge.was_full();
+            self.wake();
+        }
+        self.permit(amount)
+    }
+
+    /// Whether charges exceed the limit.
+    #[must_use]
+    pub fn is_overdrawn(&self) -> bool {
+        self.0.taken.load(SeqCst) > self.0.limit
+    }
+
+    /// Since when charges exceed the limit.
+    #[must_use]
+    pub fn overdrawn_since(&self) -> Option<Instant> {
+        self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner).filter(|_| self.is_overdrawn())
+    }
+
+    /// Waits until [`Budget::is_overdrawn`] returns this.
+    pub async fn until_overdrawn(&self, is_overdrawn: bool) {
+        let _waiting = Waiting::begin(&self.0);
+        self.until(|| self.is_overdrawn() == is_overdrawn).await;
+    }
+
+    async fn until(&self, is_true: impl Fn() -> bool) {
+        loop {
+            // Made before the check, so that it hears of a change right after it.
+            let changed = pin!(self.0.changed.notified());
+            if is_true() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn try_add(&self, amount: usize) -> bool {
+        let is_added = self.0.waiters.load(SeqCst) == 0 && self.add_if_fits(amount);
+        if !is_added {
+            self.0.gauge.was_full();
+        }
+        is_added
+    }
+
+    fn add_if_fits(&self, amount: usize) -> bool {
+        let added = |taken: usize| taken.checked_add(amount).filter(|sum| *sum <= self.0.limit);
+        let before = self.0.taken.fetch_update(SeqCst, SeqCst, added);
+        before.inspect(|before| self.0.gauge.rose_to(before + amount)).is_ok()
+    }
+
+    fn permit(&self, amount: usize) -> Permit {
+        Permit { budget: self.clone(), amount }
+    }
+
+    fn wake(&self) {
+        if self.0.waiters.load(SeqCst) > 0 {
+            self.0.changed.notify_waiters();
+        }
+    }
+}
+
+impl Permit {
+    /// Its part of the budget.
+    #[must_use]
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Takes `more` as [`Budget::try_take`] does. Returns whether it did.
+    pub fn try_grow(&mut self, more: usize) -> bool {
+        let is_added = self.budget.try_add(more);
+        self.amount += if is_added { more } else { 0 };
+        is_added
+    }
+
+    /// The same, but a permit that alone would exceed the limit takes the whole budget.
+    pub fn try_grow_capped(&mut self, more: usize) -> bool {
+        self.try_grow(more.min(self.budget.limit().saturating_sub(self.amount)))
+    }
+
+    /// Gives its part back.
+    pub fn release(&mut self) {
+        if self.amount > 0 {
+            self.budget.0.taken.fetch_sub(std::mem::take(&mut self.amount), SeqCst);
+            self.budget.wake();
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// Counts a task among the waiters, also if it is cancelled.
+struct Waiting<'a>(&'a Shared);
+
+impl<'a> Waiting<'a> {
+    fn begin(shared: &'a Shared) -> Self {
+        shared.waiters.fetch_add(1, SeqCst);
+        Self(shared)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.fetch_sub(1, SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+
+    use super::*;
+
+    #[test]
+    fn a_permit_counts_until_it_is_dropped_and_may_grow_to_the_limit() {
+        let budget = Budget::new(3);
+        let mut two = budget.try_take(2).unwrap();
+        assert!(budget.try_take(2).is_none() && !two.try_grow(5));
+        assert!(two.try_grow_capped(5) && budget.try_take(1).is_none());
+        drop(two);
+        assert_eq!(budget.level("test"), Level { name: "test", now: 0, peak: 3, limit: 3, full: 3 });
+    }
+
+    #[tokio::test]
+    async fn small_requests_do_not_overtake_a_large_one_unless_it_gives_up() {
+        let budget = Budget::new(3);
+        let one = budget.take(1).await;
+        let (mut large, mut small) = (Box::pin(budget.take(9)), Box::pin(budget.take(1)));
+        assert!(poll!(&mut large).is_pending() && poll!(&mut small).is_pending());
+        assert!(budget.try_take(1).is_none());
+        drop(one);
+        assert_eq!((large.await.amount(), small.await.amount()), (3, 1));
+
+        let _one = budget.take(1).await;
+        let (mut large, mut small) = (Box::pin(budget.take(3)), Box::pin(budget.take(1)));
+        assert!(poll!(&mut large).is_pending() && poll!(&mut small).is_pending());
+        drop(large);
+        assert!(poll!(&mut small).is_ready() && budget.try_take(2).is_some());
+    }
+
+    #[tokio::test]
+    async fn charges_overdraw_the_budget_and_wake_those_who_watch() {
+        let budget = Budget::new(3);
+        let (_three, mut overdrawn) = (budget.charge(3), pin!(budget.until_overdrawn(true)));
+        assert!(poll!(&mut overdrawn).is_pending() && budget.overdrawn_since().is_none());
+        let (one, mut within) = (budget.charge(1), pin!(budget.until_overdrawn(false)));
+        assert!(poll!(overdrawn).is_ready() && poll!(&mut within).is_pending());
+        assert!(budget.overdrawn_since().is_some());
+        drop(one);
+        assert!(poll!(within).is_ready() && budget.overdrawn_since().is_none());
+    }
+}
