@@ -17,6 +17,7 @@ mod explain;
 mod failures;
 mod hints;
 mod keys;
+mod library;
 mod lossy;
 mod placement;
 mod reaping;

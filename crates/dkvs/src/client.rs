@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use dkvs_core::causal::record::OpId;
+use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::ring::Ring;
@@ -20,6 +21,8 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, long_answer, no_server};
+use crate::get::WaitingGets;
+use crate::read::Batching;
 use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
 use crate::window::Window;
 
@@ -92,8 +95,8 @@ struct Inner<S: Socket> {
     operations: AtomicU64,
     /// Number of gets so far. It decides which owners a get asks, so that they take turns.
     reads: AtomicUsize,
-    /// Values that one owner is asked for in one message; see `read_many`.
-    copies_at_once: AtomicUsize,
+    batching: Batching,
+    waiting_gets: WaitingGets,
 }
 
 pub(crate) fn endpoint<S: Socket>(socket: S, config: &ClientConfig) -> Result<(Endpoint<S>, StdRng), Error> {
@@ -137,7 +140,8 @@ impl<S: Socket> Client<S> {
             client_id: random.next_u64(),
             operations: AtomicU64::new(0),
             reads: AtomicUsize::new(0),
-            copies_at_once: AtomicUsize::new(1),
+            batching: Batching::new(),
+            waiting_gets: WaitingGets::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -160,6 +164,8 @@ impl<S: Socket> Client<S> {
     pub fn levels(&self) -> Vec<Level> {
         let mut levels = self.inner.endpoint.levels();
         levels.push(self.snapshot().suspects_level());
+        levels.extend(self.inner.read_window.levels(["reads", "waiting_reads"]));
+        levels.extend(self.inner.write_window.levels(["writes", "waiting_writes"]));
         levels
     }
 
@@ -232,8 +238,12 @@ impl<S: Socket> Client<S> {
         &self.inner.reads
     }
 
-    pub(crate) fn copies_at_once(&self) -> &AtomicUsize {
-        &self.inner.copies_at_once
+    pub(crate) fn batching(&self) -> &Batching {
+        &self.inner.batching
+    }
+
+    pub(crate) fn waiting_gets(&self) -> &WaitingGets {
+        &self.inner.waiting_gets
     }
 
     pub(crate) fn next_op(&self) -> OpId {
@@ -418,6 +428,19 @@ impl Attempts {
 
     fn report(&self) -> QuorumReport {
         no_server(self.in_vain.clone(), self.start)
+    }
+}
+
+/// Checks the length of a key. Every operation does this before it sends anything. A program with several
+/// operations can check all its keys first.
+///
+/// # Errors
+/// [`Error::Usage`] if the key is empty or too long.
+pub fn check_key(key: &[u8]) -> Result<(), Error> {
+    match key.len() {
+        0 => Err(Error::Usage("the key is empty; it must have at least 1 byte".into())),
+        1..=KEY_LEN_MAX => Ok(()),
+        len => Err(Error::Usage(format!("the key has {len} bytes; at most {KEY_LEN_MAX} are allowed"))),
     }
 }
 

@@ -8,11 +8,11 @@ use dkvs_net::EndpointConfig;
 /// Settings of a client. All have defaults.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Copies of each key. `None` means 3, or the number of servers if there are fewer.
+    /// Copies of each key. `None` means the cluster's N.
     pub n: Option<usize>,
-    /// Copies that a read waits for. `None` means a majority of `n`.
+    /// Copies that a read waits for. `None` means the cluster's R, which by default is a majority of `n`.
     pub r: Option<usize>,
-    /// Copies that a write waits for. `None` means a majority of `n`.
+    /// Copies that a write waits for. `None` means the cluster's W, which by default is a majority of `n`.
     pub w: Option<usize>,
     /// Whether other servers may stand in for owners that are down. `None` means the cluster's setting if a
     /// server has told the client the ring, and no otherwise.

@@ -5,19 +5,27 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 
+use crate::into_bytes::IntoBytes;
+
 /// The values of a key that a client has seen. Pass it to a put or delete that replaces these values. It
 /// belongs to one key. You can store it as bytes, or as text in hexadecimal.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Context(pub(crate) Bytes);
 
 impl Context {
+    /// The context with these [bytes](Context::as_bytes). Servers refuse it if they are damaged, or of another key.
+    #[must_use]
+    pub fn from_bytes<B>(bytes: impl IntoBytes<B>) -> Self {
+        Self(bytes.into_bytes())
+    }
+
     /// Whether the key had never been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The bytes as the server made them, for tools that know the protocol. They are empty if the key had
+    /// The bytes as the server made them. They are empty if the key had
     /// never been written.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {

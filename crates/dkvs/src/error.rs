@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::quorum::QuorumError;
 use dkvs_core::ring::servers::{NameError, ServerName, ServersError};
+use dkvs_net::CallError;
 use dkvs_net::config::ConfigError;
 use dkvs_proto::message::Refusal;
 use tokio::time::Instant;
@@ -79,7 +80,41 @@ pub enum Error {
     Unavailable(QuorumReport),
 }
 
+/// The kind of an [`Error`], for a `match` on what to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The servers or this client have too much to do. Nothing was written. Back off, and try again.
+    Overloaded,
+    /// A server's disk is full. Nothing was written.
+    DiskFull,
+    /// Too few servers answered. Nothing was written. Try again.
+    Unavailable,
+    /// The write may take effect now, later or never, whatever the cause.
+    Unknown,
+    /// The key's siblings have to be merged first. Nothing was written.
+    Siblings,
+    /// The request or the client's configuration is wrong, so a repetition would fail too. Nothing was written.
+    Invalid,
+}
+
 impl Error {
+    /// Its kind.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unknown(_) => ErrorKind::Unknown,
+            Self::Unavailable(report) if report.has_full_disk() => ErrorKind::DiskFull,
+            Self::Unavailable(report) if report.is_overloaded() => ErrorKind::Overloaded,
+            Self::Refused { reason, .. } | Self::Connect { reason, .. } if is_overload(reason) => {
+                ErrorKind::Overloaded
+            }
+            Self::Unavailable(_) | Self::Connect { .. } => ErrorKind::Unavailable,
+            Self::Siblings(_) | Self::TooManySiblings { .. } => ErrorKind::Siblings,
+            Self::Usage(_) | Self::WrongRing { .. } | Self::Refused { .. } => ErrorKind::Invalid,
+        }
+    }
+
     /// Whether the write certainly has no effect, now or later.
     #[must_use]
     pub fn nothing_was_written(&self) -> bool {
@@ -197,9 +232,15 @@ impl QuorumReport {
         let owners = self.owners.iter().filter(|(_, report)| *report == OwnerReport::Ok).count();
         owners + self.stand_ins.len()
     }
-}
 
-impl QuorumReport {
+    /// Whether the request never left a busy client, or a server refused it as too much.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        let is_busy =
+            |report: &OwnerReport| matches!(report, OwnerReport::Failed(reason) if is_overload(reason));
+        self.kind == QuorumKind::NotSent || self.owners.iter().any(|(_, report)| is_busy(report))
+    }
+
     /// Whether a server refused a write because its disk is full.
     #[must_use]
     pub fn has_full_disk(&self) -> bool {
@@ -263,6 +304,14 @@ impl fmt::Display for Seconds {
 /// The start of the reason of a server whose disk is full.
 const DISK_FULL: &str = "disk full";
 
+/// The reason of a server that sheds load.
+pub(crate) const OVERLOADED: &str = "overloaded";
+
+/// Reports carry their reasons as text.
+fn is_overload(reason: &str) -> bool {
+    reason == OVERLOADED || reason == CallError::Full.to_string()
+}
+
 /// The reason with which a short get ends early. Callers never see it.
 pub(crate) const LONG_ANSWER: &str = "the answer does not fit a datagram";
 
@@ -273,7 +322,7 @@ pub(crate) fn long_answer(server: ServerName) -> Error {
 /// Describes a server's refusal.
 pub(crate) fn in_words(refusal: &Refusal) -> String {
     match refusal {
-        Refusal::Overloaded => "overloaded".into(),
+        Refusal::Overloaded => OVERLOADED.into(),
         Refusal::AnotherServer => "another server has taken over its address".into(),
         Refusal::WrongRing { ring } => format!("it is on another ring ({ring}): its servers.txt differs"),
         Refusal::NotOwner => "it does not own the key".into(),
@@ -333,6 +382,22 @@ mod tests {
             "the write needs 2 servers, and 1 confirmed it (127.0.0.1:1235 did not answer in 1 s, \
              127.0.0.1:1237 stood in for 127.0.0.1:1235)"
         );
+    }
+
+    #[test]
+    fn overload_has_one_kind_wherever_it_is_noticed() {
+        let server = ServerName::new("127.0.0.1", 1).unwrap();
+        let report =
+            |reason: String| no_server(vec![(server.clone(), OwnerReport::Failed(reason))], Instant::now());
+        let busy = CallError::Overloaded { repeated: false, is_busy: true };
+        for reason in [in_words(&Refusal::Overloaded), busy.to_string(), CallError::Full.to_string()] {
+            assert_eq!(Error::Unavailable(report(reason.clone())).kind(), ErrorKind::Overloaded, "{reason}");
+            assert_eq!(Error::Unknown(report(reason)).kind(), ErrorKind::Unknown);
+        }
+        let stopping = report(in_words(&Refusal::Stopping));
+        assert_eq!(Error::Unavailable(stopping.clone()).kind(), ErrorKind::Unavailable);
+        let not_sent = QuorumReport { kind: QuorumKind::NotSent, ..stopping };
+        assert_eq!(Error::Unavailable(not_sent).kind(), ErrorKind::Overloaded);
     }
 
     #[test]

@@ -16,8 +16,9 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::Client;
+use crate::client::check_key;
 use crate::error::Error;
-use crate::request::check_key;
+use crate::into_bytes::IntoBytes;
 use crate::snapshot::Snapshot;
 
 /// The most bytes of keys and values in one page.
@@ -247,12 +248,12 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Usage`] when the key's length is not allowed, [`Error::Connect`] when the server does not
     /// answer.
-    pub async fn explain(
+    pub async fn explain<K>(
         &self,
         server: impl Into<ServerRef>,
-        key: impl Into<Bytes>,
+        key: impl IntoBytes<K>,
     ) -> Result<KeyReport, Error> {
-        let key = key.into();
+        let key = key.into_bytes();
         check_key(&key)?;
         let deadline = Instant::now() + self.config().timeout;
         let (mut snapshot, mut server) = self.find(server.into()).await?;

@@ -18,17 +18,20 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, CallOptions, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use dkvs_proto::message::{Answer, Request};
-use futures::stream::{self, FuturesUnordered};
+use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
 use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport};
-use crate::request::Got;
+use crate::got::Got;
 use crate::snapshot::Snapshot;
 
 /// Keys on which owners differ, and which are read at the same time.
 const GETS_MAX: usize = 32;
+
+/// Records that servers look at for a page of [`Client::key_stream`].
+const PAGE_RECORDS: usize = 1_000;
 
 /// Some keys, and the place of the next ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,17 @@ struct Merged {
 }
 
 impl<S: Socket> Client<S> {
+    /// All keys, in no useful order, fetched a page at a time. A key that exists the whole time appears exactly once.
+    /// The stream ends after its first error; [`Client::keys`] can resume a list.
+    pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
+        let next_page = async |(client, from): (Self, Option<Partition>)| {
+            let Some(from) = from else { return Ok::<_, Error>(None) };
+            let KeyPage { keys, next } = client.keys(from, PAGE_RECORDS).await?;
+            Ok(Some((stream::iter(keys).map(Ok), (client, next))))
+        };
+        stream::try_unfold((self.clone(), Some(Partition::new(0))), next_page).try_flatten().boxed()
+    }
+
     /// Lists the keys of the partition `from` and some that follow. Begin with partition 0, and go on with the
     /// page's `next`. A key that exists the whole time is in exactly one page. `records` says how many records
     /// servers look at for a page, about; they hold deleted keys too.

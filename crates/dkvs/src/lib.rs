@@ -45,7 +45,12 @@
 //! # When something goes wrong
 //! Each variant of [`Error`] tells the caller what to do. A write has three outcomes. It is done (`Ok`), or
 //! certainly not done ([`Error::nothing_was_written`]), or *unknown* ([`Error::Unknown`]): then it may take
-//! effect now, later or never. It is always safe to write the same value again.
+//! effect now, later or never. It is always safe to write the same value again. [`Error::kind`] tells overload
+//! from other failures.
+//!
+//! # Many keys, and tests
+//! [`Client::get_many`] reads a list of keys, and [`Client::key_stream`] lists all of them. The crate `dkvs-testkit` starts
+//! a cluster inside a test.
 //!
 //! # Owners that are down
 //! By default a request needs answers from R or W of a key's N owners. With [`Put::sloppy`] and
@@ -67,27 +72,36 @@ mod connect;
 mod context;
 mod error;
 mod follow;
+mod get;
+mod got;
 mod health;
 mod inspect;
+mod into_bytes;
 mod keys;
+mod put;
 mod read;
-mod read_many;
-mod request;
 mod snapshot;
+pub mod types;
 mod window;
 
-pub use client::Client;
+pub use client::{Client, check_key};
 pub use cluster::{ClusterStatus, Member};
 pub use config::ClientConfig;
 pub use context::{Context, ContextParseError};
-pub use error::{Error, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
+pub use error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
+pub use get::Get;
+pub use got::{Got, Version};
 pub use health::{Health, HealthState, ServerHealth};
 pub use inspect::{
     Entry, HintReport, KeyReport, Liveness, Operation, Page, Peer, RequestsReport, ServerRef, SiblingReport,
     SiblingState, Status,
 };
+pub use into_bytes::IntoBytes;
 pub use keys::KeyPage;
-pub use request::{Get, Got, Put, TTL_MAX, Version, Written, check_key};
+pub use put::{Put, TTL_MAX, Written};
+// For the front ends. It is no part of the public API.
+#[doc(hidden)]
+pub use read::coalesce::{Batch, Coalescer};
 
 pub use bytes::Bytes;
 pub use dkvs_auth::{Credential, Keys, Role};

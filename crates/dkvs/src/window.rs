@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dkvs_metrics::{Gauge, Level};
 use dkvs_net::{Answered, CallError, others_first};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -52,18 +53,24 @@ const BUSY_MEMORY: Duration = Duration::from_secs(1);
 pub(crate) struct Window {
     state: Mutex<State>,
     /// Keeps the time of waiting operations, because their own threads may have no timers.
-    runtime: Handle,
+    pub(crate) runtime: Handle,
+    taken: Gauge,
+    /// The queue has a limit in time, and none in length.
+    waiting: Gauge,
 }
 
 /// The right to be at the servers, until it is dropped.
-pub(crate) struct WindowPermit(Option<Arc<Window>>);
+pub(crate) struct WindowPermit {
+    window: Option<Arc<Window>>,
+    is_only: bool,
+}
 
 struct State {
     size: f64,
     size_max: f64,
     taken: u32,
     busy_at: Option<Instant>,
-    line: VecDeque<Waiting>,
+    queue: VecDeque<Waiting>,
     /// The time in which the line has lately moved by one operation.
     pace: Duration,
     /// Whether an operation has waited in vain since one found a free place.
@@ -83,7 +90,7 @@ struct Waiting {
 
 enum Entered {
     Window(WindowPermit),
-    Line(oneshot::Receiver<WindowPermit>),
+    Queue(oneshot::Receiver<WindowPermit>),
     Refused,
 }
 
@@ -92,18 +99,30 @@ impl Window {
         if size == 0 {
             return Err(Error::Usage("operations_max is 0; it must be at least 1".into()));
         }
+        let (taken, waiting) = (Gauge::new(size), Gauge::new(usize::MAX));
         let size = f64::from(u32::try_from(size).unwrap_or(u32::MAX));
         let state = State {
             size,
             size_max: size,
             taken: 0,
             busy_at: None,
-            line: VecDeque::new(),
+            queue: VecDeque::new(),
             pace: Duration::ZERO,
             is_overloaded: false,
             is_watched: false,
         };
-        Ok(Arc::new(Self { state: Mutex::new(state), runtime: Handle::current() }))
+        Ok(Arc::new(Self { state: Mutex::new(state), runtime: Handle::current(), taken, waiting }))
+    }
+
+    /// The operations that are at the servers, and those in the queue.
+    pub(crate) fn levels(&self, [taken, waiting]: [&'static str; 2]) -> [Level; 2] {
+        self.measure(&self.state());
+        [self.taken.level(taken), self.waiting.level(waiting)]
+    }
+
+    fn measure(&self, state: &State) {
+        self.taken.set(state.taken as usize);
+        self.waiting.set(state.queue.len());
     }
 
     /// Takes a place for an operation that begins now.
@@ -114,7 +133,7 @@ impl Window {
     ) -> Result<WindowPermit, Error> {
         let place = match self.try_enter(now, timeout) {
             Entered::Window(place) => Some(place),
-            Entered::Line(admitted) => admitted.await.ok(),
+            Entered::Queue(admitted) => admitted.await.ok(),
             Entered::Refused => {
                 // A caller that tries again in a loop must not keep the answers from its thread.
                 others_first().await;
@@ -137,22 +156,25 @@ impl Window {
     fn try_enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Entered {
         let mut state = self.state();
         state.forget_busy(now);
-        if state.line.is_empty() && state.has_capacity() {
+        if state.queue.is_empty() && state.has_capacity() {
             state.taken += 1;
             state.is_overloaded = false;
-            return Entered::Window(WindowPermit(Some(self.clone())));
+            self.measure(&state);
+            return Entered::Window(WindowPermit { window: Some(self.clone()), is_only: state.taken == 1 });
         }
-        let ahead = u32::try_from(state.line.len()).unwrap_or(u32::MAX);
+        let ahead = u32::try_from(state.queue.len()).unwrap_or(u32::MAX);
         if state.is_overloaded && state.pace.saturating_mul(ahead) > timeout / OVERLOADED_WAIT_SHARE {
             return Entered::Refused;
         }
         let (admit, admitted) = oneshot::channel();
         let (until, number) = (now + timeout / WAIT_SHARE, ahead.saturating_add(1));
-        state.line.push_back(Waiting { since: now, until, number, admit });
+        state.queue.push_back(Waiting { since: now, until, number, admit });
+        self.taken.was_full();
+        self.measure(&state);
         if !std::mem::replace(&mut state.is_watched, true) {
             self.runtime.spawn(self.clone().watch());
         }
-        Entered::Line(admitted)
+        Entered::Queue(admitted)
     }
 
     /// Gives a place back, and lets the next operations in.
@@ -168,11 +190,11 @@ impl Window {
         while let Some(next) = state.next() {
             // The woken operation may need the lock.
             drop(state);
-            let unwanted = next.admit.send(WindowPermit(Some(self.clone()))).err();
+            let unwanted = next.admit.send(WindowPermit { window: Some(self.clone()), is_only: false }).err();
             state = self.state();
             // The caller has given up. Dropping its place would nest a call for each such operation.
             if let Some(mut place) = unwanted {
-                place.0 = None;
+                place.window = None;
                 state.taken -= 1;
             }
         }
@@ -184,7 +206,7 @@ impl Window {
             sleep(TICK).await;
             let mut state = self.state();
             let late = state.take_late(Instant::now());
-            let is_watched = !state.line.is_empty();
+            let is_watched = !state.queue.is_empty();
             state.is_watched = is_watched;
             // All places of a small window may wait for a server that has died.
             state.forget_busy(Instant::now());
@@ -201,9 +223,16 @@ impl Window {
     }
 }
 
+impl WindowPermit {
+    /// Whether no other operation of its kind was under way when it was given.
+    pub(crate) fn is_only(&self) -> bool {
+        self.is_only
+    }
+}
+
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        self.0.iter().for_each(Window::leave);
+        self.window.iter().for_each(Window::leave);
     }
 }
 
@@ -236,7 +265,7 @@ impl State {
 
     /// Gives a place to the first operation in the line, if there is room.
     fn next(&mut self) -> Option<Waiting> {
-        let next = if self.has_capacity() { self.line.pop_front()? } else { return None };
+        let next = if self.has_capacity() { self.queue.pop_front()? } else { return None };
         self.taken += 1;
         self.pace = next.since.elapsed() / next.number;
         Some(next)
@@ -245,8 +274,8 @@ impl State {
     fn take_late(&mut self, now: Instant) -> VecDeque<Waiting> {
         let is_late = |waiting: &Waiting| waiting.until <= now;
         let mut late = VecDeque::new();
-        if self.line.iter().any(is_late) {
-            (late, self.line) = self.line.drain(..).partition(is_late);
+        if self.queue.iter().any(is_late) {
+            (late, self.queue) = self.queue.drain(..).partition(is_late);
             self.is_overloaded = true;
         }
         late
@@ -262,7 +291,7 @@ mod tests {
     fn take_all(window: &Arc<Window>) -> Vec<WindowPermit> {
         let next = || match window.try_enter(Instant::now(), TIMEOUT) {
             Entered::Window(place) => Some(place),
-            Entered::Line(_) | Entered::Refused => None,
+            Entered::Queue(_) | Entered::Refused => None,
         };
         std::iter::from_fn(next).collect()
     }

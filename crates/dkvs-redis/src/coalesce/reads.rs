@@ -1,23 +1,16 @@
-//! Reads that come at the same time form a group, which travels in few messages.
-//!
-//! A group takes no more reads once it has left. So each read sees every write that was acknowledged before it.
+//! Coalesces reads as the client library does, and charges their results to the reply budget.
 
-use std::collections::HashMap;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs::Got;
+use dkvs::{Batch, Coalescer, Got};
 use tokio::sync::oneshot;
 
-use super::waiting::{Waiting, answered, tell};
+use super::waiting::{Outcome, answered, tell};
 use crate::failure::Failure;
 use crate::store::{Numbers, Store};
 use dkvs_metrics::{Budget, Permit};
-
-/// Keys in a group. The door answers the first groups while servers work on the later ones.
-const KEYS_MAX: usize = 112;
 
 /// Shorter results are not charged to the budget. A connection has only a few hundred of them.
 const FREE_LEN_MAX: usize = 2 * 1024;
@@ -32,16 +25,10 @@ pub(crate) struct Fetched {
 pub(crate) struct Reads {
     store: Arc<dyn Store>,
     budget: Budget,
-    /// The groups that have not left yet.
-    open: Mutex<Vec<Group>>,
-    generation: AtomicU64,
+    waiting: Coalescer<Numbers, Reader>,
 }
 
-struct Group {
-    numbers: Numbers,
-    /// The commands of each key, and the number of keys that came before it.
-    readers: HashMap<Bytes, (usize, Waiting<Fetched>)>,
-}
+type Reader = oneshot::Sender<Outcome<Fetched>>;
 
 impl Deref for Fetched {
     type Target = Got;
@@ -53,12 +40,12 @@ impl Deref for Fetched {
 
 impl Reads {
     pub(crate) fn new(store: Arc<dyn Store>, budget: Budget) -> Arc<Self> {
-        Arc::new(Self { store, budget, open: Mutex::default(), generation: AtomicU64::new(0) })
+        Arc::new(Self { store, budget, waiting: Coalescer::default() })
     }
 
-    /// Changes when a group is full or leaves. Reads of a key that begin in one generation get the same result.
+    /// Reads of a key that begin in one generation get the same result.
     pub(crate) fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Relaxed)
+        self.waiting.generation()
     }
 
     /// Reads a key. The read is under way when this returns, whether or not anybody polls the future.
@@ -67,53 +54,30 @@ impl Reads {
         key: &Bytes,
         numbers: Numbers,
     ) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
-        let mut open = self.open();
-        if open.is_empty() {
+        let (reader, got) = oneshot::channel();
+        if self.waiting.add(key, numbers, reader) {
             // The task runs after those of all connections whose requests have arrived.
             tokio::spawn(self.clone().send_all());
-        }
-        let has_capacity = |group: &Group| group.numbers == numbers && group.readers.len() < KEYS_MAX;
-        let group = open.iter().rposition(has_capacity).unwrap_or_else(|| {
-            open.push(Group { numbers, readers: HashMap::with_capacity(KEYS_MAX) });
-            open.len() - 1
-        });
-        let (reader, got) = oneshot::channel();
-        let place = open[group].readers.len();
-        open[group].readers.entry(key.clone()).or_insert_with(|| (place, Waiting::new())).1.push(reader);
-        if open[group].readers.len() == KEYS_MAX {
-            self.generation.fetch_add(1, Ordering::Relaxed);
         }
         answered(got)
     }
 
-    fn open(&self) -> MutexGuard<'_, Vec<Group>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn send_all(self: Arc<Self>) {
-        self.generation.fetch_add(1, Ordering::Relaxed);
-        for group in self.open().drain(..) {
-            tokio::spawn(self.clone().send(group));
+        for batch in self.waiting.take() {
+            tokio::spawn(self.clone().send(batch));
         }
     }
 
-    async fn send(self: Arc<Self>, Group { numbers, readers }: Group) {
-        let readers = Vec::from_iter(readers);
-        let keys = readers.iter().map(|(key, _)| key.clone()).collect();
-        let found = self.store.get_many(keys, numbers).await;
-        let mut left = Vec::new();
-        for ((key, (place, readers)), got) in readers.into_iter().zip(found) {
-            match got {
-                Some(got) => tell(readers, Ok::<_, Failure>(self.fetched(got))),
-                None => left.push((place, key, readers)),
+    async fn send(self: Arc<Self>, Batch { terms: numbers, keys, waiters, .. }: Batch<Numbers, Reader>) {
+        let found = self.store.get_many(keys.clone(), numbers).await;
+        // Replies leave in the order of the keys, so later values must not take the budget that earlier ones wait for.
+        for ((key, readers), got) in keys.into_iter().zip(waiters).zip(found) {
+            if let Some(got) = got {
+                tell(readers, Ok::<_, Failure>(self.fetched(got)));
+            } else {
+                let (reads, getting) = (self.clone(), self.store.get(key, numbers));
+                tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
             }
-        }
-        // Replies leave in order, so later values must not take the budget that earlier ones wait for.
-        left.sort_unstable_by_key(|(place, ..)| *place);
-        for (_, key, readers) in left {
-            // The key needs a get of its own. The other keys do not wait for it.
-            let (reads, getting) = (self.clone(), self.store.get(key, numbers));
-            tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
         }
     }
 

@@ -1,0 +1,241 @@
+//! Gets. A builder collects the settings, and `await` sends the request.
+//!
+//! A get first tries the [quorum read](crate::read), in a batch if other gets are under way. If the owners differ, or
+//! the get is sloppy, a server coordinates it.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_net::{Port, Socket, others_first};
+use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::client::{Client, Done, Task, check_key};
+use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
+use crate::got::Got;
+use crate::into_bytes::IntoBytes;
+use crate::read::coalesce::{BATCH_KEYS_MAX, Batch, Coalescer};
+use crate::read::{BATCH_KEY_LEN_MAX, ReadOptions, ReadOutcome};
+use crate::snapshot::{Chosen, Terms};
+
+/// The gets of a client that wait for their batch to leave.
+pub(crate) type WaitingGets = Coalescer<(Chosen, Duration), WaitingGet>;
+
+type WaitingGet = (ReadOptions, oneshot::Sender<ReadOutcome>);
+
+/// A get. Await it to send it.
+#[must_use = "an operation is sent when it is awaited"]
+#[derive(Debug)]
+pub struct Get<S: Socket = Port> {
+    client: Client<S>,
+    key: Bytes,
+    n: Option<usize>,
+    r: Option<usize>,
+    sloppy: Option<bool>,
+    timeout: Duration,
+}
+
+impl<S: Socket> Client<S> {
+    /// Reads a key. Await the builder to send it. Gets that run at the same time share messages.
+    pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get<S> {
+        Get::new(self.clone(), key.into_bytes())
+    }
+
+    /// Reads any number of keys with few messages. Returns a result for each key, in their order. Each is what
+    /// [`Client::get`] would return, and has its own timeout. Together they are not a snapshot.
+    pub async fn get_many<K>(&self, keys: impl IntoIterator<Item: IntoBytes<K>>) -> Vec<Result<Got, Error>> {
+        let gets: Vec<_> = keys.into_iter().map(|key| self.get(key)).collect();
+        // More would wait for the window, and use up their timeouts there.
+        let at_once = self.config().operations_max.min(BATCH_KEYS_MAX);
+        stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
+    }
+
+    /// Reads those keys that one batch can settle: their owners agree, and have short values in their caches. The
+    /// results are in the order of the keys, and `None` stands for a key that has to be read alone. The numbers are the
+    /// copies and the read quorum; `None` for the defaults. Most programs want [`Client::get_many`].
+    pub async fn try_get_many(
+        &self,
+        keys: Vec<Bytes>,
+        n: Option<usize>,
+        r: Option<usize>,
+    ) -> Vec<Option<Got>> {
+        let (snapshot, start, timeout) = (self.snapshot(), Instant::now(), self.timeout());
+        let mut found: Vec<_> = keys.iter().map(|_| None).collect();
+        let fits = |(_, key): &(usize, Bytes)| (1..=BATCH_KEY_LEN_MAX).contains(&key.len());
+        let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
+        if keys.len() > 1
+            && !self.is_sloppy(None, &snapshot)
+            && let Ok(_permit) = self.window(QuorumKind::Read).enter(start, timeout).await
+        {
+            let (chosen, deadline) = (self.chosen(n, r, None), start + timeout);
+            let done = |index: usize, outcome| {
+                if let ReadOutcome::Agreed(got) = outcome {
+                    found[indices[index]] = Some(got);
+                }
+            };
+            self.read(&snapshot, &keys, ReadOptions { chosen, start, deadline, is_short_only: false }, done)
+                .await;
+        }
+        found
+    }
+
+    /// Sends the batches of waiting gets, after all tasks that are ready have added theirs.
+    async fn send_batches(self) {
+        others_first().await;
+        let batches = stream::iter(self.waiting_gets().take());
+        batches.for_each_concurrent(None, |batch| self.send_batch(batch)).await;
+    }
+
+    async fn send_batch(&self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
+        let all = || waiters.iter().flatten().map(|(options, _)| *options);
+        let Some(earliest) = all().min_by_key(|options| options.deadline) else { return };
+        let mut missed = 0;
+        let done = |index: usize, outcome| {
+            missed += usize::from(matches!(outcome, ReadOutcome::Alone));
+            let outcomes = std::iter::repeat_n(outcome, waiters[index].len());
+            // A get may have been dropped.
+            waiters[index].drain(..).zip(outcomes).for_each(|((_, get), outcome)| drop(get.send(outcome)));
+        };
+        self.read(&self.snapshot(), &keys, earliest, done).await;
+        self.batching().learn_misses(missed, keys.len());
+    }
+}
+
+impl<S: Socket> Get<S> {
+    fn new(client: Client<S>, key: Bytes) -> Self {
+        let timeout = client.config().timeout;
+        Self { client, key, n: None, r: None, sloppy: None, timeout }
+    }
+
+    /// Sets the number of copies.
+    pub fn n(mut self, n: usize) -> Self {
+        self.n = Some(n);
+        self
+    }
+
+    /// Sets the number of copies that must agree.
+    pub fn r(mut self, r: usize) -> Self {
+        self.r = Some(r);
+        self
+    }
+
+    /// Whether other servers may stand in for owners that are down, and answer with the writes that they keep
+    /// for them. Then a get may miss the latest write, even if R + W > N. See docs/consistency.md, *Sloppy
+    /// quorums*.
+    pub fn sloppy(mut self, sloppy: bool) -> Self {
+        self.sloppy = Some(sloppy);
+        self
+    }
+
+    /// Sets the longest time of the request, with all retries.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Does nothing: every get returns all siblings.
+    #[deprecated(note = "every get returns all siblings: remove the call")]
+    pub fn siblings(self) -> Self {
+        self
+    }
+
+    /// Sends the get, but fetches no values that are too long for a datagram, about a kilobyte: the result is then
+    /// `None`. So a program can read many keys of unknown length at once, and the long ones a few at a time.
+    ///
+    /// # Errors
+    /// As any get.
+    pub async fn if_short(self) -> Result<Option<Got>, Error> {
+        match self.send(true).await {
+            Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
+            got => got.map(Some),
+        }
+    }
+
+    fn join_batch(&self, options: ReadOptions) -> oneshot::Receiver<ReadOutcome> {
+        let (client, (get, outcome)) = (&self.client, oneshot::channel());
+        if client.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
+            // A task of its own, so that no get waits for another one to be polled.
+            client.window(QuorumKind::Read).runtime.spawn(client.clone().send_batches());
+        }
+        outcome
+    }
+
+    async fn send(self, is_short_only: bool) -> Result<Got, Error> {
+        let start = Instant::now();
+        let deadline = start + self.timeout;
+        check_key(&self.key)?;
+        let chosen = self.client.chosen(self.n, self.r, None);
+        let permit = self.client.window(QuorumKind::Read).enter(start, self.timeout).await?;
+        let options = ReadOptions { chosen, start, deadline, is_short_only };
+        let mut is_batched = !permit.is_only() && !is_short_only && self.key.len() <= BATCH_KEY_LEN_MAX;
+        loop {
+            let snapshot = self.client.snapshot();
+            if self.client.is_sloppy(self.sloppy, &snapshot) {
+                break;
+            }
+            let mut outcome = ReadOutcome::Coordinate;
+            let is_alone = !(std::mem::take(&mut is_batched) && self.client.batching().pays());
+            if is_alone {
+                self.client
+                    .read(&snapshot, std::slice::from_ref(&self.key), options, |_, one| outcome = one)
+                    .await;
+            } else {
+                outcome = self.join_batch(options).await.unwrap_or(ReadOutcome::Alone);
+            }
+            match outcome {
+                ReadOutcome::Agreed(got) => return Ok(got),
+                ReadOutcome::Alone if !is_alone => {}
+                // The batch may have had another ring, or an earlier deadline.
+                ReadOutcome::Failed(error)
+                    if !is_alone && error.kind() != ErrorKind::Overloaded && Instant::now() < deadline => {}
+                ReadOutcome::Coordinate | ReadOutcome::Alone => break,
+                // Boxed, like the coordinator below.
+                ReadOutcome::Failed(error) => {
+                    Box::pin(self.client.follow(&snapshot, error, deadline)).await?
+                }
+            }
+        }
+        let request = |Terms { ring, n, r, is_sloppy: sloppy, timeout_ms, .. }| {
+            ClientRequest::Get(wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy })
+        };
+        let read = |answer| match answer {
+            ClientAnswer::Get(done) => Some(done),
+            ClientAnswer::Put(_)
+            | ClientAnswer::Copy(_)
+            | ClientAnswer::List(_)
+            | ClientAnswer::Copies(_)
+            | ClientAnswer::Failed(_) => None,
+        };
+        let task = Task {
+            key: &self.key,
+            kind: QuorumKind::Read,
+            chosen,
+            sloppy: self.sloppy,
+            deadline,
+            is_short_only,
+        };
+        // Boxed, so that gets without a coordinator need no memory for it.
+        let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read)).await?;
+        Ok(Got::new(&snapshot, answer))
+    }
+}
+
+// A derived `Clone` would ask for a socket that can be cloned.
+impl<S: Socket> Clone for Get<S> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), key: self.key.clone(), ..*self }
+    }
+}
+
+impl<S: Socket> IntoFuture for Get<S> {
+    type Output = Result<Got, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send(false))
+    }
+}

@@ -1,0 +1,126 @@
+//! The answer to a get.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::ring::servers::ServerName;
+use dkvs_proto::message::client::{Found, GetDone, PutBody};
+use smallvec::SmallVec;
+
+use crate::context::Context;
+use crate::error::{Siblings, StandIn};
+use crate::snapshot::Snapshot;
+
+/// A sibling with its times.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    /// The value; `None` if it has expired, or is a deletion.
+    pub value: Option<Bytes>,
+    /// When it was written, by the clock of the server that coordinated the put.
+    pub written: Hlc,
+    /// When it expires or has expired, in milliseconds since 1970.
+    pub expires: Option<WallMs>,
+}
+
+impl Version {
+    /// Whether it is a value that has expired, by the clock of the server that answered.
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        self.value.is_none() && self.expires.is_some()
+    }
+}
+
+/// The answer to a get: all values of the key that no other value has replaced. Usually there is one, and
+/// [`Got::value`] returns it. Clients that write at the same time leave several, the *siblings*.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Got {
+    siblings: SmallVec<[Option<Bytes>; 1]>,
+    versions: Vec<Version>,
+    context: Context,
+    answered: Vec<ServerName>,
+    stand_ins: Vec<StandIn>,
+}
+
+impl Got {
+    pub(crate) fn new(snapshot: &Snapshot, done: GetDone) -> Self {
+        let version = |Found { body, written, expires }| {
+            let value = match body {
+                PutBody::Value(value) => Some(value),
+                PutBody::Tombstone => None,
+            };
+            Version { value, written, expires }
+        };
+        let mut versions: Vec<Version> = done.values.into_iter().map(version).collect();
+        // Clients that write a value again at the same time, with its old timestamp, leave copies of one write.
+        versions.dedup_by(|copy, first| {
+            copy.written == first.written && copy.value.is_some() && copy.value == first.value
+        });
+        let shown = versions.iter().filter(|version| !version.has_expired());
+        Self {
+            siblings: shown.map(|version| version.value.clone()).collect(),
+            versions,
+            context: done.context.map(|token| Context(token.0)).unwrap_or_default(),
+            answered: snapshot.names(done.answered),
+            stand_ins: snapshot.stand_ins(done.stand_ins),
+        }
+    }
+
+    /// The one value of the key; `None` when the key was never written, was deleted, or its value has
+    /// expired.
+    ///
+    /// # Errors
+    /// [`Siblings`] when there are several values, or values and a deletion. The caller has to merge them, or
+    /// to choose one.
+    pub fn value(&self) -> Result<Option<&Bytes>, Siblings> {
+        if self.siblings.len() > 1 && self.siblings.iter().any(Option::is_some) {
+            return Err(Siblings { values: self.siblings.to_vec(), context: self.context.clone() });
+        }
+        Ok(self.latest())
+    }
+
+    /// The sibling that was written last, as far as servers' clocks agree; `None` when that is a deletion, or
+    /// there is no value. A put with the context of this get replaces the other siblings too, so to write
+    /// back a change of the latest alone loses them.
+    #[must_use]
+    pub fn latest(&self) -> Option<&Bytes> {
+        self.siblings.first()?.as_ref()
+    }
+
+    /// All values that no other has replaced and that have not expired, latest first, `None` for a deletion.
+    #[must_use]
+    pub fn siblings(&self) -> &[Option<Bytes>] {
+        &self.siblings
+    }
+
+    /// The number of [siblings](Got::siblings).
+    #[deprecated(note = "use `siblings().len()`")]
+    #[must_use]
+    pub fn sibling_count(&self) -> usize {
+        self.siblings.len()
+    }
+
+    /// All siblings with their times, latest first, also those that have expired. The first one is the last
+    /// write.
+    #[must_use]
+    pub fn versions(&self) -> &[Version] {
+        &self.versions
+    }
+
+    /// A context that covers exactly the siblings of this get. A put or delete with it replaces them, and
+    /// nothing that was written since.
+    #[must_use]
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// The owners that had answered. Together with stand-ins there are at least `r`.
+    #[must_use]
+    pub fn answered(&self) -> &[ServerName] {
+        &self.answered
+    }
+
+    /// The servers that stood in for owners. There are none unless the request was sloppy.
+    #[must_use]
+    pub fn stand_ins(&self) -> &[StandIn] {
+        &self.stand_ins
+    }
+}

@@ -1,0 +1,303 @@
+//! Puts and deletes. A builder collects the settings, and `await` sends the request.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_net::{Port, Socket};
+use dkvs_proto::message::Durability;
+use dkvs_proto::message::client::{
+    self as wire, ClientAnswer, ClientRequest, Expiry, PutBody, PutDone, Token,
+};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use crate::client::{Client, Done, Task, check_key};
+use crate::context::Context;
+use crate::error::{Error, QuorumKind, StandIn};
+use crate::into_bytes::IntoBytes;
+use crate::snapshot::Terms;
+
+/// The longest time to live of a value: 100 years.
+pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
+
+const ONLY_VALUES_EXPIRE: &str = "a deletion does not expire";
+
+/// A put or a delete. Await it to send it.
+#[must_use = "an operation is sent when it is awaited"]
+#[derive(Debug)]
+pub struct Put<S: Socket = Port> {
+    client: Client<S>,
+    key: Bytes,
+    body: PutBody,
+    context: Option<Context>,
+    n: Option<usize>,
+    w: Option<usize>,
+    durability: Durability,
+    ttl: Option<Duration>,
+    expires_at: Option<WallMs>,
+    written: Option<Hlc>,
+    name: Option<u128>,
+    sloppy: Option<bool>,
+    timeout: Duration,
+}
+
+/// A successful write: `w` servers have it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    acked: Vec<ServerName>,
+    stand_ins: Vec<StandIn>,
+    context: Context,
+    is_repeated: bool,
+}
+
+impl Written {
+    /// The owners that had acknowledged when the answer was sent. Together with stand-ins there are at least
+    /// `w`.
+    #[must_use]
+    pub fn acked(&self) -> &[ServerName] {
+        &self.acked
+    }
+
+    /// The servers that stood in for owners. There are none unless the request was sloppy.
+    #[must_use]
+    pub fn stand_ins(&self) -> &[StandIn] {
+        &self.stand_ins
+    }
+
+    /// Whether the client sent the write to more than one server, or again after a restart, because
+    /// the first fell silent. If the first had begun it, its copy may come back once, as a sibling of
+    /// a later value.
+    #[must_use]
+    pub fn is_repeated(&self) -> bool {
+        self.is_repeated
+    }
+
+    /// A context that covers this write, and all values that the client had seen before.
+    #[must_use]
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// Writes a value. Await the builder to send it.
+    pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put<S> {
+        Put::new(self.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()))
+    }
+
+    /// Deletes a key; deleting one that does not exist succeeds. Await the builder to send it.
+    pub fn delete<K>(&self, key: impl IntoBytes<K>) -> Put<S> {
+        Put::new(self.clone(), key.into_bytes(), PutBody::Tombstone)
+    }
+}
+
+impl<S: Socket> Put<S> {
+    fn new(client: Client<S>, key: Bytes, body: PutBody) -> Self {
+        let timeout = client.config().timeout;
+        Self {
+            client,
+            key,
+            body,
+            context: None,
+            n: None,
+            w: None,
+            durability: Durability::default(),
+            ttl: None,
+            expires_at: None,
+            written: None,
+            name: None,
+            sloppy: None,
+            timeout,
+        }
+    }
+
+    /// Sets the number of copies.
+    pub fn n(mut self, n: usize) -> Self {
+        self.n = Some(n);
+        self
+    }
+
+    /// Sets the number of copies that the write waits for.
+    pub fn w(mut self, w: usize) -> Self {
+        self.w = Some(w);
+        self
+    }
+
+    /// Sets when servers acknowledge the write. A server never does so earlier than its own setting says.
+    pub fn durability(mut self, durability: Durability) -> Self {
+        self.durability = durability;
+        self
+    }
+
+    /// Lets the value expire after this time. Gets do not find it any more then, as far as servers' clocks
+    /// agree. Allowed are whole milliseconds from 1 ms to [`TTL_MAX`]. A delete cannot expire.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        (self.ttl, self.expires_at) = (Some(ttl), None);
+        self
+    }
+
+    /// Lets the value expire at this time, in milliseconds since 1970, up to [`EXPIRES_MAX`]. A value whose
+    /// time has passed is never shown. A delete cannot expire.
+    pub fn expires_at(mut self, time: WallMs) -> Self {
+        (self.ttl, self.expires_at) = (None, Some(time));
+        self
+    }
+
+    /// Keeps the time of a value that was [read](crate::Got::versions) and is written again, for example to expire
+    /// later. Otherwise it would look newer than a write that came in between, and hide it. Gets
+    /// show siblings with the same time and the same value as one.
+    pub fn written(mut self, time: Hlc) -> Self {
+        self.written = Some(time);
+        self
+    }
+
+    /// Names the write. Gets show writes of a key with the same name as one. So a program can repeat a put with a
+    /// context whose outcome is unknown, even after a restart, and leaves no second sibling. Two different
+    /// values must never have the same name; a hash of the value and its origin is a good one.
+    pub fn named(mut self, name: u128) -> Self {
+        self.name = Some(name);
+        self
+    }
+
+    /// Whether other servers may stand in for owners that are down, and keep the write for them. Until the
+    /// owners are back, only sloppy gets can find the write, and even they may miss it. See
+    /// docs/consistency.md, *Sloppy quorums*.
+    pub fn sloppy(mut self, sloppy: bool) -> Self {
+        self.sloppy = Some(sloppy);
+        self
+    }
+
+    /// Replaces exactly the values that the context covers. Without a context, the write replaces all
+    /// acknowledged values.
+    pub fn context(mut self, context: &Context) -> Self {
+        self.context = Some(context.clone());
+        self
+    }
+
+    /// Sets the longest time of the request, with all retries.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    async fn send(self) -> Result<Written, Error> {
+        let start = Instant::now();
+        let deadline = start + self.timeout;
+        check_key(&self.key)?;
+        if let PutBody::Value(value) = &self.body {
+            let len_max = self.client.config().value_len_max;
+            if value.len() > len_max {
+                let len = value.len();
+                return Err(Error::Usage(format!(
+                    "the value has {len} bytes; at most {len_max} are allowed"
+                )));
+            }
+        }
+        let expires = match (self.ttl, self.expires_at) {
+            (None, None) => None,
+            (Some(ttl), _) => Some(Expiry::After(check_ttl(ttl, &self.body)?)),
+            (None, Some(time)) => Some(Expiry::At(check_time(time, &self.body)?)),
+        };
+        let chosen = self.client.chosen(self.n, None, self.w);
+        let put = wire::Put {
+            // Each attempt has the ring, the numbers and the time of its own.
+            ring: RingId::from_bits(0),
+            n: 0,
+            w: 0,
+            timeout_ms: 0,
+            sloppy: false,
+            key: self.key.clone(),
+            body: self.body,
+            // An empty context says that the client has seen no value.
+            context: self.context.map(|context| Token(context.0)),
+            op: self.name.map_or_else(|| self.client.next_op(), named),
+            forwarded: false,
+            durability: self.durability,
+            expires,
+            written: self.written,
+        };
+        let request = |Terms { ring, n, w, is_sloppy: sloppy, timeout_ms, .. }| {
+            ClientRequest::Put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() })
+        };
+        let read = |answer| match answer {
+            ClientAnswer::Put(done) => Some(done),
+            ClientAnswer::Get(_)
+            | ClientAnswer::Copy(_)
+            | ClientAnswer::List(_)
+            | ClientAnswer::Copies(_)
+            | ClientAnswer::Failed(_) => None,
+        };
+        let task = Task {
+            key: &self.key,
+            kind: QuorumKind::Write,
+            chosen,
+            sloppy: self.sloppy,
+            deadline,
+            is_short_only: false,
+        };
+        let _place = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        // Boxed, so that a put takes little memory while it waits for its place.
+        let Done { answer, is_repeated, snapshot } =
+            Box::pin(self.client.coordinate(task, request, read)).await?;
+        let PutDone { acked, context, stand_ins } = answer;
+        let (acked, stand_ins) = (snapshot.names(acked), snapshot.stand_ins(stand_ins));
+        Ok(Written { acked, stand_ins, context: Context(context.0), is_repeated })
+    }
+}
+
+// A derived `Clone` would ask for a socket that can be cloned.
+impl<S: Socket> Clone for Put<S> {
+    fn clone(&self) -> Self {
+        let Self { client, key, body, context, .. } = self;
+        Self {
+            client: client.clone(),
+            key: key.clone(),
+            body: body.clone(),
+            context: context.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<S: Socket> IntoFuture for Put<S> {
+    type Output = Result<Written, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+/// The id of a write that has a name.
+fn named(name: u128) -> OpId {
+    let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
+    let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
+    OpId { client, sequence }
+}
+
+/// Checks a time to live, and converts it to milliseconds.
+fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
+    let usage = |text: String| Err(Error::Usage(text));
+    match (u64::try_from(ttl.as_millis()), body) {
+        (_, PutBody::Tombstone) => usage(ONLY_VALUES_EXPIRE.into()),
+        (Ok(ttl_ms @ 1..=TTL_MS_MAX), PutBody::Value(_)) => Ok(ttl_ms),
+        (_, PutBody::Value(_)) => usage(format!("a value expires after 1 ms to 100 years, not {ttl:?}")),
+    }
+}
+
+/// Checks the time at which a value expires.
+fn check_time(time: WallMs, body: &PutBody) -> Result<WallMs, Error> {
+    match (time, body) {
+        (_, PutBody::Tombstone) => Err(Error::Usage(ONLY_VALUES_EXPIRE.into())),
+        (0..=EXPIRES_MAX, PutBody::Value(_)) => Ok(time),
+        (_, PutBody::Value(_)) => {
+            Err(Error::Usage(format!("a value expires up to {EXPIRES_MAX} ms after 1970, not at {time}")))
+        }
+    }
+}

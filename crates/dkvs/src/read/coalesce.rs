@@ -1,0 +1,82 @@
+//! Coalesces reads that begin at the same time into batches. Reads of the same key share one result.
+//!
+//! A batch takes no more reads once it has left. So each read sees every write that was acknowledged before it began.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+/// Keys in a batch. With several batches, the results of one are used while servers work on the next.
+pub(crate) const BATCH_KEYS_MAX: usize = 112;
+
+/// The batches that have not left yet. Reads share one if their terms `T` are equal. A `W` receives a read's result.
+#[derive(Debug)]
+pub struct Coalescer<T, W> {
+    open: Mutex<Vec<Batch<T, W>>>,
+    generation: AtomicU64,
+}
+
+/// Reads that travel together.
+#[derive(Debug)]
+pub struct Batch<T, W> {
+    /// The terms of all its reads.
+    pub terms: T,
+    /// The keys, each once, in the order of their first reads.
+    pub keys: Vec<Bytes>,
+    /// The reads of each key.
+    pub waiters: Vec<SmallVec<[W; 1]>>,
+    indices: HashMap<Bytes, usize>,
+}
+
+impl<T, W> Default for Coalescer<T, W> {
+    fn default() -> Self {
+        Self { open: Mutex::default(), generation: AtomicU64::new(0) }
+    }
+}
+
+impl<T: PartialEq, W> Coalescer<T, W> {
+    /// Adds a read. Returns true for the first one: the caller then spawns a task that calls [`Coalescer::take`].
+    #[must_use]
+    pub fn add(&self, key: &Bytes, terms: T, waiter: W) -> bool {
+        let mut open = self.open();
+        let is_first = open.is_empty();
+        let fits = |batch: &Batch<T, W>| batch.terms == terms && batch.keys.len() < BATCH_KEYS_MAX;
+        let found = open.iter().rposition(fits).unwrap_or_else(|| {
+            let (keys, waiters) = (Vec::with_capacity(16), Vec::with_capacity(16));
+            open.push(Batch { terms, keys, waiters, indices: HashMap::with_capacity(BATCH_KEYS_MAX) });
+            open.len() - 1
+        });
+        let Batch { keys, waiters, indices, .. } = &mut open[found];
+        match indices.entry(key.clone()) {
+            Entry::Occupied(index) => waiters[*index.get()].push(waiter),
+            Entry::Vacant(index) => {
+                index.insert(keys.len());
+                keys.push(key.clone());
+                waiters.push([waiter].into());
+            }
+        }
+        if keys.len() == BATCH_KEYS_MAX {
+            self.generation.fetch_add(1, Ordering::Relaxed);
+        }
+        is_first
+    }
+
+    /// Takes out all batches, to send them.
+    pub fn take(&self) -> Vec<Batch<T, W>> {
+        self.generation.fetch_add(1, Ordering::Relaxed);
+        std::mem::take(&mut *self.open())
+    }
+
+    /// Changes when a batch is full or leaves. Reads of a key that begin in one generation get the same result.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
+    }
+
+    fn open(&self) -> MutexGuard<'_, Vec<Batch<T, W>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
