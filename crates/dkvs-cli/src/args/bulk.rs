@@ -80,7 +80,7 @@ pub(crate) enum BulkOp {
     /// Read keys and values from a file, or from a running Redis
     #[command(after_help = IMPORT_HELP)]
     Import {
-        #[arg(help = "A file, - for stdin, or redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]")]
+        #[arg(help = "A file, - for stdin, or redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DB]")]
         #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
         #[arg(value_parser = OsStringValueParser::new().try_map(Source::read))]
         source: Source,

@@ -1,59 +1,66 @@
-//! The address of a Redis server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`.
+//! The address of a Redis server: `redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DB]`.
 
 use std::fmt;
 
-const SCHEME: &str = "redis://";
-
-const PORT_DEFAULT: u16 = 6379;
+use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
 /// A Redis server, one of its databases, and how to log in.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct RedisUrl {
     pub(crate) host: String,
     pub(crate) port: u16,
-    pub(crate) database: u32,
-    /// Empty for Redis's default user.
-    pub(crate) user: String,
+    pub(crate) database: i64,
+    is_tls: bool,
+    pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
 }
 
 impl RedisUrl {
     pub(crate) fn read(url: &str) -> Result<Self, String> {
-        let wrong = || "the URL must look like redis://HOST:PORT/0 or redis://:PASSWORD@HOST:PORT".to_owned();
-        if url.starts_with("rediss://") {
-            return Err("TLS is not supported; use a tunnel, and redis:// with its address".into());
-        }
-        let rest = url.strip_prefix(SCHEME).ok_or_else(wrong)?;
-        let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) = match login.split_once(':') {
-            Some((user, password)) => (user, Some(decoded(password).ok_or_else(wrong)?)),
-            None if login.is_empty() => ("", None),
-            None => return Err(wrong()),
+        let wrong =
+            || "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT".to_owned();
+        // People paste passwords as they are, and these characters would end the login.
+        let (scheme, rest) = url.split_once("://").ok_or_else(wrong)?;
+        let (login, place) = rest.split_at(rest.rfind('@').unwrap_or(0));
+        let login = login.replace('/', "%2F").replace('?', "%3F").replace('#', "%23");
+        // The library refuses 0.0.0.0, which people copy from a `bind` line.
+        let is_wildcard = place.trim_start_matches('@').starts_with("0.0.0.0");
+        let place = if is_wildcard { place.replacen("0.0.0.0", "127.0.0.1", 1) } else { place.into() };
+        let info = format!("{scheme}://{login}{place}").into_connection_info().map_err(|_| wrong())?;
+        let (host, port, is_tls) = match info.addr().clone() {
+            ConnectionAddr::Tcp(host, port) => (host, port, false),
+            ConnectionAddr::TcpTls { host, port, insecure: false, .. } => (host, port, true),
+            ConnectionAddr::TcpTls { .. } | ConnectionAddr::Unix(_) | _ => return Err(wrong()),
         };
-        let (address, database) = place.split_once('/').unwrap_or((place, ""));
-        let database = if database.is_empty() { Ok(0) } else { database.parse() };
-        // An IPv6 address has colons of its own, and stands in brackets.
-        let (host, port) = match address.rsplit_once(':') {
-            Some((host, port)) if !port.ends_with(']') => (host, port.parse().map_err(|_| wrong())?),
-            Some(_) | None => (address, PORT_DEFAULT),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        if host.is_empty() {
+        let settings = info.redis_settings();
+        let (user, password) = (settings.username().map(Into::into), settings.password().map(Into::into));
+        if user.is_some() && password.is_none() || settings.db() < 0 {
             return Err(wrong());
         }
-        let user = decoded(user).ok_or_else(wrong)?;
-        Ok(Self { host, port, database: database.map_err(|_| wrong())?, user, password })
+        Ok(Self { host, port, database: settings.db(), is_tls, user, password })
+    }
+
+    /// The same login at another server.
+    pub(crate) fn at(&self, host: &str, port: u16) -> Self {
+        Self { host: host.into(), port, ..self.clone() }
+    }
+
+    /// The server alone. The caller logs in itself, because the library would hide the reason of a refusal.
+    pub(crate) fn server(&self) -> redis::RedisResult<ConnectionInfo> {
+        let info = self.to_string().into_connection_info()?;
+        Ok(info.set_redis_settings(redis::RedisConnectionInfo::default().set_skip_set_lib_name()))
     }
 }
 
-/// The URL without the password.
+/// The URL without the login.
 impl fmt::Display for RedisUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port, database, .. } = self;
+        let (Self { host, port, database, .. }, scheme) =
+            (self, if self.is_tls { "rediss" } else { "redis" });
         if host.contains(':') {
-            write!(f, "{SCHEME}[{host}]:{port}/{database}")
+            write!(f, "{scheme}://[{host}]:{port}/{database}")
         } else {
-            write!(f, "{SCHEME}{host}:{port}/{database}")
+            write!(f, "{scheme}://{host}:{port}/{database}")
         }
     }
 }
@@ -62,19 +69,6 @@ impl fmt::Debug for RedisUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
     }
-}
-
-/// Replaces each `%41` by its byte. `None` if the text is malformed.
-fn decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut parts = text.split('%');
-    bytes.extend_from_slice(parts.next()?.as_bytes());
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]
@@ -87,7 +81,8 @@ mod tests {
             host: host.into(),
             port,
             database,
-            user: user.into(),
+            is_tls: false,
+            user: (!user.is_empty()).then(|| user.into()),
             password: password.map(str::to_owned),
         };
         for (text, expected) in [
@@ -97,19 +92,15 @@ mod tests {
             ("redis://[::1]:7000/1", url("::1", 7000, 1, "", None)),
             ("redis://[::1]", url("::1", 6379, 0, "", None)),
             ("redis://:p%40ss@h", url("h", 6379, 0, "", Some("p@ss"))),
+            ("redis://:a/b#c?d@@h", url("h", 6379, 0, "", Some("a/b#c?d@"))),
+            ("rediss://h", RedisUrl { is_tls: true, ..url("h", 6379, 0, "", None) }),
             ("redis://me:a:b@h:1", url("h", 1, 0, "me", Some("a:b"))),
         ] {
             assert_eq!(RedisUrl::read(text), Ok(expected), "{text}");
         }
-        for bad in [
-            "redis://",
-            "redis://h:x",
-            "redis://h/x",
-            "redis://me@h",
-            "redis://:%4@h",
-            "http://h",
-            "rediss://h",
-        ] {
+        for bad in
+            ["redis://", "redis://h:x", "redis://h/x", "redis://me@h", "http://h", "unix:///redis.sock"]
+        {
             assert!(RedisUrl::read(bad).is_err(), "{bad}");
         }
     }

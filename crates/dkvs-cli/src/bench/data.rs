@@ -8,8 +8,9 @@
 //! this key. It also detects values of other keys and mixtures of two values.
 
 use bytes::Bytes;
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 
-use super::random::Random;
 use crate::args::bench::KEYS_MAX;
 
 /// Keys of benchmarks stay in the cluster. This prefix tells them from other keys.
@@ -57,11 +58,17 @@ pub(super) fn is_value(value: &[u8], number: u64, len: usize) -> bool {
     value.len() == len && whole.iter().all(|word| *word == filling()) && *last == filling()[..last.len()]
 }
 
+/// A hash of a number.
+pub(super) fn scrambled(number: u64) -> u64 {
+    SplitMix64::seed_from_u64(number).next_u64()
+}
+
 /// Returns the next word of a value at each call.
 fn words(number: u64, version: u64) -> impl FnMut() -> [u8; WORD_LEN] {
     let mut head = [number, version].into_iter();
-    let mut filling = Random::new(Random::new(number).next() ^ version);
-    move || head.next().unwrap_or_else(|| filling.next()).to_le_bytes()
+    // The generator is part of the format: a cluster may hold the values of an earlier release's benchmark.
+    let mut filling = SplitMix64::seed_from_u64(scrambled(number) ^ version);
+    move || head.next().unwrap_or_else(|| filling.next_u64()).to_le_bytes()
 }
 
 #[cfg(test)]
@@ -92,6 +99,7 @@ mod tests {
             }
         }
         assert!(is_value(&value(5, 1, 0), 5, 0));
+        assert_eq!(scrambled(0), 0xe220_a839_7b1d_cdaf);
     }
 
     #[test]

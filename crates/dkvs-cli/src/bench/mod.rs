@@ -17,8 +17,6 @@ mod schedule;
 
 mod data;
 
-mod random;
-
 mod client;
 
 mod sample;

@@ -1,6 +1,9 @@
 //! Chooses the next operation and its key.
 
-use super::random::Random;
+use rand::{RngExt, SeedableRng};
+use rand_xoshiro::SplitMix64;
+
+use super::data::scrambled;
 use crate::args::bench::{BenchOp, Distribution, Workload};
 
 /// Skew of YCSB's popular keys: the key of rank `i` is chosen in proportion to `1 / i^THETA`.
@@ -26,7 +29,7 @@ pub(super) struct Chooser {
     workload: Workload,
     keys: u64,
     zipfian: Option<Zipfian>,
-    random: Random,
+    random: SplitMix64,
 }
 
 impl Chooser {
@@ -35,21 +38,21 @@ impl Chooser {
             Distribution::Uniform => None,
             Distribution::Zipfian => Some(Zipfian::new()),
         };
-        Self { workload: op.workload, keys: op.keys, zipfian, random: Random::new(seed) }
+        Self { workload: op.workload, keys: op.keys, zipfian, random: SplitMix64::seed_from_u64(seed) }
     }
 
     /// Returns operation `number`, counted from 0.
     pub(super) fn choose(&mut self, number: u64) -> Action {
         let random = &mut self.random;
         if self.workload == Workload::Load {
-            return Action::Put(number, random.next());
+            return Action::Put(number, random.random());
         }
-        let is_get = random.below(100) < self.workload.gets_percent();
+        let is_get = random.random_range(0..100) < self.workload.gets_percent();
         let key = match &self.zipfian {
-            None => random.below(self.keys),
-            Some(zipfian) => zipfian.key(random.fraction(), self.keys),
+            None => random.random_range(0..self.keys),
+            Some(zipfian) => zipfian.key(random.random(), self.keys),
         };
-        if is_get { Action::Get(key) } else { Action::Put(key, random.next()) }
+        if is_get { Action::Get(key) } else { Action::Put(key, random.random()) }
     }
 }
 
@@ -80,7 +83,7 @@ impl Zipfian {
     }
 
     fn key(&self, fraction: f64, keys: u64) -> u64 {
-        Random::new(self.rank(fraction)).next() % keys
+        scrambled(self.rank(fraction)) % keys
     }
 }
 
@@ -149,7 +152,7 @@ mod tests {
     #[test]
     fn popular_keys_are_spread_over_all_keys() {
         let zipfian = Zipfian::new();
-        let popular: BTreeSet<_> = (0..10).map(|rank| Random::new(rank).next() % 1_000 / 100).collect();
+        let popular: BTreeSet<_> = (0..10).map(|rank| scrambled(rank) % 1_000 / 100).collect();
         assert!(popular.len() > 4, "{popular:?}");
         assert_eq!(zipfian.rank(0.0), 0);
         assert!(zipfian.rank(1.0 - f64::EPSILON) as f64 <= RANKS);

@@ -27,8 +27,6 @@ mod restore;
 
 mod import;
 
-mod resp;
-
 mod redis;
 
 use std::io::Write;

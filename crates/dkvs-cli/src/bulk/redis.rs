@@ -8,14 +8,15 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dkvs::{Bytes, Got, WallMs};
 use futures::stream::{self, StreamExt, TryStreamExt};
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, FromRedisValue, Value as Reply};
 use serde::Serialize;
 
 use super::line::{Content, Value};
-use super::resp::{Connection, Reply};
 use super::restore::put;
 use super::{now_ms, persist};
 use crate::args::redis_url::RedisUrl;
@@ -40,6 +41,9 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
 /// Names that are shown of the keys of each type that is not copied.
 const NAMES_SHOWN: usize = 3;
+
+/// Longest wait for a connection.
+const CONNECT_MAX: Duration = Duration::from_secs(30);
 
 /// Slots of a Redis Cluster.
 const SLOTS: u32 = 16_384;
@@ -118,8 +122,7 @@ async fn import(cluster: &Cluster, url: &RedisUrl, imported: &mut Imported) -> R
             copy(cluster, &mut redis, imported).await?;
         }
         Some(masters) => {
-            let url_of =
-                |master: &Master| RedisUrl { host: master.host.clone(), port: master.port, ..url.clone() };
+            let url_of = |master: &Master| url.at(&master.host, master.port);
             let urls: Vec<RedisUrl> = masters.iter().map(url_of).collect();
             check_slots(&urls, &masters).await?;
             note(&format!("this is a Redis Cluster: copying from {}", counted(urls.len() as u64, "master")));
@@ -188,14 +191,11 @@ fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
 
 /// Copies the keys of one Redis server.
 async fn copy(cluster: &Cluster, redis: &mut Redis<'_>, imported: &mut Imported) -> Result<(), Failure> {
-    let size = match redis.ask(&[b"DBSIZE"]).await? {
-        Reply::Number(size) => u64::try_from(size).ok(),
-        Reply::Text(_) | Reply::Error(_) | Reply::Value(_) | Reply::List(_) => None,
-    };
-    let (mut progress, mut seen) = (Progress::new(size), 0);
-    let mut cursor = Bytes::from_static(b"0");
+    let size = redis.ask(&[b"DBSIZE"]).await?;
+    let (mut progress, mut seen) = (Progress::new(Some(size)), 0);
+    let mut cursor = 0;
     loop {
-        let (next, keys) = redis.scan(&cursor).await?;
+        let (next, keys) = redis.scan(cursor).await?;
         seen += keys.len() as u64;
         let mut strings = redis.strings(keys, cluster.value_len_max(), &mut imported.left_out).await?;
         while !strings.is_empty() {
@@ -211,7 +211,7 @@ async fn copy(cluster: &Cluster, redis: &mut Redis<'_>, imported: &mut Imported)
             imported.known += written.len() as u64 - new;
             progress.update(seen, || format!("{} keys", grouped(imported.written + imported.known)));
         }
-        if next.as_ref() == b"0" {
+        if next == 0 {
             break;
         }
         cursor = next;
@@ -244,7 +244,7 @@ fn is_equal(got: &Got, value: &Bytes, expires: Option<WallMs>) -> bool {
 /// A Redis server that has let the import in.
 struct Redis<'a> {
     url: &'a RedisUrl,
-    connection: Connection,
+    connection: MultiplexedConnection,
 }
 
 /// A key with a string, the string's length, and its time to live.
@@ -256,40 +256,56 @@ struct Found {
 
 impl<'a> Redis<'a> {
     async fn open(url: &'a RedisUrl) -> Result<Self, Failure> {
-        let connection = Connection::open(&url.host, url.port).await;
-        let connection = connection.map_err(|error| failed(url, &format!("cannot connect: {error}")))?;
+        // Long values take their time.
+        let config =
+            AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_MAX)).set_response_timeout(None);
+        let connect = async {
+            redis::Client::open(url.server()?)?.get_multiplexed_async_connection_with_config(&config).await
+        };
+        let connection = connect.await.map_err(|error| failed(url, &format!("cannot connect: {error}")))?;
         let mut redis = Self { url, connection };
         if let Some(password) = &url.password {
-            let login = [b"AUTH", url.user.as_bytes(), password.as_bytes()];
-            let login = if url.user.is_empty() { vec![login[0], login[2]] } else { login.to_vec() };
-            redis.ask(&login).await?;
+            let login = url.user.iter().chain([password]).map(String::as_bytes);
+            redis.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
         }
-        redis.ask(&[b"SELECT", url.database.to_string().as_bytes()]).await?;
+        redis.ask::<()>(&[b"SELECT", url.database.to_string().as_bytes()]).await?;
         Ok(redis)
     }
 
+    /// Pipelines commands. Their errors are among the replies.
     async fn ask_all(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Reply>, Failure> {
-        self.connection.ask(commands).await.map_err(|error| failed(self.url, &error.to_string()))
+        if commands.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut pipeline = redis::pipe();
+        for command in commands {
+            pipeline.add_command(redis::Cmd::new()).arg(command);
+        }
+        let replies = self.connection.send_packed_commands(&pipeline, 0, commands.len()).await;
+        replies.map_err(|error| match error.is_io_error() {
+            true => failed(self.url, &format!("the connection has ended: {error}")),
+            false => self.nonsense(),
+        })
     }
 
     /// Asks one command, which must succeed.
-    async fn ask(&mut self, command: &[&[u8]]) -> Result<Reply, Failure> {
-        match self.ask_all(&[command.to_vec()]).await?.pop() {
-            Some(Reply::Error(reason)) if reason.starts_with("NOAUTH") => {
+    async fn ask<A: FromRedisValue>(&mut self, command: &[&[u8]]) -> Result<A, Failure> {
+        let reply = self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.nonsense())?;
+        match error_in(&reply) {
+            Some(reason) if reason.starts_with("NOAUTH") => {
                 Err(failed(self.url, "it needs a password: redis://:PASSWORD@HOST:PORT"))
             }
-            Some(Reply::Error(reason)) => Err(failed(self.url, &reason)),
-            Some(reply) => Ok(reply),
-            None => Err(self.nonsense()),
+            Some(reason) => Err(failed(self.url, &reason)),
+            None => A::from_redis_value(reply).map_err(|_| self.nonsense()),
         }
     }
 
     /// The text of a reply. `None` if the command is unknown or not allowed.
     async fn text_if_allowed(&mut self, command: &[&[u8]]) -> Result<Option<String>, Failure> {
-        match self.ask_all(&[command.to_vec()]).await?.pop() {
-            Some(Reply::Value(Some(text))) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
-            Some(_) | None => Ok(None),
-        }
+        let Some(Reply::BulkString(text)) = self.ask_all(&[command.to_vec()]).await?.pop() else {
+            return Ok(None);
+        };
+        Ok(Some(String::from_utf8_lossy(&text).into_owned()))
     }
 
     /// The masters of its cluster, in the order of their slots. `None` if it names no cluster.
@@ -307,7 +323,7 @@ impl<'a> Redis<'a> {
         let database = self.url.database.to_string();
         let selects = [vec![&b"SELECT"[..], b"1"], vec![b"SELECT", database.as_bytes()]];
         let replies = self.ask_all(&selects).await?;
-        let [probe, Reply::Text(_)] = &replies[..] else { return Err(self.nonsense()) };
+        let [probe, Reply::Okay] = &replies[..] else { return Err(self.nonsense()) };
         if info.contains("cluster_enabled:1") || is_error(probe, "cluster mode") {
             let reason =
                 "it is one node of a Redis Cluster: allow this user CLUSTER NODES, to find the others";
@@ -329,17 +345,8 @@ impl<'a> Redis<'a> {
     }
 
     /// The next cursor, and some keys.
-    async fn scan(&mut self, cursor: &[u8]) -> Result<(Bytes, Vec<Bytes>), Failure> {
-        let reply = self.ask(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]).await?;
-        let Reply::List(parts) = reply else { return Err(self.nonsense()) };
-        let Ok([Reply::Value(Some(next)), Reply::List(keys)]) = <[Reply; 2]>::try_from(parts) else {
-            return Err(self.nonsense());
-        };
-        let key = |reply| match reply {
-            Reply::Value(Some(key)) => Some(key),
-            Reply::Value(None) | Reply::Text(_) | Reply::Error(_) | Reply::Number(_) | Reply::List(_) => None,
-        };
-        Ok((next, keys.into_iter().map(key).collect::<Option<_>>().ok_or_else(|| self.nonsense())?))
+    async fn scan(&mut self, cursor: u64) -> Result<(u64, Vec<Bytes>), Failure> {
+        self.ask(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", SCAN_COUNT]).await
     }
 
     /// Finds the keys that hold strings, and counts the others.
@@ -355,15 +362,12 @@ impl<'a> Redis<'a> {
         let (mut strings, mut others) = (Vec::new(), Vec::new());
         for (key, replies) in keys.iter().zip(replies.chunks_exact(2)) {
             let (len, ttl_ms) = match replies {
-                &[Reply::Number(len), Reply::Number(ttl_ms)] => (len, ttl_ms),
-                [len, Reply::Number(_)] if is_error(len, WRONG_TYPE) => {
+                &[Reply::Int(len), Reply::Int(ttl_ms)] => (len, ttl_ms),
+                [len, Reply::Int(_)] if is_error(len, WRONG_TYPE) => {
                     others.push(key);
                     continue;
                 }
-                [_, Reply::Error(reason)] | [Reply::Error(reason), _] => {
-                    return Err(self.unreadable(key, reason));
-                }
-                _ => return Err(self.nonsense()),
+                _ => return Err(self.unreadable(key, replies)),
             };
             let len = usize::try_from(len).unwrap_or(usize::MAX);
             // Redis says -1 if the key does not expire, and -2 if it is gone.
@@ -380,14 +384,11 @@ impl<'a> Redis<'a> {
         }
         let commands: Vec<_> = others.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
         for (key, reply) in others.iter().zip(self.ask_all(&commands).await?) {
-            match reply {
-                Reply::Text(kind) if kind == "none" => {}
-                Reply::Text(kind) if kind == "string" => leave_out(left_out, CHANGED, key),
-                Reply::Text(kind) => {
-                    leave_out(left_out, &format!("which have the type {}", one_line(&kind)), key);
-                }
-                Reply::Error(reason) => return Err(failed(self.url, &reason)),
-                Reply::Value(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),
+            let Reply::SimpleString(kind) = reply else { return Err(self.unreadable(key, &[reply])) };
+            match kind.as_str() {
+                "none" => {}
+                "string" => leave_out(left_out, CHANGED, key),
+                kind => leave_out(left_out, &format!("which have the type {}", one_line(kind)), key),
             }
         }
         Ok(strings)
@@ -411,24 +412,25 @@ impl<'a> Redis<'a> {
         let replies = self.ask_all(&commands).await?;
         let mut entries = Vec::with_capacity(batch.len());
         for (Found { key, ttl_ms, .. }, reply) in batch.into_iter().zip(replies) {
-            match reply {
-                Reply::Value(Some(value)) => entries.push(Entry { key, value, ttl_ms }),
-                // It was deleted meanwhile. No other reply means that.
-                Reply::Value(None) => {}
-                Reply::Error(reason) if reason.starts_with(WRONG_TYPE) => leave_out(left_out, CHANGED, &key),
-                Reply::Error(reason) => return Err(self.unreadable(&key, &reason)),
-                Reply::Text(_) | Reply::Number(_) | Reply::List(_) => return Err(self.nonsense()),
+            if let Reply::BulkString(value) = reply {
+                entries.push(Entry { key, value: value.into(), ttl_ms });
+            } else if is_error(&reply, WRONG_TYPE) {
+                leave_out(left_out, CHANGED, &key);
+            } else if reply != Reply::Nil {
+                // Only nil means that it was deleted meanwhile.
+                return Err(self.unreadable(&key, &[reply]));
             }
         }
         Ok(entries)
     }
 
-    fn unreadable(&self, key: &[u8], reason: &str) -> Failure {
+    fn unreadable(&self, key: &[u8], replies: &[Reply]) -> Failure {
+        let Some(reason) = replies.iter().rev().find_map(error_in) else { return self.nonsense() };
         failed(self.url, &format!("cannot read the key {}: {reason}", escaped(key)))
     }
 
     fn nonsense(&self) -> Failure {
-        failed(self.url, "it sent another reply than Redis would")
+        failed(self.url, "it sent another reply than Redis would; is it a Redis server?")
     }
 }
 
@@ -437,8 +439,14 @@ const WRONG_TYPE: &str = "WRONGTYPE";
 
 const CHANGED: &str = "whose type changed during the import";
 
+/// The text of an error reply, as Redis sent it.
+fn error_in(reply: &Reply) -> Option<String> {
+    let Reply::ServerError(error) = reply else { return None };
+    Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+}
+
 fn is_error(reply: &Reply, part: &str) -> bool {
-    matches!(reply, Reply::Error(reason) if reason.contains(part))
+    error_in(reply).is_some_and(|reason| reason.contains(part))
 }
 
 fn leave_out(left_out: &mut BTreeMap<String, LeftOut>, reason: &str, key: &[u8]) {
