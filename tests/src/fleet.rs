@@ -9,25 +9,19 @@
 //! ```
 //! All servers use free ports on loopback. A dropped fleet kills its processes and keeps their files.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::io::{Read, Seek, SeekFrom};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus};
 
 use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
-use rand::RngExt;
 
-/// Longer than any start or stop, even on a slow machine.
-const START_MAX: Duration = Duration::from_secs(120);
-/// Time between two checks whether a process has ended.
-const POLL: Duration = Duration::from_millis(2);
+use crate::free_ports;
+use crate::processes::{POLL, Process};
+
 /// Virtual nodes of a server.
 const NODES: u32 = 16;
 
@@ -36,13 +30,7 @@ pub struct Fleet {
     binary: PathBuf,
     directory: PathBuf,
     ports: Vec<u16>,
-    members: Vec<Member>,
-}
-
-#[derive(Default)]
-struct Member {
-    running: Option<Child>,
-    readiness: Option<Receiver<()>>,
+    running: Vec<Option<Process>>,
 }
 
 impl Fleet {
@@ -62,7 +50,7 @@ impl Fleet {
             binary: binary.into(),
             directory: directory.into(),
             ports,
-            members: (0..count).map(|_| Member::default()).collect(),
+            running: (0..count).map(|_| None).collect(),
         };
         for server in fleet.all() {
             fs::create_dir_all(fleet.disk(server)).expect("the directory can be written");
@@ -139,27 +127,17 @@ impl Fleet {
     /// # Panics
     /// When it runs, or there is no such program.
     pub fn launch(&mut self, server: usize) {
-        let member = &mut self.members[server];
-        assert!(member.running.is_none(), "one process a server");
+        assert!(!self.is_started(server), "one process a server");
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(server));
         let mut command = Command::new(&self.binary);
         command.arg("--config").arg(self.directory.join(format!("{}.toml", 1 + server)));
         // Tests search logs for panics by their message. The backtrace is for people.
-        command.current_dir(&self.directory).env("RUST_BACKTRACE", "1").env_remove("RUST_LOG");
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.expect("a log can be written"));
-        let mut child = command.spawn().expect("the server is a program");
-        let lines = BufReader::new(child.stdout.take().expect("standard output is piped")).lines();
-        let (ready, readiness) = channel();
-        std::thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                if line.contains("dkvs-client") {
-                    // An error means that no caller waits any more.
-                    let _ = ready.send(());
-                }
-            }
-        });
-        let member = &mut self.members[server];
-        (member.running, member.readiness) = (Some(child), Some(readiness));
+        command.current_dir(&self.directory).env("RUST_BACKTRACE", "1");
+        self.running[server] = Some(Process::spawn(&mut command, log.expect("a log can be written")));
+    }
+
+    fn process(&self, server: usize) -> &Process {
+        self.running[server].as_ref().expect("it runs")
     }
 
     /// Waits until a launched server takes requests.
@@ -170,13 +148,11 @@ impl Fleet {
     /// # Panics
     /// When neither happens within two minutes.
     pub fn wait_ready(&mut self, server: usize) -> Result<(), ExitStatus> {
-        let readiness = self.members[server].readiness.take();
-        let Some(readiness) = readiness else { return Ok(()) };
-        if readiness.recv_timeout(START_MAX).is_ok() {
-            return Ok(());
+        if self.running[server].as_mut().is_none_or(Process::wait_ready) {
+            Ok(())
+        } else {
+            Err(self.wait_end(server))
         }
-        // A closed standard output means that the process has ended, or is about to.
-        Err(self.wait_end(server))
     }
 
     /// Starts these servers at the same time, and waits until all take requests.
@@ -199,26 +175,19 @@ impl Fleet {
     /// # Panics
     /// When the system does not say.
     pub fn ended(&mut self, server: usize) -> Option<ExitStatus> {
-        let child = self.members[server].running.as_mut()?;
-        child.try_wait().expect("a child can be looked at")
+        self.running[server].as_mut()?.status()
     }
 
     /// Whether the server was started, and not killed or stopped since.
     #[must_use]
     pub fn is_started(&self, server: usize) -> bool {
-        self.members[server].running.is_some()
+        self.running[server].is_some()
     }
 
     /// Kills servers with SIGKILL, all at once. Servers that do not run are skipped.
     pub fn kill(&mut self, servers: &[usize]) {
-        for &server in servers {
-            // An error means that the process has ended already.
-            let _ = self.members[server].running.as_mut().map(Child::kill);
-        }
-        for &server in servers {
-            let member = std::mem::take(&mut self.members[server]);
-            let _ = member.running.map(|mut child| child.wait());
-        }
+        let mut killed: Vec<_> = servers.iter().filter_map(|&server| self.running[server].take()).collect();
+        killed.iter_mut().for_each(Process::begin_kill);
     }
 
     /// Sends a running server a signal: `STOP`, `CONT`, `HUP`.
@@ -226,9 +195,7 @@ impl Fleet {
     /// # Panics
     /// When it does not run.
     pub fn signal(&self, server: usize, signal: &str) {
-        let child = self.members[server].running.as_ref().expect("it runs");
-        let sent = Command::new("kill").arg(format!("-{signal}")).arg(child.id().to_string()).status();
-        assert!(sent.expect("there is a kill command").success(), "it can be sent a signal");
+        self.process(server).signal(signal);
     }
 
     /// Freezes a running server with SIGSTOP. The signal CONT wakes it.
@@ -237,7 +204,7 @@ impl Fleet {
     /// When it does not run.
     pub fn pause(&self, server: usize) {
         self.signal(server, "STOP");
-        let id = self.members[server].running.as_ref().expect("it runs").id();
+        let id = self.process(server).id();
         // Each thread stops when it runs next. Its state "T" follows the name in brackets.
         let is_stopped = |task: fs::DirEntry| {
             let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
@@ -255,11 +222,7 @@ impl Fleet {
     /// When the system does not say.
     #[must_use]
     pub fn resident_peak_mib(&self, server: usize) -> u64 {
-        let id = self.members[server].running.as_ref().expect("it runs").id();
-        let status = fs::read_to_string(format!("/proc/{id}/status")).expect("Linux");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("its peak");
-        let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
-        kib / 1_024
+        self.process(server).number("status", "VmHWM").expect("Linux") / 1_024
     }
 
     /// The bytes that a running server has read from files so far, cached or not.
@@ -268,9 +231,7 @@ impl Fleet {
     /// When the system does not say.
     #[must_use]
     pub fn bytes_read(&self, server: usize) -> u64 {
-        let id = self.members[server].running.as_ref().expect("it runs").id();
-        let counters = fs::read_to_string(format!("/proc/{id}/io")).expect("Linux");
-        counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("a number")
+        self.process(server).number("io", "rchar").expect("Linux")
     }
 
     /// A server's address.
@@ -289,19 +250,7 @@ impl Fleet {
     }
 
     fn wait_end(&mut self, server: usize) -> ExitStatus {
-        let deadline = Instant::now() + START_MAX;
-        loop {
-            if let Some(status) = self.ended(server) {
-                self.members[server] = Member::default();
-                return status;
-            }
-            if Instant::now() > deadline {
-                let log = self.log_since(server, 0);
-                self.kill(&[server]);
-                panic!("server {} neither serves nor ends: {log}", 1 + server);
-            }
-            std::thread::sleep(POLL);
-        }
+        self.running[server].take().expect("it runs").wait_status()
     }
 
     /// The ring.
@@ -330,12 +279,6 @@ impl Fleet {
             self.all().into_iter().map(|server| self.address(place(server))).collect();
         let port = Port::for_calls(&addresses).expect("a free port");
         Client::with_socket(port, self.ring(), addresses, None, config).expect("a configuration")
-    }
-}
-
-impl Drop for Fleet {
-    fn drop(&mut self) {
-        self.kill(&self.all());
     }
 }
 
@@ -376,18 +319,4 @@ impl Drop for RunDirectory {
 fn binary_target_directory() -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
     test.ancestors().nth(3).expect("target/PROFILE/deps/TEST").to_owned()
-}
-
-/// Ports that are free in UDP and TCP, below those that the system hands out itself. No other test gets the same, so
-/// nobody takes one while its server is down.
-#[must_use]
-pub fn free_ports(count: usize) -> Vec<u16> {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_free = |&port: &u16| {
-        given.insert(port)
-            && UdpSocket::bind(("127.0.0.1", port)).is_ok()
-            && TcpListener::bind(("127.0.0.1", port)).is_ok()
-    };
-    std::iter::repeat_with(|| rand::rng().random_range(10_000..30_000)).filter(is_free).take(count).collect()
 }

@@ -5,7 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::fleet::{Fleet, free_ports};
+use crate::fleet::Fleet;
+use crate::free_ports;
 use crate::processes::binary;
 
 /// Longer than any answer takes, also on a slow machine.

@@ -1,10 +1,21 @@
-//! The real server binary, in processes of its own.
+//! Real programs, in processes of their own. Nothing here sleeps for a fixed time: each wait is for an event.
 
-use std::io::{BufRead, BufReader};
+use std::fs;
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
-use std::time::SystemTime;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant, SystemTime};
+
+/// Longer than any start or stop, even on a slow machine.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// Time between two looks at a process.
+pub(crate) const POLL: Duration = Duration::from_millis(2);
+
+/// What `dkvs-server` and Redis print when they take requests.
+const READY: [&str; 2] = ["\nCtrl-C stops ", "Ready to accept connections"];
 
 /// The workspace's directory.
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -48,77 +59,176 @@ fn modified(path: &Path) -> Option<SystemTime> {
 }
 
 fn newest_source(directory: &Path) -> Option<SystemTime> {
-    let entries = std::fs::read_dir(directory).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
+    let entries = fs::read_dir(directory).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     let newest = |path: PathBuf| if path.is_dir() { newest_source(&path) } else { modified(&path) };
     entries.map(newest).max().flatten()
 }
 
-/// A process that is killed when dropped.
-pub struct Process(Child);
+/// A server process, which is killed when dropped.
+pub struct Process {
+    child: Child,
+    stdout: Receiver<String>,
+    /// Empty unless the log is piped.
+    stderr: Receiver<String>,
+    /// The output up to the line that says that it is ready.
+    pub banner: String,
+}
+
+/// A process that has ended.
+#[derive(Debug)]
+pub struct Ended {
+    /// Its exit status; `None` if a signal killed it.
+    pub status: Option<i32>,
+    /// The output after the banner, or all of it if there was no banner.
+    pub stdout: String,
+    /// The log, if it was piped.
+    pub stderr: String,
+}
 
 impl Process {
-    /// Starts `dkvs-server` with these arguments in a directory, and waits until it is ready.
+    /// Starts a command with its log going to `log`, and returns at once.
+    pub fn spawn(command: &mut Command, log: impl Into<Stdio>) -> Self {
+        command.env_remove("RUST_LOG").env_remove("CARGO");
+        let mut child =
+            command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn().expect("a program");
+        let (stdout, stderr) = (lines(child.stdout.take()), lines(child.stderr.take()));
+        Self { child, stdout, stderr, banner: String::new() }
+    }
+
+    /// Starts a command, and waits until it is ready.
     ///
-    /// # Panics
-    /// When the server ends before that. The message has its standard error.
+    /// # Errors
+    /// When it ends before that.
+    pub fn start(command: &mut Command, log: impl Into<Stdio>) -> Result<Self, Ended> {
+        let mut process = Self::spawn(command, log);
+        if process.wait_ready() {
+            return Ok(process);
+        }
+        let stdout = std::mem::take(&mut process.banner);
+        Err(Ended { stdout, ..process.wait() })
+    }
+
+    /// Starts `dkvs-server` with these arguments in a directory, and waits until it is ready.
     pub fn server(directory: &Path, arguments: &[&str]) -> Self {
-        Self::start(&binary("dkvs-server"), directory, arguments, "dkvs-client")
+        let mut command = Command::new(binary("dkvs-server"));
+        Self::start(command.args(arguments).current_dir(directory), Stdio::inherit())
+            .expect("the server starts")
     }
 
     /// Starts a real Redis server, which keeps its data in memory, and waits until it is ready.
-    ///
-    /// # Panics
-    /// When it ends before that.
-    pub fn redis(directory: &Path, port: u16) -> Self {
-        let port = port.to_string();
-        let arguments = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"];
-        Self::start(Path::new("redis-server"), directory, &arguments, "Ready to accept connections")
+    pub fn redis(directory: &Path, port: u16, options: &[&str]) -> Self {
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]).args(options);
+        Self::start(command.current_dir(directory), Stdio::inherit()).expect("Redis starts")
     }
 
-    /// Starts a program that prints this text when it is ready.
-    fn start(program: &Path, directory: &Path, arguments: &[&str], ready: &str) -> Self {
-        let mut command = Command::new(program);
-        command.args(arguments).current_dir(directory).stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the server starts");
-        let stdout = child.stdout.take().expect("standard output is piped");
-        let mut lines = BufReader::new(stdout).lines();
-        let ready = lines.by_ref().map_while(Result::ok).any(|line| line.contains(ready));
-        assert!(ready, "the server ended before it was ready: {:?}", child.wait());
-        // Read all further output, so that the server never blocks on a full pipe.
-        std::thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
-        Self(child)
+    /// Waits until it takes requests. Returns false if it ends instead.
+    pub fn wait_ready(&mut self) -> bool {
+        while !READY.iter().any(|text| self.banner.contains(text)) {
+            let Some(line) = next_line(&self.stdout) else { return false };
+            self.banner += &line;
+        }
+        true
+    }
+
+    /// Waits for a log line with `text`. Returns all new lines up to that one.
+    pub fn wait_for_log(&self, text: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        while !lines.last().is_some_and(|line: &String| line.contains(text)) {
+            lines.push(next_line(&self.stderr).expect("it must go on to log").trim_end().into());
+        }
+        lines
+    }
+
+    /// The first port in the banner. For a local cluster this is the base port.
+    #[must_use]
+    pub fn base_port(&self) -> u16 {
+        let (_, rest) = self.banner.split_once("  127.0.0.1:").expect("an address");
+        rest.split_whitespace().next().and_then(|port| port.parse().ok()).expect("a port")
     }
 
     /// The number of the process.
     #[must_use]
     pub fn id(&self) -> u32 {
-        self.0.id()
+        self.child.id()
+    }
+
+    /// A number from a file in `/proc/ID`, such as `VmHWM` from `status`. `None` if the process has ended.
+    #[must_use]
+    pub fn number(&self, file: &str, name: &str) -> Option<u64> {
+        let text = fs::read_to_string(format!("/proc/{}/{file}", self.id())).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok())
+    }
+
+    /// The number of its open files.
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        fs::read_dir(format!("/proc/{}/fd", self.id())).expect("Linux").count()
+    }
+
+    /// Sends a signal: `TERM`, `STOP`, `HUP`. Nothing happens if the process has ended.
+    pub fn signal(&self, signal: &str) {
+        let mut kill = Command::new("kill");
+        kill.args([format!("-{signal}"), self.id().to_string()]).output().expect("there is a kill command");
+    }
+
+    /// Sends SIGKILL, and returns at once. Dropping the process waits for its end.
+    pub fn begin_kill(&mut self) {
+        // An error means that the process has ended already.
+        let _ = self.child.kill();
     }
 
     /// Kills the process with SIGKILL.
-    pub fn kill(mut self) {
-        self.end();
+    pub fn kill(self) {}
+
+    /// The exit status, if it has ended.
+    pub fn status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("a child can be looked at")
     }
 
-    /// Stops the process with SIGTERM, and waits for its end. Returns whether it ended with success.
-    ///
-    /// # Panics
-    /// When there is no `kill` command.
-    pub fn terminate(mut self) -> bool {
-        let id = self.0.id().to_string();
-        assert!(Command::new("kill").arg(&id).status().expect("kill runs").success());
-        self.0.wait().expect("a child can be waited for").success()
+    /// Sends a signal and waits for the end.
+    pub fn end_with(self, signal: &str) -> Ended {
+        self.signal(signal);
+        self.wait()
     }
 
-    fn end(&mut self) {
-        // An error means that the process has ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+    /// Waits for the end, and returns the exit status.
+    pub fn wait_status(&mut self) -> ExitStatus {
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            if let Some(status) = self.status() {
+                return status;
+            }
+            assert!(Instant::now() < deadline, "the process does not end: {}", self.banner);
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Waits for the end, and returns the rest of the output.
+    pub fn wait(mut self) -> Ended {
+        let status = self.wait_status().code();
+        Ended { status, stdout: self.stdout.iter().collect(), stderr: self.stderr.iter().collect() }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.end();
+        self.begin_kill();
+        let _ = self.child.wait();
     }
+}
+
+/// Reads a pipe on a thread, so that the process never blocks on it.
+fn lines(pipe: Option<impl Read + Send + 'static>) -> Receiver<String> {
+    let (sender, lines) = channel();
+    let mut read = pipe.into_iter().flat_map(|pipe| BufReader::new(pipe).lines()).map_while(Result::ok);
+    std::thread::spawn(move || read.try_for_each(|line| sender.send(line + "\n")));
+    lines
+}
+
+/// `None` when the process has closed the pipe.
+fn next_line(lines: &Receiver<String>) -> Option<String> {
+    let line = lines.recv_timeout(WAIT_MAX);
+    assert_ne!(line, Err(RecvTimeoutError::Timeout), "the process is silent");
+    line.ok()
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use dkvs::cluster::{Layout, ServerEntry};
 use dkvs::{Bytes, Client, ClientConfig, Error, ServerList, ServerName};
-use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::free_ports;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;

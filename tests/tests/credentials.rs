@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use dkvs::{Bytes, Client, EndpointConfig};
 use dkvs_auth::{Keys, Role, Secrets};
 use dkvs_redis::Config;
-use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::{Process, binary};
@@ -189,7 +190,7 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
         return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
-    let _redis = Process::redis(directory.path(), port);
+    let _redis = Process::redis(directory.path(), port, &[]);
     let redis = SocketAddr::from(([127, 0, 0, 1], port));
     let line = credential(Role::Read);
     let mut operator = RawClient::connect(redis).await;
@@ -389,7 +390,7 @@ fn front_ends_with_a_certificate_encrypt_everything() {
     let newer = write_certificate(path);
     let request = "PING\r\nQUIT\r\n";
     assert!(ask_encrypted(redis, &newer, request).is_err(), "the server has not read it yet");
-    assert!(Command::new("kill").args(["-HUP", &server.id().to_string()]).status().unwrap().success());
+    server.signal("HUP");
     let start = Instant::now();
     while ask_encrypted(redis, &newer, request).is_err() {
         assert!(start.elapsed() < PATIENCE, "the server does not read its new certificate");

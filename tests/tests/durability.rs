@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, ServerList};
 use dkvs_core::ring::servers::ServerEntry;
-use dkvs_tests::fleet::free_ports;
+use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::{PATIENCE, name};
 use tempfile::TempDir;
@@ -130,7 +130,7 @@ async fn servers_asked_to_stop_stop_cleanly_and_go_on_where_they_were() {
         client.put(key.clone(), value.clone().unwrap()).await.unwrap();
     }
     for process in processes.running.drain(..) {
-        assert!(process.terminate(), "it stopped cleanly");
+        assert_eq!(process.end_with("TERM").status, Some(0), "it stopped cleanly");
     }
     assert_eq!(processes.clean_markers().len(), 3);
     processes.start();

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use dkvs::{ClientConfig, HealthState};
 use dkvs_auth::Role;
-use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;

@@ -11,7 +11,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use dkvs_tests::PATIENCE;
-use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::free_ports;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
 use serde_json::Value;
@@ -139,7 +140,7 @@ fn routes_commands_and_metrics_stay() {
     let commands: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut redis).unwrap();
     names.extend(commands.into_iter().map(|command| ("redis".into(), command)));
     collect("served.txt", &mut names, |names| {
-        add_metrics(&http(web, "GET /metrics", &[], b"").text(), names)
+        add_metrics(&http(web, "GET /metrics", &[], b"").text(), names);
     });
     check_equal("served.txt", &names);
 }

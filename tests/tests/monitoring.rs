@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use dkvs_tests::fleet::free_ports;
+use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::Process;
 use dkvs_tests::tools::has_tool;

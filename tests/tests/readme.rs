@@ -7,7 +7,8 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use dkvs_tests::PATIENCE;
-use dkvs_tests::fleet::{Fleet, free_ports};
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::tools::has_tool;

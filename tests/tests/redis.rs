@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dkvs::{Bytes, ClientConfig};
 use dkvs_redis::Config;
-use dkvs_tests::fleet::free_ports;
+use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use dkvs_tests::fleet::free_ports;
+use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;
@@ -38,7 +38,7 @@ async fn replies_are_those_of_redis_byte_for_byte() {
         return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
-    let _redis = Process::redis(directory.path(), port);
+    let _redis = Process::redis(directory.path(), port, &[]);
     let redis = SocketAddr::from(([127, 0, 0, 1], port));
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

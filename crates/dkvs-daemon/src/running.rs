@@ -15,7 +15,7 @@ use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_metrics::Source;
 use dkvs_net::{Bound, Port};
-use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store, StoreError};
+use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::advice::{advice, store_advice};

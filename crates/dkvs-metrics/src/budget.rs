@@ -59,10 +59,22 @@ impl Budget {
         self.0.limit
     }
 
+    /// The sum of all permits.
+    #[must_use]
+    pub fn taken(&self) -> usize {
+        self.0.taken.load(SeqCst)
+    }
+
+    /// Whether nothing is left.
+    #[must_use]
+    pub fn is_used_up(&self) -> bool {
+        self.taken() >= self.0.limit
+    }
+
     /// The numbers of its gauge, under this name.
     #[must_use]
     pub fn level(&self, name: &'static str) -> Level {
-        Level { now: self.0.taken.load(SeqCst) as u64, ..self.0.gauge.level(name) }
+        Level { now: self.taken() as u64, ..self.0.gauge.level(name) }
     }
 
     /// A permit for nothing, which can [grow](Permit::try_grow).
@@ -104,7 +116,7 @@ impl Budget {
     /// Whether charges exceed the limit.
     #[must_use]
     pub fn is_overdrawn(&self) -> bool {
-        self.0.taken.load(SeqCst) > self.0.limit
+        self.taken() > self.0.limit
     }
 
     /// Since when charges exceed the limit.

@@ -79,8 +79,8 @@ impl<S: Socket> Client<S> {
     /// Asks for the cluster's quorum if the client does not know it. Without an answer, majorities count.
     pub(crate) async fn learn_defaults(&self, deadline: Instant) {
         let now = Instant::now();
-        let options = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
-        let _ = timeout(options, async {
+        let time_max = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
+        let _ = timeout(time_max, async {
             let _asked = self.asked().lock().await;
             let snapshot = self.snapshot();
             if snapshot.lacks_defaults()

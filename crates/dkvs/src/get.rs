@@ -195,7 +195,7 @@ impl<S: Socket> Get<S> {
                 ReadOutcome::Coordinate | ReadOutcome::Alone => break,
                 // Boxed, like the coordinator below.
                 ReadOutcome::Failed(error) => {
-                    Box::pin(self.client.follow(&snapshot, error, deadline)).await?
+                    Box::pin(self.client.follow(&snapshot, error, deadline)).await?;
                 }
             }
         }

@@ -35,11 +35,11 @@ pub struct ServerHealth {
 
 impl<S: Socket> Client<S> {
     /// As [`Client::statuses`], with the health of each server.
-    pub async fn health(&self, options: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
+    pub async fn health(&self, timeout: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
             let snapshot = self.snapshot();
-            let servers = self.health_on(&snapshot, options).await;
+            let servers = self.health_on(&snapshot, timeout).await;
             let is_elsewhere = |server: &ServerHealth| {
                 server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
             };
@@ -47,15 +47,15 @@ impl<S: Socket> Client<S> {
                 return (snapshot.ring.clone(), servers);
             };
             sleep(pause).await;
-            self.newer_than(&snapshot, options).await;
+            self.newer_than(&snapshot, timeout).await;
         }
     }
 
-    async fn health_on(&self, snapshot: &Snapshot, options: Duration) -> Vec<ServerHealth> {
-        let deadline = Instant::now() + options.min(self.config().timeout);
+    async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
+        let deadline = Instant::now() + timeout.min(self.config().timeout);
         let ask = |server| self.ask_for_health(snapshot, server, deadline);
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
-        let (answers, statuses) = join(answers, self.statuses_on(snapshot, options)).await;
+        let (answers, statuses) = join(answers, self.statuses_on(snapshot, timeout)).await;
         let server =
             |(answer, status)| ServerHealth { health: judge(&snapshot.ring, answer, &status), status };
         answers.into_iter().zip(statuses).map(server).collect()

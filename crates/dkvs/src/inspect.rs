@@ -172,35 +172,35 @@ impl<S: Socket> Client<S> {
     }
 
     /// Asks all servers for their status at the same time. The answers are in the order of the ring that is
-    /// returned with them. A server that takes longer than `options` counts as down. If a server is on a newer
+    /// returned with them. A server that takes longer than `time_max` counts as down. If a server is on a newer
     /// ring, the client takes that ring, and asks again.
-    pub async fn statuses(&self, options: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
+    pub async fn statuses(&self, time_max: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
         let snapshot = self.snapshot();
-        let statuses = self.statuses_on(&snapshot, options).await;
+        let statuses = self.statuses_on(&snapshot, time_max).await;
         let id = snapshot.ring.id().to_string();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
         if statuses.iter().any(is_elsewhere)
-            && let Some(newer) = self.newer_than(&snapshot, options).await
+            && let Some(newer) = self.newer_than(&snapshot, time_max).await
         {
-            return (newer.ring.clone(), self.statuses_on(&newer, options).await);
+            return (newer.ring.clone(), self.statuses_on(&newer, time_max).await);
         }
         (snapshot.ring.clone(), statuses)
     }
 
     /// The latest ring, if the servers tell one in time that differs from this one.
-    pub(crate) async fn newer_than(&self, snapshot: &Snapshot, options: Duration) -> Option<Arc<Snapshot>> {
-        timeout(options, self.refresh()).await.ok()?.ok()?;
+    pub(crate) async fn newer_than(&self, snapshot: &Snapshot, time_max: Duration) -> Option<Arc<Snapshot>> {
+        timeout(time_max, self.refresh()).await.ok()?.ok()?;
         Some(self.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
     }
 
     pub(crate) async fn statuses_on(
         &self,
         snapshot: &Snapshot,
-        options: Duration,
+        time_max: Duration,
     ) -> Vec<Result<Status, Error>> {
         let ask = |server| async move {
-            timeout(options, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
-                let reason = format!("it did not answer in {} ms", options.as_millis());
+            timeout(time_max, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
+                let reason = format!("it did not answer in {} ms", time_max.as_millis());
                 Err(Error::Connect { server: snapshot.name(server).to_string(), reason })
             })
         };

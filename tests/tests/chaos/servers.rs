@@ -1,16 +1,15 @@
 //! Starts, kills, stops and watches the server processes.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 use dkvs::{ServerList, ServerName};
 use dkvs_core::ring::servers::ServerEntry;
+use dkvs_tests::processes::Process;
 
 use super::network::{Place, SERVERS, namespace};
 use super::plan::{NoSandbox, Plan, command};
@@ -20,8 +19,6 @@ use super::record::Record;
 pub(crate) const PORT: u16 = 4000;
 /// Virtual nodes of a server.
 const NODES: u32 = 32;
-/// Long enough for a start or a stop on a busy machine.
-const START_MAX: Duration = Duration::from_secs(60);
 /// The server whose disk is small.
 pub(crate) const SMALL: usize = SERVERS - 1;
 /// Size of the small disk in a short run, in MiB. A longer run writes more, and gets a larger disk.
@@ -44,8 +41,7 @@ pub(crate) struct Servers {
 
 #[derive(Default)]
 struct Member {
-    running: Option<Child>,
-    starting: Option<Receiver<()>>,
+    running: Option<Process>,
     stopped: bool,
     /// Whether the disk was full since the server's last start. Then the server may refuse writes until a
     /// restart.
@@ -116,32 +112,17 @@ impl Servers {
             "--data-dir",
         ]);
         command.arg(self.data(server).join("data")).current_dir(&self.directory);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
-        let mut child = command.spawn().expect("nsenter starts");
-        let lines = BufReader::new(child.stdout.take().expect("standard output is piped")).lines();
-        let (ready, readiness) = channel();
-        std::thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                if line.contains("dkvs-client") {
-                    // An error means that no caller waits any more.
-                    let _ = ready.send(());
-                }
-            }
-        });
-        *member = Member { running: Some(child), starting: Some(readiness), ..Member::default() };
+        *member = Member { running: Some(Process::spawn(&mut command, log)), ..Member::default() };
     }
 
     /// Waits until a launched server takes requests. An error says why it does not.
     pub(crate) fn ready(&self, server: usize) -> Result<(), String> {
-        let readiness = self.member(server).starting.take();
-        let number = 1 + server;
-        match readiness.map(|readiness| readiness.recv_timeout(START_MAX)) {
-            None | Some(Ok(())) => Ok(()),
-            Some(Err(_)) => Err(match self.ended(server) {
-                Some(status) => format!("server {number} ended with {status} while it started"),
-                None => format!("server {number} did not start within {START_MAX:?}"),
-            }),
+        let mut member = self.member(server);
+        let Some(process) = &mut member.running else { return Ok(()) };
+        if process.wait_ready() {
+            return Ok(());
         }
+        Err(format!("server {} ended with {} while it started", 1 + server, process.wait_status()))
     }
 
     /// Starts these servers at the same time, and waits for them.
@@ -152,7 +133,7 @@ impl Servers {
 
     /// The exit status of a server that has ended by itself.
     fn ended(&self, server: usize) -> Option<ExitStatus> {
-        self.member(server).running.as_mut()?.try_wait().ok()?
+        self.member(server).running.as_mut()?.status()
     }
 
     /// Kills servers with SIGKILL. They need not run.
@@ -160,22 +141,17 @@ impl Servers {
         for &server in servers {
             if let Some(child) = &mut self.member(server).running {
                 self.weigh(child);
-                let _ = child.kill();
+                child.begin_kill();
             }
         }
         for &server in servers {
-            if let Some(mut child) = self.member(server).running.take() {
-                let _ = child.wait();
-            }
+            self.member(server).running = None;
         }
     }
 
     /// Records the most resident memory of a running server.
-    fn weigh(&self, child: &Child) {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
-        let peak = peak.and_then(|kib| kib.parse().ok()).unwrap_or(0);
-        self.resident.fetch_max(peak, Ordering::Relaxed);
+    fn weigh(&self, process: &Process) {
+        self.resident.fetch_max(process.number("status", "VmHWM").unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The most resident memory of all servers so far, in MiB. Records a violation if it is too much.
@@ -195,45 +171,30 @@ impl Servers {
     }
 
     fn signal(&self, server: usize, signal: &str) {
-        if let Some(id) = self.member(server).running.as_ref().map(Child::id) {
-            // The process may have ended. Other code notices that.
-            let _ = command("kill", &[signal, &id.to_string()], "");
-        }
+        self.member(server).running.iter().for_each(|process| process.signal(signal));
     }
 
     /// `SIGSTOP`.
     pub(crate) fn pause(&self, server: usize) {
-        self.signal(server, "-STOP");
+        self.signal(server, "STOP");
         self.member(server).stopped = true;
     }
 
     /// `SIGCONT`.
     pub(crate) fn resume(&self, server: usize) {
-        self.signal(server, "-CONT");
+        self.signal(server, "CONT");
         self.member(server).stopped = false;
     }
 
     /// Stops a server with SIGTERM. It must end with success, unless its disk was full.
     pub(crate) fn terminate(&self, server: usize) -> Result<(), String> {
-        self.signal(server, "-TERM");
-        let deadline = Instant::now() + START_MAX;
-        let number = 1 + server;
         let mut member = self.member(server);
-        let Some(mut child) = member.running.take() else { return Ok(()) };
-        self.weigh(&child);
-        loop {
-            match child.try_wait() {
-                Ok(Some(status)) if status.success() || member.was_full => return Ok(()),
-                Ok(Some(status)) => {
-                    return Err(format!("server {number} was asked to stop and ended with {status}"));
-                }
-                Ok(None) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(5)),
-                Ok(None) | Err(_) => {
-                    let _ = child.kill();
-                    let _ = child.wait();
-                    return Err(format!("server {number} did not stop within {START_MAX:?} of SIGTERM"));
-                }
-            }
+        let Some(mut process) = member.running.take() else { return Ok(()) };
+        self.weigh(&process);
+        process.signal("TERM");
+        match process.wait_status() {
+            status if status.success() || member.was_full => Ok(()),
+            status => Err(format!("server {} was asked to stop and ended with {status}", 1 + server)),
         }
     }
 
@@ -291,11 +252,5 @@ impl Servers {
             found.extend(panics.map(|line| format!("server {}: {line}", 1 + server)));
         }
         found
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        self.kill(&(0..SERVERS).collect::<Vec<_>>());
     }
 }

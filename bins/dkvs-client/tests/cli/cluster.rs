@@ -5,16 +5,12 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use dkvs::{Bytes, Ring, ServerList, ServerName};
-use dkvs_cluster::{Hosted, ServerConfig};
-use dkvs_core::ring::servers::ServerEntry;
-use dkvs_net::{Bound, Port};
-use dkvs_storage::{MemoryStore, Start};
+use dkvs::{Bytes, Ring, ServerName};
+use dkvs_cluster::ServerConfig;
+use dkvs_tests::Plan;
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
+use tokio::runtime::Builder;
 
 /// Time limit for a run of the client, far more than it needs.
 const PATIENCE: &str = "30s";
@@ -25,12 +21,7 @@ pub(crate) struct Cluster {
     /// The first `up` servers answer.
     pub(crate) names: Vec<ServerName>,
     pub(crate) directory: TempDir,
-    /// Lead of the servers' wall clocks, in milliseconds.
-    ahead_ms: Arc<AtomicU64>,
-    servers: Vec<Hosted<Port, MemoryStore>>,
-    /// The ports of silent servers. They stay bound, so that no other process answers on them.
-    _silent: Vec<Bound>,
-    _runtime: Runtime,
+    servers: dkvs_tests::Cluster,
 }
 
 /// The result of a run of the client.
@@ -48,58 +39,35 @@ impl Cluster {
     }
 
     /// Starts `count` servers with some pairs, of which `up` answer.
-    pub(crate) fn start_with(count: usize, up: usize, initial: Vec<(Bytes, Bytes)>) -> Self {
+    pub(crate) fn start_with(count: u16, up: u16, initial: Vec<(Bytes, Bytes)>) -> Self {
         Self::start_configured(count, up, initial, |_| {})
     }
 
     /// The same, with changes to the servers' configurations.
     pub(crate) fn start_configured(
-        count: usize,
-        up: usize,
+        count: u16,
+        up: u16,
         initial: Vec<(Bytes, Bytes)>,
         configure: fn(&mut ServerConfig),
     ) -> Self {
-        let runtime = Runtime::new().expect("a runtime");
-        let any = "127.0.0.1:0".parse().expect("an address");
-        let mut ports: Vec<_> = (0..count).map(|_| Bound::new(any).expect("a port")).collect();
-        // Indices follow the order of names, so sort the ports.
-        ports.sort_by_key(|port| port.local_addr().port());
-        let addresses: Vec<_> = ports.iter().map(Bound::local_addr).collect();
-        let names: Vec<_> =
-            addresses.iter().map(|address| address.to_string().parse().expect("a name")).collect();
-        let entry = |name: &ServerName| ServerEntry::new(name.clone(), 4);
-        let list = ServerList::new(names.iter().map(entry).collect()).expect("a list");
-        let directory = TempDir::new().expect("a directory");
-        std::fs::write(directory.path().join("servers.txt"), list.to_string()).expect("a file");
-        let ring = Arc::new(Ring::new(list));
-        let silent = ports.split_off(up);
-        let ahead_ms = Arc::new(AtomicU64::new(0));
-        let servers = runtime.block_on(async {
-            let mut servers = Vec::new();
-            for (me, port) in ring.servers().indices().zip(ports) {
-                let seed = u64::from(port.local_addr().port());
-                let ahead_ms = ahead_ms.clone();
-                let clock = Arc::new(move || now_ms() + ahead_ms.load(Ordering::Relaxed));
-                let config = ServerConfig::new(ring.clone(), me, addresses.clone(), clock, seed);
-                let mut config = config.expect("a configuration");
-                configure(&mut config);
-                let (open, store) = (|| port.open(), MemoryStore::new());
-                let server = Hosted::start(open, store, Start::New, initial.clone(), config).await;
-                servers.push(server.expect("a server"));
-            }
-            servers
-        });
-        Self { ring, names, directory, ahead_ms, servers, _silent: silent, _runtime: runtime }
+        let mut plan = Plan { initial, silent: (count - up).into(), configure, ..Plan::from(count) };
+        plan.servers.iter_mut().for_each(|entry| entry.nodes = 4);
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let servers = runtime.block_on(dkvs_tests::Cluster::start(plan));
+        let (ring, directory) = (servers.ring().clone(), TempDir::new().expect("a directory"));
+        std::fs::write(directory.path().join("servers.txt"), ring.servers().to_string()).expect("a file");
+        let names = ring.servers().iter().map(|entry| entry.name.clone()).collect();
+        Self { ring, names, directory, servers }
     }
 
     /// Moves the servers' wall clocks forward.
-    pub(crate) fn advance_clocks(&self, ms: u64) {
-        self.ahead_ms.fetch_add(ms, Ordering::Relaxed);
+    pub(crate) fn advance_clocks(&self, ms: i64) {
+        self.servers.advance_clocks(ms);
     }
 
-    /// Stops the last server that runs.
+    /// Kills the last server.
     pub(crate) fn stop_last(&mut self) {
-        drop(self.servers.pop().expect("a server that runs"));
+        self.servers.kill(self.ring.servers().indices().last().expect("a server"));
     }
 
     /// Runs the client with these arguments, separated by spaces.
@@ -135,11 +103,6 @@ impl Cluster {
     }
 }
 
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock that is set");
-    u64::try_from(now.as_millis()).expect("milliseconds fit")
-}
-
 /// The client binary, in this directory and with an empty environment.
 pub(crate) fn client(directory: &Path) -> Command {
     let mut client = Command::new(env!("CARGO_BIN_EXE_dkvs-client"));
@@ -152,12 +115,6 @@ pub(crate) fn client(directory: &Path) -> Command {
 
 pub(crate) fn ran(client: &mut Command) -> Ran {
     Ran::of(client.output().expect("the client to start"))
-}
-
-/// Reports that this machine cannot run a test. This is a failure if `DKVS_REQUIRE_ALL` is set.
-pub(crate) fn skip(test: &str, reason: &str) {
-    assert!(std::env::var_os("DKVS_REQUIRE_ALL").is_none(), "{test} cannot run: {reason}");
-    let _not_shown = writeln!(std::io::stderr(), "{test}: SKIPPED: {reason}");
 }
 
 impl Ran {

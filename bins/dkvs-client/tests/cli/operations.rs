@@ -3,7 +3,7 @@
 #[cfg(target_os = "linux")]
 use std::process::{Command, Stdio};
 
-use crate::cluster::{Cluster, skip};
+use crate::cluster::Cluster;
 
 const LEN_5_MIB: usize = 5 << 20;
 
@@ -67,11 +67,7 @@ fn raw_output_is_the_value_and_nothing_else() {
 #[cfg(target_os = "linux")]
 #[test]
 fn control_characters_are_escaped_on_a_terminal_and_nowhere_else() {
-    if Command::new("script").arg("--version").output().is_err() {
-        skip(
-            "control_characters_are_escaped_on_a_terminal_and_nowhere_else",
-            "there is no program named script",
-        );
+    if !dkvs_tests::tools::has_tool("script", &["--version"]) {
         return;
     }
     let cluster = Cluster::start();

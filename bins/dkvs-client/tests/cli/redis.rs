@@ -1,51 +1,32 @@
 //! Importing from a running Redis.
 
-use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
+use dkvs_tests::free_ports;
+use dkvs_tests::processes::Process;
+use dkvs_tests::tools::has_tool;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, skip};
+use crate::cluster::{Cluster, client, ran};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A Redis server that ends with the test.
 struct Redis {
-    process: Child,
+    _process: Process,
     port: u16,
     _directory: TempDir,
 }
 
 impl Redis {
     /// `None` if this machine has no Redis.
-    fn start(test: &str) -> Option<Self> {
-        Self::start_with(test, &[])
-    }
-
-    fn start_with(test: &str, options: &[&str]) -> Option<Self> {
-        if Command::new("redis-server").arg("--version").output().is_err() {
-            skip(test, "there is no program named redis-server");
-            return None;
-        }
-        let directory = TempDir::new().expect("a directory");
-        let port = free_port();
-        let mut server = Command::new("redis-server");
-        server.current_dir(directory.path()).args([
-            "--bind",
-            "127.0.0.1",
-            "--save",
-            "",
-            "--requirepass",
-            "secret",
-        ]);
-        server.args(["--port", &port.to_string()]).args(options).stdout(Stdio::null());
-        let redis = Self { process: server.spawn().expect("Redis to start"), port, _directory: directory };
-        let begun = Instant::now();
-        while redis.ask("PING") != "PONG\n" {
-            assert!(begun.elapsed() < DEADLINE, "Redis does not answer");
-        }
-        Some(redis)
+    fn start(options: &[&str]) -> Option<Self> {
+        has_tool("redis-server", &["--version"]).then(|| {
+            let (directory, port) = (TempDir::new().expect("a directory"), free_ports(1)[0]);
+            let options = [&["--requirepass", "secret"], options].concat();
+            Self { _process: Process::redis(directory.path(), port, &options), port, _directory: directory }
+        })
     }
 
     fn ask(&self, command: &str) -> String {
@@ -60,20 +41,9 @@ impl Redis {
     }
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port").port()
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _has_ended = self.process.kill();
-        let _has_ended = self.process.wait();
-    }
-}
-
 #[test]
 fn strings_come_with_their_expiries_and_other_types_are_named() {
-    let Some(redis) = Redis::start("strings_come_with_their_expiries_and_other_types_are_named") else {
+    let Some(redis) = Redis::start(&[]) else {
         return;
     };
     let cluster = Cluster::start();
@@ -107,7 +77,7 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
 
 #[test]
 fn a_redis_that_refuses_says_why() {
-    let Some(redis) = Redis::start("a_redis_that_refuses_says_why") else { return };
+    let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let port = redis.port;
     let reason = format!("redis://127.0.0.1:{port}/0: it needs a password: redis://:PASSWORD@HOST:PORT\n");
@@ -120,8 +90,28 @@ fn a_redis_that_refuses_says_why() {
 }
 
 #[test]
+fn rediss_is_tls_and_checks_the_certificate() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).expect("a certificate");
+    cluster.file("tls.crt", made.cert.pem().as_bytes());
+    cluster.file("tls.key", made.signing_key.serialize_pem().as_bytes());
+    let [cert, key] =
+        ["tls.crt", "tls.key"].map(|file| cluster.directory.path().join(file).display().to_string());
+    let port = free_ports(1)[0].to_string();
+    let options =
+        ["--tls-port", &port, "--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no"];
+    let Some(redis) = Redis::start(&options) else { return };
+    redis.ask("SET color green");
+    let import = ["--timeout", "30s", "import", &format!("rediss://:secret@127.0.0.1:{port}")];
+    let untrusted = ran(client(cluster.directory.path()).args(import));
+    assert!(untrusted.code == 4 && untrusted.stderr.contains("certificate"), "{untrusted:?}");
+    let trusted = ran(client(cluster.directory.path()).args(import).env("SSL_CERT_FILE", &cert));
+    assert!(trusted.text().starts_with("OK 1 keys"), "{trusted:?}");
+}
+
+#[test]
 fn an_error_of_redis_is_no_deleted_key() {
-    let Some(redis) = Redis::start("an_error_of_redis_is_no_deleted_key") else { return };
+    let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());
     redis.ask("SET color green");
     for command in ["get", "strlen", "pttl"] {
@@ -134,12 +124,9 @@ fn an_error_of_redis_is_no_deleted_key() {
 #[test]
 fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     let node = || {
-        let bus = free_port().to_string();
+        let bus = free_ports(1)[0].to_string();
         let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-        Some((
-            Redis::start_with("one_node_of_a_redis_cluster_stands_for_all_masters", &options)?,
-            bus.clone(),
-        ))
+        Some((Redis::start(&options)?, bus.clone()))
     };
     let (Some((first, _)), Some((second, bus))) = (node(), node()) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());

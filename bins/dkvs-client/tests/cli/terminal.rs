@@ -5,7 +5,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, client, ran, skip};
+use crate::cluster::{Cluster, client, ran};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -23,9 +23,8 @@ struct Terminal {
 
 impl Terminal {
     /// Starts the client. `None` if this machine has no `script`.
-    fn start(test: &str, cluster: &Cluster, arguments: &str) -> Option<Self> {
-        if Command::new("script").arg("--version").output().is_err() {
-            skip(test, "there is no program named script");
+    fn start(cluster: &Cluster, arguments: &str) -> Option<Self> {
+        if !dkvs_tests::tools::has_tool("script", &["--version"]) {
             return None;
         }
         let program = env!("CARGO_BIN_EXE_dkvs-client");
@@ -96,8 +95,7 @@ impl Drop for Terminal {
 #[test]
 fn the_prompt_runs_operations_until_ctrl_d() {
     let cluster = Cluster::start();
-    let test = "the_prompt_runs_operations_until_ctrl_d";
-    let Some(mut terminal) = Terminal::start(test, &cluster, "") else { return };
+    let Some(mut terminal) = Terminal::start(&cluster, "") else { return };
     assert!(terminal.until("dkvs> ").contains("3 servers: "));
     for (line, answer) in [
         ("put 'my key' \"a \\\"b\\\"\"", "OK\r\n"),
@@ -132,8 +130,7 @@ fn the_prompt_completes_operations_options_keys_and_files() {
     cluster.run_args(["put", "long\x1b[2J", "red"]).is(0, "OK\n", "");
     cluster.file("val\x1b[2J", b"");
     cluster.file("value.txt", b"from a file");
-    let test = "the_prompt_completes_operations_options_keys_and_files";
-    let Some(mut terminal) = Terminal::start(test, &cluster, "--raw") else { return };
+    let Some(mut terminal) = Terminal::start(&cluster, "--raw") else { return };
     for (typed, answer) in [
         ("subs\tlong\t1 3 part\r", ""),
         ("ge\tpa\t\r", "ree"),
@@ -154,8 +151,7 @@ fn the_prompt_completes_operations_options_keys_and_files() {
 #[test]
 fn the_live_view_shows_a_server_that_stops_and_goes_on() {
     let mut cluster = Cluster::start_with(3, 3, vec![("k".into(), "v".into())]);
-    let test = "the_live_view_shows_a_server_that_stops_and_goes_on";
-    let Some(mut terminal) = Terminal::start(test, &cluster, "top") else { return };
+    let Some(mut terminal) = Terminal::start(&cluster, "top") else { return };
     terminal.until("3 of 3 servers up");
     terminal.until("q end    sort by: ");
     cluster.stop_last();

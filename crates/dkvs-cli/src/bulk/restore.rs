@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn deletions_make_capacity_and_come_back_if_the_file_has_them() {
+    fn deletions_make_room_and_come_back_if_the_file_has_them() {
         let file = [deleted(7), value("a", 5)];
         let value_first = [value("a", 5), deleted(7)];
         assert_missing(&file, &[version(None, 7)], &value_first, true);

@@ -92,7 +92,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let disk = self.views.disk().await?;
         let (is_done, left) = self.progress();
         let (view, replica) = (ViewReport::from(&*self.views.view()), &self.owners.replica);
-        let (bytes, free) = (replica.totals().bytes, replica.capacity());
+        let (bytes, free) = (replica.totals().bytes, replica.usable_bytes());
         let (entries, protocol) = (self.entries(), self.protocol);
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }

@@ -10,9 +10,9 @@ use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_storage::{Durability, Keyspace};
+use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
 
-use crate::disk::Disk;
 use crate::network::Link;
 use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, address, key_of, layout, merge, name, play, play_with};
 
@@ -103,12 +103,12 @@ fn a_change_ends_when_the_copies_are_on_the_new_disks() {
             assert!(!stage.change_ends().await, "B cannot compare");
             stage.disk('B').hold(None);
             // B syncs for the next view anyway. So its disk counts as it was before A decided.
-            let mut left = Disk::default();
+            let mut left = TestDisk::default();
             while dkvs_cluster::view_in(&stage.disk('A')).await.unwrap().unwrap().new.is_some() {
                 left = stage.disk('B').after_power_cut().await;
                 sleep(Duration::from_millis(1)).await;
             }
-            assert_eq!(left.entries(Keyspace::Records), 1);
+            assert_eq!(left.entries(Keyspace::Records).len(), 1);
         },
     );
 }
@@ -221,7 +221,7 @@ fn a_hint_reaches_more_owners_than_its_holder_can_call_at_once() {
         stage.stand_in('C', 'D', &key_of("DABC")).await;
         assert!(stage.command('A', Some(layout(3, "ABC")), "D").await);
         sleep(LONG).await;
-        assert_eq!(stage.disk('C').entries(Keyspace::Hints), 0);
+        assert_eq!(stage.disk('C').entries(Keyspace::Hints).len(), 0);
         assert_eq!(stage.holders("ABC", &key_of("DABC")).await, "ABC");
     });
 }
@@ -292,7 +292,8 @@ fn a_server_confirms_a_deletion_only_when_it_survives_a_power_cut() {
             let (ring, key) = (stage.ring('B').await, key_of("AB"));
             stage.client().delete(key).await.unwrap();
             stage.kill('A');
-            let on_disk = async || stage.disk('B').after_power_cut().await.entries(Keyspace::Tombstones);
+            let on_disk =
+                async || stage.disk('B').after_power_cut().await.entries(Keyspace::Tombstones).len();
             assert_eq!(on_disk().await, 0);
             stage
                 .ask('B', &ring, Ask::Reap { round: 1, step: ForgetStep::Confirm, keys: Vec::new() })
@@ -304,13 +305,13 @@ fn a_server_confirms_a_deletion_only_when_it_survives_a_power_cut() {
 }
 
 /// Returns a key that was deleted and forgotten, and a copy of C's disk that has its value.
-async fn forgotten(stage: &Stage) -> (Bytes, Disk) {
+async fn forgotten(stage: &Stage) -> (Bytes, TestDisk) {
     let key = key_of("ABC");
     stage.put('A', &key, 3, 3).await.unwrap();
     let copy = stage.disk('C').copy().await;
     stage.client().delete(key.clone()).await.unwrap();
     sleep(LONG).await;
-    assert_eq!(stage.disk('A').entries(Keyspace::Records), 0);
+    assert_eq!(stage.disk('A').entries(Keyspace::Records).len(), 0);
     (key, copy)
 }
 

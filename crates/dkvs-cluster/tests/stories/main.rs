@@ -15,5 +15,3 @@ mod tombstone_gc;
 mod stage;
 
 mod network;
-
-mod disk;

@@ -59,9 +59,9 @@ fn a_stop_keeps_hints_for_owners_that_have_not_answered() {
     play(layout(2, "AB"), async |stage| {
         stage.link('A', "B", Link::Cut);
         stage.put('A', &key_of("AB"), 2, 1).await.unwrap();
-        assert_eq!(stage.disk('A').entries(Keyspace::Hints), 0);
+        assert_eq!(stage.disk('A').entries(Keyspace::Hints).len(), 0);
         stage.server('A').stop(A_MOMENT).await.unwrap();
-        assert_eq!(stage.disk('A').entries(Keyspace::Hints), 1);
+        assert_eq!(stage.disk('A').entries(Keyspace::Hints).len(), 1);
     });
 }
 
@@ -73,7 +73,7 @@ fn a_put_without_capacity_for_background_work_keeps_its_hints_before_the_answer(
         async |stage| {
             stage.link('A', "B", Link::Cut);
             stage.put('A', &key_of("AB"), 2, 1).await.unwrap();
-            assert_eq!(stage.disk('A').entries(Keyspace::Hints), 1);
+            assert_eq!(stage.disk('A').entries(Keyspace::Hints).len(), 1);
         },
     );
 }
@@ -128,7 +128,10 @@ fn puts_beyond_the_window_wait_in_the_client_and_fail_there_without_effect() {
             errors.first()
         );
         assert!(errors.iter().all(dkvs::Error::nothing_was_written));
-        assert_eq!((errors.len(), stage.disk('A').entries(Keyspace::Records)), (2 * window, 5 * window));
+        assert_eq!(
+            (errors.len(), stage.disk('A').entries(Keyspace::Records).len()),
+            (2 * window, 5 * window)
+        );
     });
 }
 
@@ -145,7 +148,7 @@ fn a_server_refuses_puts_beyond_its_line_and_the_client_slows_down() {
         let refused = errors().await;
         assert!(refused.len() > 1_000, "{}", refused.len());
         assert!(refused.iter().all(dkvs::Error::nothing_was_written));
-        assert_eq!(stage.disk('A').entries(Keyspace::Records), burst - refused.len());
+        assert_eq!(stage.disk('A').entries(Keyspace::Records).len(), burst - refused.len());
         let refused_again = errors().await.len();
         assert!(refused_again < refused.len() / 4, "{refused_again} after {}", refused.len());
     });

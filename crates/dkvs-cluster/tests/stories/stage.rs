@@ -23,11 +23,11 @@ use dkvs_proto::message::view::NameReport;
 use dkvs_proto::message::{Answer, Durability, Request};
 use dkvs_proto::record;
 use dkvs_storage::Start;
+use dkvs_testkit::TestDisk;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
-use crate::disk::Disk;
 use crate::network::{Link, Network, Port};
 
 /// Enough time for a few messages, and too little for a comparison to copy anything.
@@ -40,13 +40,13 @@ pub(crate) const LONG: Duration = Duration::from_secs(30);
 pub(crate) const CLIENT: char = 'Y';
 pub(crate) const CALLER: char = 'Z';
 
-type Running = Rc<Server<Port, Arc<Disk>>>;
+type Running = Rc<Server<Port, Arc<TestDisk>>>;
 
 pub(crate) struct Stage {
     pub(crate) network: Arc<Network>,
     first: Layout,
     settings: fn(&mut ServerConfig),
-    disks: RefCell<BTreeMap<char, Arc<Disk>>>,
+    disks: RefCell<BTreeMap<char, Arc<TestDisk>>>,
     servers: RefCell<BTreeMap<char, Running>>,
     caller: Endpoint<Port>,
     /// Each start and each put needs a number of its own.
@@ -75,7 +75,7 @@ pub(crate) fn play_with(first: Layout, settings: fn(&mut ServerConfig), story: i
 
 impl Stage {
     /// Kills a server if it runs, and starts it on this disk or on a new one.
-    pub(crate) async fn start(&self, server: char, disk: Option<Disk>) {
+    pub(crate) async fn start(&self, server: char, disk: Option<TestDisk>) {
         self.kill(server);
         let is_listed = self.first.servers.position(&name(server)).is_some();
         let ring =
@@ -107,7 +107,7 @@ impl Stage {
         self.servers.borrow()[&server].clone()
     }
 
-    pub(crate) fn disk(&self, server: char) -> Arc<Disk> {
+    pub(crate) fn disk(&self, server: char) -> Arc<TestDisk> {
         self.disks.borrow()[&server].clone()
     }
 

@@ -24,8 +24,8 @@ fn one_round_collects_all_tombstones_though_few_fit_in_memory() {
         let client = stage.client();
         let deletes = (0..KEYS).map(|number| client.delete(format!("key {number}")).into_future());
         stream::iter(deletes).for_each_concurrent(64, async |delete| drop(delete.await.unwrap())).await;
-        assert_eq!(stage.disk('A').entries(Keyspace::Tombstones), KEYS);
+        assert_eq!(stage.disk('A').entries(Keyspace::Tombstones).len(), KEYS);
         sleep(INTERVAL + INTERVAL / 2).await;
-        assert_eq!(['A', 'B'].map(|server| stage.disk(server).entries(Keyspace::Records)), [0, 0]);
+        assert_eq!(['A', 'B'].map(|server| stage.disk(server).entries(Keyspace::Records).len()), [0, 0]);
     });
 }

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 
 use dkvs::Error;
-use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::failure::Failure;
 
 /// Both sides are pointers, because each command has room for an outcome.
 pub(super) type Outcome<A> = Result<Arc<A>, Box<Failure>>;
-
-/// Usually there is one command.
-pub(super) type Waiting<A> = SmallVec<[oneshot::Sender<Outcome<A>>; 1]>;
 
 /// Gives all commands the result of their request.
 pub(super) fn tell<A>(

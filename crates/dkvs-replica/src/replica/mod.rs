@@ -417,7 +417,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Bytes that can be stored before puts are refused.
-    pub fn capacity(&self) -> Option<u64> {
+    pub fn usable_bytes(&self) -> Option<u64> {
         Some(self.free_space()?.saturating_sub(self.free_space_needed()))
     }
 

@@ -109,7 +109,7 @@ impl<'a> Packer<'a> {
                 last.keys_len += len;
             }
             Some(_) | None => {
-                self.messages.push(Message { question, indices: [index][..].into(), keys_len: len })
+                self.messages.push(Message { question, indices: [index][..].into(), keys_len: len });
             }
         }
     }

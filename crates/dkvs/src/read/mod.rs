@@ -50,7 +50,6 @@ pub(crate) struct ReadOptions {
 
 /// How the read of one key has ended.
 #[derive(Clone)]
-#[expect(clippy::large_enum_variant, reason = "nearly all outcomes are the large one")]
 pub(crate) enum ReadOutcome {
     /// R owners hold the same record.
     Agreed(Got),

@@ -135,7 +135,7 @@ impl<S: Socket> Shared<S> {
                 Some(stream) => Ok(stream),
                 None => {
                     // Idle connections may only use the descriptors of permits that nobody holds.
-                    self.idle_streams.trim(total.available_permits());
+                    self.idle_streams.trim(total.limit() - total.taken());
                     let connected = self.connect(to, options.deadline).await;
                     let connected = connected.map_err(|error| copies.not_connected(to, error))?;
                     let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream());

@@ -46,7 +46,7 @@ const CLIENTS_PART: usize = 8;
 
 /// A server is busy if clients' requests take this part of their places. Servers' requests do not count: they pile up at
 /// one slow disk, which a quorum does not need.
-const BUSY_PART: u64 = 3;
+const BUSY_PART: usize = 3;
 
 /// With more requests on streams, a server is busy for long requests. Its own requests then wait for connections.
 const BUSY_STREAMS: usize = 64;
@@ -321,7 +321,7 @@ impl<S: Socket> Serving<S> {
         if !self.clock.lease(frame.expires, now).holds_at(now) {
             return self.expired(now, frame.id, Caller::Datagram(from));
         }
-        let is_full = self.is_closing.get() || self.budget(frame.kind).stream_bytes.is_full();
+        let is_full = self.is_closing.get() || self.budgets(frame.kind).stream_bytes.is_used_up();
         if is_full {
             Counters::count(&self.shared.counters.overloaded);
         }
@@ -424,7 +424,7 @@ impl<S: Socket> Serving<S> {
     /// Whether the receiver of such an answer should slow down.
     fn is_busy(&self, answer: Kind) -> bool {
         self.queue.borrow().is_busy()
-            || self.clients.requests.now() > self.clients.requests.limit() / BUSY_PART
+            || self.clients.requests.taken() > self.clients.requests.limit() / BUSY_PART
             || answer == Kind::UseStream && self.on_streams.get() > BUSY_STREAMS
     }
 

@@ -164,7 +164,7 @@ impl Cache {
     /// Takes an entry that was read from the store. One that is here already is as new or newer.
     pub(crate) fn insert(&mut self, key: &Bytes, committed: Bytes) {
         if self.cache.find(key).is_none() {
-            self.make_capacity();
+            self.evict();
             let row = self.cache.add(key, CacheEntry { committed, ..CacheEntry::default() });
             self.settled(row);
         }
@@ -213,7 +213,7 @@ impl Cache {
             }
             self.settled(row);
         }
-        self.make_capacity();
+        self.evict();
     }
 
     /// The commit has failed: only committed entries are left.
@@ -226,7 +226,7 @@ impl Cache {
                 self.settled(row);
             }
         }
-        self.make_capacity();
+        self.evict();
     }
 
     /// Counts an entry that may leave from now on, unless there is something newer.
@@ -241,7 +241,7 @@ impl Cache {
     }
 
     /// Removes unchanged entries until the rest fits.
-    fn make_capacity(&mut self) {
+    fn evict(&mut self) {
         let mut spared = 0;
         while self.len > self.len_max
             && let Some(row) = self.queue.pop_front()
@@ -320,10 +320,10 @@ mod tests {
         assert!(keys.iter().all(|key| cache.has(key)) && cache.len() == 0);
         cache.release(&keys[0]);
         assert!(cache.has(&keys[0]), "it can be used now");
-        cache.make_capacity();
+        cache.evict();
         assert_eq!(keys.each_ref().map(|key| cache.has(key)), [false, true, true]);
         keys[1..].iter().for_each(|key| cache.release(key));
-        cache.make_capacity();
+        cache.evict();
         assert!(cache.queue.len() == 0 && cache.len == 0 && !cache.has(&keys[1]));
     }
 

@@ -1,0 +1,461 @@
+//! Starts, kills and damages the servers of a [`Plan`], and looks into their stores.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
+use dkvs_cluster::{HostError, Hosted, ServerConfig};
+use dkvs_core::causal::record::Record;
+use dkvs_core::membership::view::View;
+use dkvs_net::faults::FaultySocket;
+use dkvs_net::{Addresses, Bound, CallOptions, Endpoint, EndpointConfig, Port};
+use dkvs_proto::PROTOCOL;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::{Answer, Request};
+use dkvs_replica::{Kept, Target, decode_entry, decode_kept};
+use dkvs_storage::{Batch, Durability, Keyspace, Start, Store};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use crate::disk::TestDisk;
+use crate::plan::{Plan, name};
+use crate::{PATIENCE, POLL, SILENCE_MAX, eventually, free_ports};
+
+/// A socket of a test: real, with faults.
+pub type TestSocket = FaultySocket<Port>;
+
+/// A client of a test cluster.
+pub type TestClient = Client<TestSocket>;
+
+/// The time at which the clocks of servers stand still, in milliseconds since 1970.
+pub const WALL_MS: i64 = 1_700_000_000_000;
+
+/// The addresses that servers' host names have.
+type Names = Arc<Mutex<BTreeMap<ServerName, SocketAddr>>>;
+
+struct Member {
+    store: Arc<TestDisk>,
+    running: Option<Hosted<TestSocket, Arc<TestDisk>>>,
+    skew_ms: Arc<AtomicI64>,
+    starts: u64,
+    /// The protocol that it speaks.
+    protocol: u16,
+}
+
+/// Servers in this process.
+pub struct Cluster {
+    plan: Plan,
+    /// The ring of `servers.txt`.
+    first: Arc<Ring>,
+    /// The ring of the newest view that the test has waited for.
+    ring: Arc<Ring>,
+    addresses: Vec<SocketAddr>,
+    names: Names,
+    members: Vec<Member>,
+    /// The ports of silent servers stay bound, so that no other process answers on them.
+    silent: Vec<Bound>,
+}
+
+impl Cluster {
+    /// Starts this number of servers, or those of a [`Plan`], and waits until they have met.
+    pub async fn start(plan: impl Into<Plan>) -> Self {
+        let mut plan = plan.into();
+        if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
+            let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        }
+        let mut ports: Vec<_> = plan.servers.iter().map(|_| free_port()).collect();
+        // A ring sorts its servers by name.
+        ports.sort_by_key(Bound::local_addr);
+        let addresses: Vec<_> = ports.iter().map(Bound::local_addr).collect();
+        if plan.is_real {
+            let entries = plan.servers.iter_mut().zip(&addresses);
+            entries.for_each(|(entry, address)| entry.name = name("127.0.0.1", address.port()));
+        }
+        let ring = Arc::new(Ring::new(ServerList::new(plan.servers.clone()).expect("a ring")));
+        let names = ring.servers().iter().map(|entry| entry.name.clone()).zip(addresses.iter().copied());
+        let names = Arc::new(Mutex::new(names.collect()));
+        let member = |_| Member {
+            store: Arc::default(),
+            running: None,
+            skew_ms: Arc::default(),
+            starts: 0,
+            protocol: PROTOCOL,
+        };
+        let members = (0..ports.len()).map(member).collect();
+        let silent = ports.split_off(ports.len() - plan.silent);
+        let mut cluster = Self { plan, first: ring.clone(), ring, addresses, names, members, silent };
+        for (server, port) in cluster.servers().into_iter().zip(ports) {
+            cluster.run(server, port, Start::New).await;
+        }
+        if cluster.silent.is_empty() {
+            cluster.settle().await;
+        }
+        cluster
+    }
+
+    /// Waits until all servers serve in one view that names their disks, with no change under way.
+    pub async fn settle(&mut self) {
+        let view = eventually("all servers to serve in one view", || async {
+            let standings = join_all(self.servers().into_iter().map(|server| self.standing(server))).await;
+            let (view, _) = standings[0].clone();
+            let is_settled = !view.lacks_disks() && view.new.is_none();
+            (is_settled && standings.iter().all(|(theirs, serves)| *serves && *theirs == view))
+                .then_some(view)
+        });
+        self.ring = Arc::new(Ring::of(&view.await).expect("a ring"));
+    }
+
+    /// The view of a running server, and whether it serves in it.
+    pub async fn standing(&self, server: ServerIndex) -> (View, bool) {
+        let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
+        running.with(|server| async move { server.standing() }).await.expect("the server runs")
+    }
+
+    /// The ring.
+    #[must_use]
+    pub fn ring(&self) -> &Arc<Ring> {
+        &self.ring
+    }
+
+    /// All servers.
+    #[must_use]
+    pub fn servers(&self) -> Vec<ServerIndex> {
+        self.ring.servers().indices().collect()
+    }
+
+    /// The owners of a key, first to last.
+    #[must_use]
+    pub fn owners(&self, key: &str, n: usize) -> Vec<ServerIndex> {
+        self.ring.owners_of_key(key.as_bytes(), n).to_vec()
+    }
+
+    /// The real addresses of all servers. A host name has the address that the cluster gives it at this
+    /// moment.
+    async fn looked_up(&self) -> Addresses {
+        if self.plan.servers.iter().all(|entry| entry.name.ip().is_some()) {
+            return self.addresses.clone().into();
+        }
+        let names = self.names.clone();
+        let resolver = move |name: &ServerName| {
+            let address = names.lock().expect("no panic while it is held").get(name).copied();
+            address.ok_or_else(|| std::io::Error::other("nobody knows it"))
+        };
+        Addresses::look_up_with(self.ring.servers(), Arc::new(resolver)).await
+    }
+
+    /// A server's address.
+    #[must_use]
+    pub fn address(&self, server: ServerIndex) -> SocketAddr {
+        self.addresses[server.as_usize()]
+    }
+
+    async fn run(&mut self, server: ServerIndex, port: Bound, start: Start) {
+        self.try_run(server, port, start).await.expect("a server on a good store");
+    }
+
+    async fn try_run(&mut self, server: ServerIndex, port: Bound, start: Start) -> Result<(), HostError> {
+        let (seed, initial) = (self.plan.seed, self.plan.initial.clone());
+        let addresses = self.looked_up().await;
+        let member = &mut self.members[server.as_usize()];
+        member.starts += 1;
+        let skew_ms = member.skew_ms.clone();
+        let now_ms = if self.plan.is_real { real_ms } else { || WALL_MS };
+        let wall_clock = Arc::new(move || (now_ms() + skew_ms.load(Ordering::Relaxed)).unsigned_abs());
+        let unique = seed << 32 | u64::from(server.number()) << 16 | member.starts;
+        let config = ServerConfig::new(self.first.clone(), server, addresses, wall_clock, unique);
+        let mut config = config.expect("a ring");
+        match self.plan.scrub_pause {
+            Some(pause) => config.scrub_pause = pause,
+            None => config.scrub_bytes_per_s = 0,
+        }
+        config.table_bytes_max = self.plan.table_bytes_max;
+        config.hint_bytes_max = self.plan.hint_bytes_max;
+        config.background_bytes_max = self.plan.background_bytes_max;
+        config.repair_interval = self.plan.repair_interval.unwrap_or(Duration::ZERO);
+        config.repair_bytes_per_s_max = self.plan.repair_bytes_per_s_max;
+        config.reap_interval = self.plan.reap_interval.unwrap_or(Duration::ZERO);
+        config.timeout_max = self.plan.timeout_max;
+        config.ping_interval = self.plan.ping_interval;
+        let faults = self.plan.faults;
+        let open = move || Ok(FaultySocket::new(port.open()?, faults, unique));
+        config.protocol = member.protocol;
+        (self.plan.configure)(&mut config);
+        member.running = Some(Hosted::start(open, member.store.clone(), start, initial, config).await?);
+        Ok(())
+    }
+
+    /// Kills a server in the middle of its work. It keeps its stored data.
+    pub fn kill(&mut self, server: ServerIndex) {
+        if self.members[server.as_usize()].running.take().is_some() {
+            // The server's thread finishes its turn, and then frees the port. Until then it may still write.
+            while Bound::new(self.address(server)).is_err() {
+                std::thread::sleep(POLL);
+            }
+        }
+    }
+
+    /// Stops a server cleanly, without waiting for requests that wait for others.
+    ///
+    /// # Panics
+    /// When it does not run, or its store fails.
+    pub async fn stop(&mut self, server: ServerIndex) {
+        let member = &mut self.members[server.as_usize()];
+        let running = member.running.take().expect("the server runs");
+        running.stop(Duration::ZERO).await.expect("a store in memory");
+        member.store.reopen();
+    }
+
+    /// Starts a killed server with its stored data.
+    pub async fn restart(&mut self, server: ServerIndex) {
+        self.start_again(server, Start::Unclean).await;
+    }
+
+    /// Starts a server that was stopped.
+    pub async fn restart_stopped(&mut self, server: ServerIndex) {
+        self.start_again(server, Start::Clean).await;
+    }
+
+    /// Stops a server, and starts it as a release that speaks this protocol.
+    ///
+    /// # Errors
+    /// When it does not start.
+    pub async fn upgrade(&mut self, server: ServerIndex, protocol: u16) -> Result<(), HostError> {
+        self.stop(server).await;
+        self.members[server.as_usize()].protocol = protocol;
+        let address = self.address(server);
+        let port = eventually("the port to be free", || async { Bound::new(address).ok() }).await;
+        self.try_run(server, port, Start::Clean).await
+    }
+
+    async fn start_again(&mut self, server: ServerIndex, start: Start) {
+        let address = self.address(server);
+        // The port becomes free when the last task of the old server ends.
+        let port = eventually("the port to be free", || async { Bound::new(address).ok() }).await;
+        self.members[server.as_usize()].store.reopen();
+        self.run(server, port, start).await;
+    }
+
+    /// Kills a server with a host name, and removes the address of that name.
+    pub fn remove(&mut self, server: ServerIndex) {
+        self.kill(server);
+        self.names.lock().expect("no panic while it is held").remove(&self.ring.servers()[server].name);
+    }
+
+    /// Starts a removed server with its stored data, on another port. Its name leads there from now on.
+    pub async fn restart_elsewhere(&mut self, server: ServerIndex) {
+        let port = free_port();
+        self.addresses[server.as_usize()] = port.local_addr();
+        let name = self.ring.servers()[server].name.clone();
+        self.names.lock().expect("no panic while it is held").insert(name, port.local_addr());
+        self.members[server.as_usize()].store.reopen();
+        self.run(server, port, Start::Unclean).await;
+    }
+
+    /// All that a server has stored.
+    #[must_use]
+    pub fn backup(&self, server: ServerIndex) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
+        Keyspace::ALL.into_iter().map(|keyspace| (keyspace, self.entries(server, keyspace))).collect()
+    }
+
+    /// Starts a killed server with an older copy of its store.
+    pub async fn restart_with(&mut self, server: ServerIndex, backup: Vec<(Keyspace, Vec<(Bytes, Bytes)>)>) {
+        self.members[server.as_usize()].store = Arc::default();
+        for (keyspace, entries) in backup {
+            self.put_back(server, keyspace, entries).await;
+        }
+        self.start_again(server, Start::Unclean).await;
+    }
+
+    /// Starts a killed server with an empty store, as at its first start. The others give it its place again; see
+    /// [`Cluster::settle`].
+    pub async fn restart_wiped(&mut self, server: ServerIndex) {
+        self.members[server.as_usize()].store = Arc::default();
+        self.start_again(server, Start::New).await;
+    }
+
+    /// Sets a server's wall clock wrong by this much.
+    pub fn skew_clock(&self, server: ServerIndex, ms: i64) {
+        self.members[server.as_usize()].skew_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Lets time pass on all servers' wall clocks.
+    pub fn advance_clocks(&self, ms: i64) {
+        for member in &self.members {
+            member.skew_ms.fetch_add(ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Damages the stored record of a key while the server is stopped. A running server would go on with the
+    /// record in its memory.
+    pub async fn damage_stopped(&mut self, server: ServerIndex, key: &str) {
+        self.stop(server).await;
+        self.damage(server, key).await;
+        self.restart_stopped(server).await;
+    }
+
+    /// Flips a bit in the middle of a key's record on a server's disk.
+    ///
+    /// # Panics
+    /// When the server has no such record.
+    pub async fn damage(&self, server: ServerIndex, key: &str) {
+        let store = &self.members[server.as_usize()].store;
+        let entries = store.entries(Keyspace::Records);
+        let (place, value) =
+            entries.into_iter().find(|(place, _)| place.ends_with(key.as_bytes())).expect("it is there");
+        let mut damaged = value.to_vec();
+        damaged[value.len() / 2] ^= 1;
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Records, place, damaged);
+        store.commit(batch, Durability::Memory).await.expect("a store in memory");
+    }
+
+    /// Sets the number of free bytes on a server's disk.
+    pub fn set_free_bytes(&self, server: ServerIndex, free_bytes: u64) {
+        self.members[server.as_usize()].store.set_free_bytes(free_bytes);
+    }
+
+    /// Makes the next commit of a server's store fail, and all later ones until the server's next start.
+    pub fn fail_disk(&self, server: ServerIndex, reason: &str) {
+        self.members[server.as_usize()].store.fail(reason);
+    }
+
+    /// Lets this number of commits of a server's store end. The one after them never ends.
+    pub fn hang_disk_after(&self, server: ServerIndex, commits: usize) {
+        self.members[server.as_usize()].store.hang_after(commits);
+    }
+
+    /// Makes the next read by key fail in this keyspace of a server's store.
+    pub fn fail_read(&self, server: ServerIndex, keyspace: Keyspace) {
+        self.members[server.as_usize()].store.fail_read(keyspace);
+    }
+
+    /// The record that a running server has stored for a key; empty if there is none.
+    pub async fn stored(&self, server: ServerIndex, key: &str) -> Record {
+        self.readable(server, key).await.expect("a readable record")
+    }
+
+    /// The records that these running servers have stored for a key, in the same order.
+    pub async fn stored_by(&self, servers: &[ServerIndex], key: &str) -> Vec<Record> {
+        join_all(servers.iter().map(|&server| self.stored(server, key))).await
+    }
+
+    /// Like [`Cluster::stored`], but `None` while the record is damaged.
+    pub async fn readable(&self, server: ServerIndex, key: &str) -> Option<Record> {
+        let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        let read = running.with(move |server| async move { server.fetch(&key).await });
+        read.await.expect("the server runs").ok()
+    }
+
+    /// All records of a server, by key. The server need not run.
+    ///
+    /// # Panics
+    /// When a record is damaged.
+    #[must_use]
+    pub fn records(&self, server: ServerIndex) -> BTreeMap<Bytes, Record> {
+        let entry = |(place, value)| decode_entry(&place, &value).expect("a whole record");
+        let entries = self.entries(server, Keyspace::Records).into_iter().map(entry);
+        entries.map(|entry| (entry.key, entry.record)).collect()
+    }
+
+    /// Whether all servers have the same records of this number of keys, and no others.
+    #[must_use]
+    pub fn is_converged(&self, keys: usize) -> bool {
+        let mut held = self.servers().into_iter().map(|server| self.records(server));
+        let Some(first) = held.next().filter(|first| first.len() == keys) else { return false };
+        held.all(|records| records == first)
+    }
+
+    /// The hints that a server keeps for another one, as keys and records. The server need not run.
+    ///
+    /// # Panics
+    /// When a hint is damaged.
+    #[must_use]
+    pub fn hints(&self, holder: ServerIndex, target: ServerIndex) -> Vec<(Bytes, Record)> {
+        let target = Target::of(&self.ring.servers()[target].name);
+        let entries = self.entries(holder, Keyspace::Hints);
+        let hint = |(place, value)| {
+            let Kept { target: of, key, record, .. } = decode_kept(&place, &value)?;
+            (of == target).then(|| (key, record.expect("a whole hint")))
+        };
+        entries.into_iter().filter_map(hint).collect()
+    }
+
+    /// All entries in one keyspace of a server's store.
+    #[must_use]
+    pub fn entries(&self, server: ServerIndex, keyspace: Keyspace) -> Vec<(Bytes, Bytes)> {
+        self.members[server.as_usize()].store.entries(keyspace)
+    }
+
+    /// Puts entries into a killed server's store.
+    pub async fn put_back(&self, server: ServerIndex, keyspace: Keyspace, entries: Vec<(Bytes, Bytes)>) {
+        let mut batch = Batch::new();
+        entries.into_iter().for_each(|(place, value)| batch.put(keyspace, place, value));
+        let store = &self.members[server.as_usize()].store;
+        store.commit(batch, Durability::Memory).await.expect("a store in memory");
+    }
+
+    /// Empties one keyspace of a killed server's store.
+    pub async fn clear(&self, server: ServerIndex, keyspace: Keyspace) {
+        let mut batch = Batch::new();
+        self.entries(server, keyspace).into_iter().for_each(|(place, _)| batch.delete(keyspace, place));
+        let store = &self.members[server.as_usize()].store;
+        store.commit(batch, Durability::Memory).await.expect("a store in memory");
+    }
+
+    /// An ordinary client, with a timeout that a busy machine does not exceed. It needs a plan with real names.
+    pub async fn connect(&self) -> Client {
+        let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+        let servers: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        Client::connect_with(&servers.join(","), config).await.expect("a server that answers")
+    }
+
+    /// A client whose socket has the faults of the plan. It has the library's defaults, but with more patience, so that a busy machine fails no test.
+    pub async fn client(&self) -> TestClient {
+        self.client_with(ClientConfig {
+            timeout: PATIENCE,
+            silence_max: SILENCE_MAX,
+            ..ClientConfig::default()
+        })
+        .await
+    }
+
+    /// A client with this configuration.
+    pub async fn client_with(&self, config: ClientConfig) -> TestClient {
+        let socket = self.socket().await;
+        Client::with_socket(socket, (*self.ring).clone(), self.looked_up().await, None, config)
+            .expect("a valid configuration")
+    }
+
+    async fn socket(&self) -> TestSocket {
+        let port = Port::for_calls(&self.addresses).expect("a free port");
+        FaultySocket::new(port, self.plan.faults, self.plan.seed)
+    }
+
+    /// Sends a request to this server, which coordinates it, even if it does not own the key.
+    pub async fn ask(&self, coordinator: ServerIndex, request: ClientRequest) -> ClientAnswer {
+        let socket = self.socket().await;
+        let config = EndpointConfig::default();
+        let endpoint = Endpoint::start(socket, config, rand::random());
+        let patience = CallOptions::until(Instant::now() + PATIENCE);
+        match endpoint.call(self.address(coordinator), &Request::Client(request), patience).await {
+            Ok(Answer::Client(answer)) => answer,
+            other => panic!("{coordinator:?} answered {other:?}"),
+        }
+    }
+}
+
+fn real_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
+    i64::try_from(now.as_millis()).expect("milliseconds fit")
+}
+
+/// A port below those that the system hands out itself: nobody takes it while its server is down.
+fn free_port() -> Bound {
+    let port = || SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
+    std::iter::repeat_with(|| Bound::new(port()).ok()).flatten().next().expect("it goes on for ever")
+}

@@ -1,0 +1,77 @@
+//! A DKVS cluster inside a test: real servers on loopback, each on a thread of this process, with its data in memory.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), dkvs::Error> {
+//! let mut cluster = dkvs_testkit::Cluster::start(3).await;
+//! let client = cluster.connect().await;
+//!
+//! client.put("color", "green").await?;
+//! cluster.kill(cluster.servers()[0]);
+//! assert_eq!(client.get("color").await?.latest().unwrap(), "green");
+//! # Ok(())
+//! # }
+//! ```
+//! The servers end when the [`Cluster`] is dropped. It can also restart them, fail their disks and skew their clocks, and
+//! a [`Plan`] adds packet loss. Its functions panic where a test cannot go on. `RUST_LOG=debug` shows the servers' log.
+
+mod cluster;
+mod disk;
+mod plan;
+
+use std::collections::BTreeSet;
+use std::net::{TcpListener, UdpSocket};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use rand::RngExt;
+use tokio::time::Instant;
+
+pub use self::cluster::{Cluster, TestClient, TestSocket, WALL_MS};
+pub use self::disk::TestDisk;
+pub use self::plan::{Plan, name};
+
+/// Enough time for every operation on a busy machine. If it passes, something is stuck.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The silence after which a test's client asks another server: longer than any pause of a busy machine, and
+/// short enough to skip killed servers.
+pub const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// Time between two looks at a condition.
+const POLL: Duration = Duration::from_millis(2);
+
+/// Repeats `attempt` until it returns something, and fails after [`PATIENCE`].
+pub async fn eventually<A, F: Future<Output = Option<A>>>(what: &str, attempt: impl Fn() -> F) -> A {
+    eventually_within(PATIENCE, what, attempt).await
+}
+
+/// Like [`eventually`], with another deadline.
+pub async fn eventually_within<A, F: Future<Output = Option<A>>>(
+    patience: Duration,
+    what: &str,
+    attempt: impl Fn() -> F,
+) -> A {
+    let deadline = Instant::now() + patience;
+    loop {
+        if let Some(result) = attempt().await {
+            return result;
+        }
+        assert!(Instant::now() < deadline, "waited {patience:?} in vain for {what}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Ports that are free in UDP and TCP, below those that the system hands out itself. No other test gets the same, so
+/// nobody takes one while its server is down.
+#[must_use]
+pub fn free_ports(count: usize) -> Vec<u16> {
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_free = |&port: &u16| {
+        given.insert(port)
+            && UdpSocket::bind(("127.0.0.1", port)).is_ok()
+            && TcpListener::bind(("127.0.0.1", port)).is_ok()
+    };
+    std::iter::repeat_with(|| rand::rng().random_range(10_000..30_000)).filter(is_free).take(count).collect()
+}
