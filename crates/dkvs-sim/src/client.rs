@@ -94,6 +94,12 @@ impl Machine {
     /// Returns the client to use now.
     pub(crate) async fn client(&self) -> Result<Arc<Recorded>, Error> {
         let mut client = self.client.lock().await;
+        // A client must know one member. If all that it knows have left, its program needs a new list of servers.
+        let (known, ring) = (self.shared.known(), client.1.client.ring());
+        let knows_member = ring.servers().iter().any(|entry| known.servers().position(&entry.name).is_some());
+        if self.shared.is_healed() && known.epoch() > ring.epoch() && !knows_member {
+            self.shared.renewals[self.host].fetch_add(1, Ordering::Relaxed);
+        }
         let number = self.shared.clients_wanted(self.host);
         if client.0 < number {
             *client = (number, Recorded::start(self.shared.clone(), self.host, number).await?);

@@ -89,6 +89,12 @@ impl<S: Socket, T: Store> Membership<S, T> {
             let reason = format!("one of the servers knows epoch {newest} already: try again in a second");
             return Err(Refusal::Invalid(reason));
         }
+        // The view may have reached an empty server with this command. It would tell nobody of the next one.
+        let peers = &self.owners.peers;
+        peers.check()?;
+        if peers.ring.epoch() != view.epoch {
+            return Err(Refusal::WrongRing { ring: peers.ring.id() });
+        }
         let epoch = next.epoch;
         self.views.learn(next).await.map_err(ReplicaError::refusal)?;
         Ok(epoch)
