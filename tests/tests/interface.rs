@@ -178,7 +178,7 @@ fn json_fields_stay() {
     fs::write(directory.path().join("twins.jsonl"), TWINS).unwrap();
     let look = |names: &mut Names| {
         for command in COMMANDS.split("; ") {
-            let (output, _) = run(directory.path(), &format!("dkvs-client --timeout 3s {command}"));
+            let (output, _) = run(directory.path(), &format!("dkvs-client --timeout 1s {command}"));
             let subject = format!("dkvs-client {}", command.split(" -").next().unwrap());
             let values = serde_json::Deserializer::from_str(&output).into_iter();
             values.for_each(|value| add_fields(&subject, "", &value.unwrap(), names));

@@ -52,15 +52,15 @@ pub(crate) fn check_front_end(address: SocketAddr, config: &Config) -> anyhow::R
              data: dkvs-server keygen > cluster.key, copy the file to every server, and start each with --cluster-key \
              cluster.key (or with --insecure, for a laboratory)"
         );
-        tracing::warn!(%address, "anybody on the network can read and write all data through this door");
+        tracing::warn!(%address, "anybody on the network can read and write all data through this front end");
     } else if config.tls_cert.is_none() {
         ensure!(
             config.tls == Some(TlsChoice::Off),
             "other machines can reach {address}, and anybody on the way could read credentials and values: encrypt \
-             this door with --tls-cert FILE --tls-key FILE (or add --tls off, if a proxy or a private network \
+             this front end with --tls-cert FILE --tls-key FILE (or add --tls off, if a proxy or a private network \
              protects it)"
         );
-        tracing::warn!(%address, "anybody on the way can read credentials and values: this door has no encryption");
+        tracing::warn!(%address, "anybody on the way can read credentials and values: this front end has no encryption");
     }
     Ok(())
 }

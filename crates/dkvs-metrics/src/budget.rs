@@ -125,7 +125,8 @@ impl Budget {
         self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner).filter(|_| self.is_overdrawn())
     }
 
-    /// Waits until [`Budget::is_overdrawn`] returns this.
+    /// Waits until [`Budget::is_overdrawn`] returns this. For budgets that are only charged: meanwhile
+    /// [`Budget::try_take`] fails.
     pub async fn until_overdrawn(&self, is_overdrawn: bool) {
         let _waiting = Waiting::begin(&self.0);
         self.until(|| self.is_overdrawn() == is_overdrawn).await;
@@ -219,6 +220,8 @@ impl Drop for Waiting<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::task::Poll;
+
     use futures::poll;
 
     use super::*;
@@ -241,7 +244,8 @@ mod tests {
         assert!(poll!(&mut large).is_pending() && poll!(&mut small).is_pending());
         assert!(budget.try_take(1).is_none());
         drop(one);
-        assert_eq!((large.await.amount(), small.await.amount()), (3, 1));
+        assert_eq!(poll!(&mut large).map(|permit| permit.amount()), Poll::Ready(3));
+        assert!(poll!(&mut small).is_ready());
 
         let _one = budget.take(1).await;
         let (mut large, mut small) = (Box::pin(budget.take(3)), Box::pin(budget.take(1)));

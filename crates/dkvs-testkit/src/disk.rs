@@ -82,7 +82,7 @@ impl TestDisk {
         disk
     }
 
-    /// All entries of a keyspace.
+    /// All entries of a keyspace. The store must not be closed.
     pub fn entries(&self, keyspace: Keyspace) -> Vec<(Bytes, Bytes)> {
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         self.memory.scan(keyspace, None, all).expect("a store in memory")

@@ -51,7 +51,13 @@ pub struct Plan {
 impl From<u16> for Plan {
     fn from(count: u16) -> Self {
         let interval = Some(Duration::from_secs(10));
-        Self { is_real: true, repair_interval: interval, reap_interval: interval, ..Self::of(count) }
+        Self {
+            is_real: true,
+            ping_interval: Duration::from_secs(1),
+            repair_interval: interval,
+            reap_interval: interval,
+            ..Self::of(count)
+        }
     }
 }
 

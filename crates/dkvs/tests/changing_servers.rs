@@ -87,18 +87,18 @@ impl World {
 
     fn answer_client(&self, port: u16, request: &ClientRequest) -> ClientAnswer {
         let (stand_ins, values) = (Vec::new(), Vec::new());
+        let fingerprint = EntryHash::from_bytes([u8::from(!self.empty.contains(&port)); 16]);
+        let copy = OwnCopy { fingerprint, has_dropped: false, values: Vec::new(), context: None };
         match request {
-            ClientRequest::Read(_) => {
-                let fingerprint = EntryHash::from_bytes([u8::from(!self.empty.contains(&port)); 16]);
-                ClientAnswer::Copy(OwnCopy { fingerprint, has_dropped: false, values, context: None })
-            }
+            ClientRequest::Read(_) => ClientAnswer::Copy(copy),
+            ClientRequest::ReadMany(read) => ClientAnswer::Copies(vec![Some(copy); read.keys.len()]),
             ClientRequest::Get(_) => {
                 ClientAnswer::Get(GetDone { values, context: None, answered: Vec::new(), stand_ins })
             }
             ClientRequest::Put(_) => {
                 ClientAnswer::Put(PutDone { acked: Vec::new(), context: Token(Bytes::new()), stand_ins })
             }
-            ClientRequest::List(_) | ClientRequest::ReadMany(_) => panic!("{request:?}"),
+            ClientRequest::List(_) => panic!("{request:?}"),
         }
     }
 

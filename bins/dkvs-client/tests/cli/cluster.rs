@@ -17,6 +17,7 @@ const PATIENCE: &str = "30s";
 
 /// A cluster, some of whose servers may be silent, and a directory with its `servers.txt`.
 pub(crate) struct Cluster {
+    /// The ring of `servers.txt`.
     pub(crate) ring: Arc<Ring>,
     /// The first `up` servers answer.
     pub(crate) names: Vec<ServerName>,
@@ -54,7 +55,8 @@ impl Cluster {
         plan.servers.iter_mut().for_each(|entry| entry.nodes = 4);
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let servers = runtime.block_on(dkvs_tests::Cluster::start(plan));
-        let (ring, directory) = (servers.ring().clone(), TempDir::new().expect("a directory"));
+        let (ring, directory) =
+            (Arc::new(Ring::new(servers.ring().servers().clone())), TempDir::new().expect("a directory"));
         std::fs::write(directory.path().join("servers.txt"), ring.servers().to_string()).expect("a file");
         let names = ring.servers().iter().map(|entry| entry.name.clone()).collect();
         Self { ring, names, directory, servers }

@@ -3,19 +3,23 @@
 use std::fs;
 use std::path::Path;
 
-use super::support::{Process, free_port, occupied_port, refused, start, up};
+use super::support::{Process, free_port, is_occupied, occupied_port, refused, start, up};
 use dkvs::Client;
 
 /// Restarts a cluster on the same ports.
 fn restart(directory: &Path, base_port: u16) -> Process {
+    up_when_free(directory, &["--base-port", &base_port.to_string(), "--log", "info"])
+}
+
+fn up_when_free(directory: &Path, arguments: &[&str]) -> Process {
     // A socket of another test may have borrowed one of the free ports for a moment.
     for _ in 0..20 {
-        match start(directory, &["--base-port", &base_port.to_string(), "--log", "info"]) {
+        match start(directory, arguments) {
             Ok(process) => return process,
             Err(ended) => assert!(ended.stderr.contains("is in use"), "{ended:?}"),
         }
     }
-    panic!("port {base_port} stays in use");
+    panic!("a port of {arguments:?} stays in use");
 }
 
 async fn client(process: &Process) -> Client {
@@ -160,19 +164,15 @@ fn a_servers_txt_that_clients_would_follow_is_pointed_out() {
 #[tokio::test]
 async fn more_servers_than_before_join_the_cluster_by_themselves() {
     let directory = tempfile::tempdir().unwrap();
-    let first = up(directory.path(), &["--servers", "1", "--base-port", "0"]);
-    let base_port = first.base_port();
+    // The kernel may give the neighbours of a port that it has chosen to another program, for good.
+    let has_free_neighbours = |port: &u16| (1..3).all(|next| !is_occupied(&(port + next).to_string()));
+    let base_port = std::iter::repeat_with(free_port).find(has_free_neighbours).unwrap();
+    let base = base_port.to_string();
+    let first = up(directory.path(), &["--servers", "1", "--base-port", &base]);
     client(&first).await.put("a", "1").await.unwrap();
     first.end_with("INT");
 
-    let base = base_port.to_string();
-    let three = loop {
-        match start(directory.path(), &["--servers", "3", "--base-port", &base]) {
-            Ok(process) => break process,
-            // Another program may have one of the next ports for a moment.
-            Err(ended) => assert!(ended.stderr.contains("is in use"), "{ended:?}"),
-        }
-    };
+    let three = up_when_free(directory.path(), &["--servers", "3", "--base-port", &base]);
     assert!(three.banner.contains("new servers: 2. They get their keys now"), "{}", three.banner);
     let client = client(&three).await;
     let view = client.cluster().await.unwrap().view;

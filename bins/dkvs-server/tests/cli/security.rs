@@ -101,7 +101,7 @@ fn a_front_end_that_other_machines_reach_needs_a_key_and_encryption() {
         ("--redis 0.0.0.0:6379", "without a key anybody on the network could read and write all data"),
         (
             "--http [::]:8080 --cluster-key cluster.key",
-            "encrypt this door with --tls-cert FILE --tls-key FILE (or add --tls off, if a proxy",
+            "encrypt this front end with --tls-cert FILE --tls-key FILE (or add --tls off, if a proxy",
         ),
         ("--tls-cert tls.crt --tls-key tls.key", "cannot read the private key in tls.key: "),
         ("--config tls.toml", "a certificate needs its private key: set both tls_cert and tls_key"),
@@ -117,7 +117,7 @@ fn a_front_end_that_other_machines_reach_needs_a_key_and_encryption() {
         let front_end = format!("0.0.0.0:{port}");
         flags.split(' ').map(str::to_owned).chain([front_end]).collect()
     });
-    server.wait_for_log("this door has no encryption");
+    server.wait_for_log("this front end has no encryption");
     for hint in [" -a CREDENTIAL\n", "clients need a credential: dkvs-server keygen "] {
         assert!(server.banner.contains(hint), "{}", server.banner);
     }

@@ -99,15 +99,15 @@ pub(crate) struct Common {
     #[arg(allow_hyphen_values = true)]
     pub(crate) timeout: Duration,
 
-    /// Servers that keep a copy of the key [default: 3, or the number of servers if there are fewer]
+    /// Servers that keep a copy of the key [default: the cluster's N, usually 3]
     #[arg(short, global = true, value_name = "N", value_parser = count::<usize>, allow_negative_numbers = true)]
     pub(crate) n: Option<usize>,
 
-    /// Servers that must have a write before it succeeds [default: a majority of N]
+    /// Servers that must have a write before it succeeds [default: the cluster's W, usually a majority of N]
     #[arg(short, global = true, value_name = "W", value_parser = count::<usize>, allow_negative_numbers = true)]
     pub(crate) w: Option<usize>,
 
-    /// Servers that must agree on a read [default: a majority of N]
+    /// Servers that must agree on a read [default: the cluster's R, usually a majority of N]
     #[arg(short, global = true, value_name = "R", value_parser = count::<usize>, allow_negative_numbers = true)]
     pub(crate) r: Option<usize>,
 

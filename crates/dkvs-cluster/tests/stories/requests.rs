@@ -61,7 +61,7 @@ fn a_stop_keeps_hints_for_owners_that_have_not_answered() {
         stage.put('A', &key_of("AB"), 2, 1).await.unwrap();
         assert_eq!(stage.disk('A').entries(Keyspace::Hints).len(), 0);
         stage.server('A').stop(A_MOMENT).await.unwrap();
-        assert_eq!(stage.disk('A').entries(Keyspace::Hints).len(), 1);
+        assert_eq!(stage.disk('A').copy().await.entries(Keyspace::Hints).len(), 1);
     });
 }
 

@@ -114,7 +114,7 @@ pub struct Responder {
 
 impl std::fmt::Debug for Responder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Reply to {:x}/{}", self.session, self.id)
+        write!(f, "Responder for {:x}/{}", self.session, self.id)
     }
 }
 
