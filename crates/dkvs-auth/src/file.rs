@@ -1,15 +1,15 @@
-//! The file with a cluster's secrets.
+//! The cluster key file.
 //!
 //! ```text
 //!   # The secrets of a DKVS cluster. ...
 //!   1 c2VjcmV0...
 //!   2 x9QmZ7w1...
 //! ```
-//! Each line has the number of a secret and the secret. The first line is the secret in use. The order of the
-//! lines is the only state, so a copy of the file is all that a server needs.
+//! Each line holds a secret and its number. The first line is the active secret. The order of the lines is the only
+//! state, so a server needs nothing but a copy of the file.
 //!
-//! The line `0 open` stands for callers without a secret. So the first secret comes to a running cluster like any
-//! later one: servers accept it beside `0 open`, use it, and drop `0 open`.
+//! The line `0 open` admits unauthenticated callers. A running cluster therefore adopts its first secret by an ordinary
+//! key rotation: servers accept it beside `0 open`, make it active, and drop `0 open`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use super::{Credential, KEY_LEN, PREFIX, Role, SHOWN_LEN, Secret, read_key, show_key};
 
-/// Most secrets in a file. A change of the secret needs two.
+/// Most secrets in a file. A key rotation needs two.
 const SECRETS_MAX: usize = 16;
 
 /// Longest file that is read, in bytes.
@@ -32,14 +32,14 @@ const HEADING: &str = "\
 # Servers use the first secret and accept all of them.
 ";
 
-/// The line that accepts callers without a secret.
+/// The line that admits unauthenticated callers.
 const OPEN_LINE: &str = "0 open";
 
-/// The secrets of a cluster, of which there is at least one. The first one is in use.
+/// A cluster's secrets, at least one. The first is active.
 #[derive(Clone)]
 pub struct Secrets(Vec<Secret>);
 
-/// Why there are no secrets.
+/// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
     /// The file cannot be read.
@@ -47,7 +47,7 @@ pub enum KeyFileError {
     Unreadable {
         /// The file.
         path: String,
-        /// The system's reason.
+        /// The I/O error.
         error: io::Error,
     },
     /// Users other than the server's can read or change the file.
@@ -58,7 +58,7 @@ pub enum KeyFileError {
         /// The permissions.
         mode: u32,
     },
-    /// A line is wrong.
+    /// A line is invalid.
     #[error("{path}, line {line}: {problem}")]
     Line {
         /// The file.
@@ -76,22 +76,22 @@ pub enum KeyFileError {
     },
 }
 
-/// Why a line is no secret.
+/// Why a line of a key file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineProblem {
-    /// It does not look like one.
+    /// It is not a number followed by a secret.
     #[error("a line must have a number from 1 to 65535, a space and a secret")]
     Shape,
     /// It is the credential of a client.
     #[error("this is the credential of a client: a server needs the file that `dkvs-server keygen` made")]
     Credential,
-    /// It begins a certificate or its key.
+    /// It starts a PEM section, as in a TLS certificate or key.
     #[error("this is a PEM file, as for tls_key: a cluster key is the file that `dkvs-server keygen` made")]
     Pem,
-    /// Number and secret do not belong together.
+    /// The checksum over number and secret does not match.
     #[error("the secret is incomplete or was changed: copy the file again from another server")]
     Damaged,
-    /// The number stands on an earlier line, too.
+    /// An earlier line has the same number.
     #[error("an earlier line has the same number")]
     Repeated,
     /// There are more lines than a server accepts.
@@ -106,8 +106,8 @@ impl Secrets {
         Self(vec![Secret { number: 1, key: Zeroizing::new(key) }])
     }
 
-    /// The first secret of a cluster that runs without one. Servers go on to call each other without a secret, and to
-    /// accept such callers. `key` must be random.
+    /// The first secret of a cluster that is running without one. Servers still make and accept unauthenticated calls.
+    /// `key` must be random.
     #[must_use]
     pub fn beside_open(key: [u8; KEY_LEN]) -> Self {
         Self(vec![Secret::open(), Secret { number: 1, key: Zeroizing::new(key) }])
@@ -124,7 +124,7 @@ impl Secrets {
         if let Some(mode) = exposed(&file).map_err(unreadable)? {
             return Err(KeyFileError::Exposed { path: shown, mode });
         }
-        // With room for all of it, because a vector that grows leaves copies behind.
+        // Preallocated, because reallocation would leave copies of the secrets in freed memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_LEN_MAX));
         file.take(FILE_LEN_MAX as u64).read_to_end(&mut bytes).map_err(unreadable)?;
         let text = text::decode(&bytes)
@@ -132,10 +132,10 @@ impl Secrets {
         Self::parse(text, &shown)
     }
 
-    /// Reads the secrets from the text of a file. `path` is for errors.
+    /// Parses the text of a key file. `path` is only for error messages.
     ///
     /// # Errors
-    /// [`KeyFileError`] names the first wrong line.
+    /// [`KeyFileError`] names the first invalid line.
     pub fn parse(text: &str, path: &str) -> Result<Self, KeyFileError> {
         let mut secrets: Vec<Secret> = Vec::new();
         for (line, text) in (1..).zip(text::lines(text)) {
@@ -178,30 +178,29 @@ impl Secrets {
         text
     }
 
-    /// The numbers of the secrets. The first one is in use.
+    /// The numbers of the secrets, the active one first.
     pub fn numbers(&self) -> impl Iterator<Item = u16> {
         self.0.iter().map(|secret| secret.number)
     }
 
-    /// Adds a secret behind the others, and returns its number. `None` if there are too many. `key` must be
-    /// random.
+    /// Appends a secret and returns its number, or `None` if there are too many. `key` must be random.
     pub fn add(&mut self, key: [u8; KEY_LEN]) -> Option<u16> {
         if self.0.len() >= SECRETS_MAX {
             return None;
         }
-        // Above all others, so that a credential of a dropped secret does not become that of a new one.
+        // Numbers only grow, so that a new secret is not mistaken for a dropped one.
         let number = self.numbers().max().unwrap_or_default().checked_add(1)?;
         self.0.push(Secret { number, key: Zeroizing::new(key) });
         Some(number)
     }
 
-    /// Has servers use this secret. Returns false if there is none with this number.
+    /// Makes this secret the active one. Returns false if the number is unknown.
     pub fn use_first(&mut self, number: u16) -> bool {
         let found = self.numbers().position(|other| other == number);
         found.inspect(|&at| self.0[..=at].rotate_right(1)).is_some()
     }
 
-    /// Drops a secret that is not in use. Returns false if it is, if there is no other, or none with this number.
+    /// Drops an inactive secret. Returns false if it is active, unknown, or the last real secret.
     pub fn drop_unused(&mut self, number: u16) -> bool {
         if self.numbers().all(|other| other == 0 || other == number) {
             return false;
@@ -210,7 +209,7 @@ impl Secrets {
         found.map(|at| self.0.remove(at + 1)).is_some()
     }
 
-    /// The credential to give to a client.
+    /// Derives a client's credential from the first real secret.
     #[must_use]
     pub fn credential(&self, role: Role, name: &str) -> Credential {
         let first = self.0.iter().find(|secret| !secret.is_open());
@@ -222,12 +221,12 @@ impl Secrets {
         self.0[0].credential(role, name)
     }
 
-    /// Whether callers without a secret are accepted.
+    /// Whether unauthenticated callers are accepted.
     pub(super) fn has_open(&self) -> bool {
         self.0.iter().any(Secret::is_open)
     }
 
-    /// The credential of a client under any of the secrets.
+    /// Derives a client's credential from the secret with this number, if there is one.
     #[must_use]
     pub fn credential_of(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
         let secret = self.0.iter().find(|known| known.number == secret)?;
@@ -235,7 +234,7 @@ impl Secrets {
         Some(credential).filter(|credential| credential.role == role && credential.name == name)
     }
 
-    /// The keys of contexts that follow from these secrets.
+    /// Derives the keys that authenticate contexts.
     pub(super) fn contexts(&self) -> ContextKeys {
         let (first, others) = (&self.0[0], &self.0[1..]);
         ContextKeys::new(&first.context_key(), others.iter().map(|secret| *secret.context_key()))
@@ -267,8 +266,8 @@ fn parse_secret(text: &str) -> Result<Secret, LineProblem> {
     Ok(Secret { number, key })
 }
 
-/// The permissions of a file that users other than its owner can use. The group may read a file of root, as
-/// systemd hands credentials to a service that way.
+/// Returns the file's mode if users other than its owner have access. A file owned by root may be group-readable,
+/// because systemd passes credentials to a service that way.
 #[cfg(unix)]
 fn exposed(file: &File) -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;

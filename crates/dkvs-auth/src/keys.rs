@@ -1,8 +1,7 @@
-//! The keys of one port.
+//! The keys of one endpoint, which can be reloaded at run time.
 //!
-//! An operator can replace the secrets of a server while its port is open ([`Keys::replace`]). All clones share them,
-//! and so do the doors beside the server. [`Keys::changes`] tells ports and doors, which then end the connections of
-//! callers that are no longer accepted.
+//! [`Keys::replace`] swaps a server's secrets for all clones, including those of its front ends. [`Keys::changes`]
+//! notifies endpoints and front ends, which then disconnect the callers that are no longer accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -18,36 +17,35 @@ use super::{Credential, Role, Secrets};
 /// The name under which servers call each other.
 const SERVER_NAME: &str = "server";
 
-/// A secret is in use until this long after a caller has shown a credential from it. Callers show it again twice in
-/// this time.
+/// A secret counts as in use for this long after a caller presented a credential from it. Active callers handshake
+/// twice in this time.
 const IN_USE_FOR: Duration = Duration::from_secs(60);
 
-/// The keys of one port: the credential with which it calls others, and the credentials that it accepts.
+/// The keys of one endpoint: the credential that it calls with, and the credentials that it accepts.
 #[derive(Clone)]
 pub struct Keys(Kind);
 
 #[derive(Clone)]
 enum Kind {
-    /// All callers without a secret.
+    /// No authentication.
     Open,
-    /// A client, which nobody calls.
+    /// A client, which accepts no calls.
     Client(Credential),
     Server(Arc<Shared>),
-    /// A client with this role and name in the process of a server.
+    /// A client inside a server's process, with its role and name.
     Beside(Arc<Shared>, Role, String),
 }
 
-/// The keys of a server.
 struct Shared {
     accepted: watch::Sender<Accepted>,
-    /// By the number of a secret: the last time that a caller showed a credential from it.
+    /// When a caller last presented a credential from each secret, by its number.
     shown: Mutex<BTreeMap<u16, Instant>>,
 }
 
-/// The holders of all credentials that follow from these secrets, but for some names.
+/// Every credential derived from these secrets is accepted, unless its name is revoked.
 struct Accepted {
     secrets: Secrets,
-    /// In lower case. Servers know no clients, so nobody would notice that `Shop` has missed `shop`.
+    /// In lower case. Servers keep no list of clients, so revoking `Shop` would otherwise miss `shop` silently.
     revoked: BTreeSet<String>,
     contexts: Arc<ContextKeys>,
 }
@@ -82,7 +80,7 @@ impl std::fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// For a cluster without secrets. Datagrams are sealed, but anybody who reaches the port may do everything.
+    /// For a cluster without secrets. Datagrams are sealed, but anyone who can reach the port has full access.
     #[must_use]
     pub fn open() -> Self {
         Self(Kind::Open)
@@ -94,15 +92,15 @@ impl Keys {
         Self(Kind::Client(own))
     }
 
-    /// For a server. It refuses clients whose names are `revoked`, in upper or lower case.
+    /// For a server. It refuses clients whose names are in `revoked`, ignoring case.
     #[must_use]
     pub fn server(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
         let accepted = watch::Sender::new(Accepted::new(secrets, revoked));
         Self(Kind::Server(Arc::new(Shared { accepted, shown: Mutex::default() })))
     }
 
-    /// The keys of a client that runs beside this server, with this role and name. Its credential follows from the
-    /// secret that the server uses.
+    /// Keys for a client inside this server's process, such as a front end. Its credential is derived from the server's
+    /// active secret.
     #[must_use]
     pub fn of_client_beside(&self, role: Role, name: &str) -> Self {
         match &self.0 {
@@ -111,15 +109,14 @@ impl Keys {
         }
     }
 
-    /// Replaces the secrets and the revoked names of a server, for all clones of these keys. Other keys stay as they
-    /// are.
+    /// Replaces a server's secrets and revoked names, in all clones. Has no effect on other kinds of keys.
     pub fn replace(&self, secrets: Secrets, revoked: BTreeSet<String>) {
         if let Kind::Server(shared) = &self.0 {
             shared.accepted.send_replace(Accepted::new(secrets, revoked));
         }
     }
 
-    /// Tells when the keys are replaced from now on.
+    /// Subscribes to future calls of [`Keys::replace`].
     #[must_use]
     pub fn changes(&self) -> Changes {
         match &self.0 {
@@ -138,13 +135,13 @@ impl Keys {
         }
     }
 
-    /// Whether there are secrets, and so credentials that a caller may show.
+    /// Whether there are secrets, so that callers can present credentials.
     #[must_use]
     pub fn has_secrets(&self) -> bool {
         !matches!(self.0, Kind::Open)
     }
 
-    /// The credential with which the port calls others.
+    /// The credential for outgoing calls.
     #[must_use]
     pub fn own(&self) -> Credential {
         match &self.0 {
@@ -157,7 +154,7 @@ impl Keys {
         }
     }
 
-    /// The credential that a caller must have who claims this role and name. `None` if nobody may call so.
+    /// The credential that a caller with this claim must hold. `None` if the claim is not accepted.
     #[must_use]
     pub fn accepted(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
         match &self.0 {
@@ -170,7 +167,7 @@ impl Keys {
         }
     }
 
-    /// Makes and checks the contexts of a server's answers.
+    /// The keys that authenticate the contexts in a server's answers.
     #[must_use]
     pub fn contexts(&self) -> Arc<ContextKeys> {
         static OPEN: LazyLock<Arc<ContextKeys>> = LazyLock::new(|| Arc::new(ContextKeys::open()));
@@ -180,7 +177,7 @@ impl Keys {
         }
     }
 
-    /// Whether a client may call with this credential. For doors with protocols of their own.
+    /// Authenticates a client, and records its secret as in use. For front ends, whose protocols have no handshake.
     #[must_use]
     pub fn accepts(&self, credential: &Credential) -> bool {
         let Credential { role, name, secret, .. } = credential;
@@ -191,7 +188,7 @@ impl Keys {
         is_accepted
     }
 
-    /// Whether a connection that was made with this credential may stay, on either side.
+    /// Whether an inbound or outbound connection made with this credential may stay open.
     #[doc(hidden)]
     pub fn allow(&self, credential: &Credential) -> bool {
         match &self.0 {
@@ -213,7 +210,7 @@ impl Keys {
         }
     }
 
-    /// Notes that the holder of this credential, which is valid, is there.
+    /// Records that a caller has presented this valid credential. See [`Keys::secrets_in_use`].
     pub fn shown(&self, credential: &Credential) {
         if let Kind::Server(shared) = &self.0 {
             shared
@@ -224,7 +221,7 @@ impl Keys {
         }
     }
 
-    /// The numbers of the secrets from which callers have shown credentials in the last minute.
+    /// The numbers of the secrets whose credentials callers have presented in the last minute.
     #[must_use]
     pub fn secrets_in_use(&self) -> Vec<u16> {
         let Kind::Server(shared) = &self.0 else { return Vec::new() };
@@ -241,7 +238,7 @@ impl Default for Keys {
     }
 }
 
-/// Tells when keys are replaced.
+/// A subscription to key replacements.
 pub struct Changes(Option<watch::Receiver<Accepted>>);
 
 impl std::fmt::Debug for Changes {

@@ -1,20 +1,25 @@
-//! One secret for a whole cluster, and a credential for each client, derived from it.
+//! Authentication and roles: one secret for the cluster, and a credential derived from it for each client.
+//!
+//! A table of users would have to be replicated, and be available before any request could be served. DKVS derives each
+//! client's key with HKDF (RFC 5869) instead.
 //!
 //! ```text
 //!   cluster.key:  1 c2Vj…  ──HKDF(secret 1, "client write shop")──>  dkvs1.write.shop.1.Hk3…
 //!                 2 x9Qm…
 //! ```
-//! All servers hold the same [`Secrets`]. A client holds one [`Credential`] and never sees a secret. When it
-//! calls, it names its role, its name and the number of the secret, and a server derives the same key again.
-//! So servers store no users, and a new client needs no change on any server.
+//! All servers hold the same [`Secrets`]. A client holds one [`Credential`] and never sees a secret. It presents its
+//! [`Role`], its name and the number of the secret, from which any server derives the same key. Adding a client
+//! therefore changes nothing on the servers.
 //!
-//! A file may have several secrets while one replaces another: servers use the first and accept all.
+//! During a key rotation the file holds several secrets: servers use the first and accept all. [`Keys`] holds the
+//! current secrets and revoked names of a running process.
 //!
 //! Invariants:
-//! - no `Debug`, no error and no log line shows a key. Only [`Credential::line`] and [`Secrets::text`] do;
-//! - keys are wiped from memory when they are dropped, as far as this module holds them.
+//! - only [`Credential::line`] and [`Secrets::text`] print a key; `Debug`, errors and logs never do;
+//! - keys that this crate holds are zeroed when dropped.
 //!
-//! It leaves out credentials that expire or hold for some keys only.
+//! This crate knows no sockets: the handshake that proves a credential is in `dkvs-net`, and TLS is in `dkvs-tls`.
+//! Credentials do not expire, and cannot be restricted to part of the key space.
 
 mod file;
 
@@ -36,17 +41,17 @@ use zeroize::Zeroizing;
 pub use self::file::{KeyFileError, LineProblem, Secrets};
 pub use self::keys::{Changes, Keys};
 
-/// Bytes of a key.
+/// Length of a key, in bytes.
 pub const KEY_LEN: usize = 32;
 
 /// Longest name of a client, in characters.
 pub const CLIENT_NAME_LEN_MAX: usize = 32;
 
-/// A key in characters: 32 bytes and 4 of checksum are 48 characters of base64 without padding.
+/// Length of an encoded key: 32 bytes and a 4-byte checksum make 48 characters of unpadded base64.
 const SHOWN_LEN: usize = 48;
 const CHECKSUM_LEN: usize = 4;
 
-/// The beginning of every credential. The number is the version of the derivation.
+/// Starts every credential. The digit is the version of the derivation.
 const PREFIX: &str = "dkvs1";
 
 /// A secret key, or one derived from it.
@@ -61,9 +66,9 @@ pub enum Role {
     Read = 1,
     /// Write and delete keys.
     Write = 2,
-    /// Ask servers about themselves, and change them.
+    /// Inspect and administer servers.
     Admin = 3,
-    /// Be a server of the cluster. Its credential never leaves the servers.
+    /// Act as a server of the cluster. This credential never leaves the servers.
     Server = 4,
 }
 
@@ -94,14 +99,14 @@ impl fmt::Display for Role {
 impl FromStr for Role {
     type Err = CredentialError;
 
-    /// Reads the role of a client. `server` is none.
+    /// Parses a client's role, so `server` is refused.
     fn from_str(text: &str) -> Result<Self, CredentialError> {
         let of_clients = [Self::Read, Self::Write, Self::Admin];
         of_clients.into_iter().find(|role| role.name() == text).ok_or(CredentialError::Role)
     }
 }
 
-/// A text that is no credential. No message repeats the text, because it may contain a key.
+/// Why a credential cannot be parsed. Messages never quote the input, which may contain a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
     /// It does not look like a credential at all.
@@ -113,12 +118,12 @@ pub enum CredentialError {
     /// The role is unknown.
     #[error("the role of a client must be read, write or admin")]
     Role,
-    /// The name has wrong characters or a wrong length.
+    /// The name is empty, too long, or has invalid characters.
     #[error(
         "the name of a client must have 1 to {CLIENT_NAME_LEN_MAX} letters, digits, hyphens or underscores"
     )]
     Name,
-    /// The parts do not belong together.
+    /// The secret's number or the key is malformed, or the checksum does not match.
     #[error(
         "the credential is incomplete or was changed: copy the whole line again, or print a new one with \
          `dkvs-server keygen`"
@@ -137,7 +142,7 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// The credential of everybody in a cluster without secrets. Its key is no secret, so it proves nothing.
+    /// The credential that everyone uses in a cluster without secrets. Its key is public, so it proves nothing.
     #[must_use]
     pub fn open() -> Self {
         Self { role: Role::Server, name: "open".into(), secret: 0, key: Zeroizing::new([0; KEY_LEN]) }
@@ -166,7 +171,7 @@ impl Credential {
         &self.key
     }
 
-    /// The credential in one line, for its owner.
+    /// Encodes the credential, key included, as the line that its holder is given.
     #[must_use]
     pub fn line(&self) -> Zeroizing<String> {
         let label = format!("{PREFIX}.{}.{}.{}", self.role, self.name, self.secret);
@@ -182,7 +187,7 @@ impl FromStr for Credential {
     type Err = CredentialError;
 
     fn from_str(line: &str) -> Result<Self, CredentialError> {
-        // Files of variables keep their quotation marks in Docker, and `$(cat FILE)` keeps a byte order mark.
+        // Docker's env files keep quotation marks, and `$(cat FILE)` keeps a byte order mark.
         let line = line.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}'));
         let parts: Vec<&str> = line.split('.').collect();
         let [PREFIX, role, name, secret, key] = parts[..] else { return Err(CredentialError::Shape) };
@@ -195,7 +200,7 @@ impl FromStr for Credential {
     }
 }
 
-/// Two credentials are equal if all parts are. The comparison of the keys takes the same time for all keys.
+/// Compares the keys in constant time.
 impl PartialEq for Credential {
     fn eq(&self, other: &Self) -> bool {
         let labels = |it: &Self| (it.role, it.secret);
@@ -211,7 +216,7 @@ impl fmt::Debug for Credential {
     }
 }
 
-/// One secret of a cluster. Number 0 is none: its key is known to everybody.
+/// One secret of a cluster. Number 0 stands for no secret: its key is public.
 #[derive(Clone)]
 struct Secret {
     number: u16,
@@ -235,7 +240,7 @@ impl Secret {
         Credential { role, name: name.into(), secret: self.number, key: derive(&self.key, &info) }
     }
 
-    /// The key of contexts: the first half of a derived one.
+    /// The key that authenticates contexts: the first half of a derived key.
     fn context_key(&self) -> Zeroizing<[u8; CONTEXT_KEY_LEN]> {
         let mut key = Zeroizing::new([0; CONTEXT_KEY_LEN]);
         if self.is_open() {
@@ -265,8 +270,8 @@ pub fn client_name(name: &str) -> Result<String, CredentialError> {
     if is_name { Ok(name.to_owned()) } else { Err(CredentialError::Name) }
 }
 
-/// Appends a key in characters. A checksum ties it to its label, so that a typing error in either is noticed
-/// where it was made: a server does not answer a caller with a wrong key.
+/// Appends an encoded key. A checksum covers key and label, so that the client can report a typo in either: a server
+/// would just ignore the wrong key.
 fn show_key(label: &str, key: &Key, into: &mut String) {
     let mut bytes = Zeroizing::new([0; KEY_LEN + CHECKSUM_LEN]);
     bytes[..KEY_LEN].copy_from_slice(&**key);
@@ -274,7 +279,7 @@ fn show_key(label: &str, key: &Key, into: &mut String) {
     URL_SAFE_NO_PAD.encode_string(bytes.as_slice(), into);
 }
 
-/// Reads a key from its characters; `None` if they or the label were changed.
+/// Decodes a key. `None` if the key or its label was altered.
 fn read_key(label: &str, shown: &str) -> Option<Key> {
     let mut bytes = Zeroizing::new([0; KEY_LEN + CHECKSUM_LEN]);
     if shown.len() != SHOWN_LEN || URL_SAFE_NO_PAD.decode_slice(shown, &mut *bytes).is_err() {

@@ -1,4 +1,4 @@
-//! Secrets and credentials in text, and the errors for text that is neither.
+//! Derivation, encoding and parsing of secrets and credentials.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
-//! The one type for limits that requests share: bytes in flight, connections, requests under way.
+//! The one type for limits that requests share: bytes, connections, requests in flight.
 //!
-//! A request holds its part as a [`Permit`], and returns it by dropping it. What happens at the limit is the caller's
-//! choice: [`Budget::try_take`] sheds load, [`Budget::take`] applies backpressure, and [`Budget::charge`] accounts for
-//! memory that is allocated already. ARCHITECTURE.md lists all limits.
+//! A request holds its share as a [`Permit`], and releases it on drop. The caller chooses what happens at the limit:
+//! [`Budget::try_take`] sheds load, [`Budget::take`] applies backpressure, and [`Budget::charge`] accounts for memory
+//! that is already allocated. ARCHITECTURE.md lists all limits.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -22,7 +22,7 @@ struct Shared {
     limit: usize,
     taken: AtomicUsize,
     gauge: Gauge,
-    /// Tasks that wait for a change. Without any, a change wakes nobody and takes no lock.
+    /// Tasks waiting on `changed`. While there are none, a release skips the notification and its lock.
     waiters: AtomicUsize,
     changed: Notify,
     /// Held by the first task in [`Budget::take`], so that small requests cannot starve a large one.
@@ -30,7 +30,7 @@ struct Shared {
     overdrawn_at: Mutex<Option<Instant>>,
 }
 
-/// A part of a [`Budget`], until it is dropped.
+/// A share of a [`Budget`], released on drop.
 #[derive(Debug)]
 pub struct Permit {
     budget: Budget,
@@ -38,7 +38,7 @@ pub struct Permit {
 }
 
 impl Budget {
-    /// A budget of which nothing is taken.
+    /// An unused budget.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         let (taken, waiters, changed, queue, overdrawn_at) = Default::default();
@@ -53,7 +53,7 @@ impl Budget {
         }))
     }
 
-    /// The most that [`Budget::try_take`] and [`Budget::take`] give out together.
+    /// The most that [`Budget::try_take`] and [`Budget::take`] grant in total.
     #[must_use]
     pub fn limit(&self) -> usize {
         self.0.limit
@@ -71,25 +71,25 @@ impl Budget {
         self.taken() >= self.0.limit
     }
 
-    /// The numbers of its gauge, under this name.
+    /// A snapshot of its gauge, under this name.
     #[must_use]
     pub fn level(&self, name: &'static str) -> Level {
         Level { now: self.taken() as u64, ..self.0.gauge.level(name) }
     }
 
-    /// A permit for nothing, which can [grow](Permit::try_grow).
+    /// An empty permit, which can [grow](Permit::try_grow).
     #[must_use]
     pub fn empty_permit(&self) -> Permit {
         self.permit(0)
     }
 
-    /// Takes `amount` if it fits, and nobody waits.
+    /// Takes `amount` if it fits and no task is waiting on this budget.
     #[must_use]
     pub fn try_take(&self, amount: usize) -> Option<Permit> {
         self.try_add(amount).then(|| self.permit(amount))
     }
 
-    /// Waits for `amount`, first come first served. An amount beyond the limit takes the whole budget.
+    /// Waits for `amount`, in FIFO order. An amount above the limit takes the whole budget.
     pub async fn take(&self, amount: usize) -> Permit {
         let amount = amount.min(self.0.limit);
         if !self.try_add(amount) {
@@ -119,13 +119,13 @@ impl Budget {
         self.taken() > self.0.limit
     }
 
-    /// Since when charges exceed the limit.
+    /// When charges went over the limit, if they still are.
     #[must_use]
     pub fn overdrawn_since(&self) -> Option<Instant> {
         self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner).filter(|_| self.is_overdrawn())
     }
 
-    /// Waits until [`Budget::is_overdrawn`] returns this.
+    /// Waits until [`Budget::is_overdrawn`] equals `is_overdrawn`.
     pub async fn until_overdrawn(&self, is_overdrawn: bool) {
         let _waiting = Waiting::begin(&self.0);
         self.until(|| self.is_overdrawn() == is_overdrawn).await;
@@ -133,7 +133,7 @@ impl Budget {
 
     async fn until(&self, is_true: impl Fn() -> bool) {
         loop {
-            // Made before the check, so that it hears of a change right after it.
+            // Subscribe before the check, so that no wakeup is lost.
             let changed = pin!(self.0.changed.notified());
             if is_true() {
                 return;
@@ -168,25 +168,25 @@ impl Budget {
 }
 
 impl Permit {
-    /// Its part of the budget.
+    /// The amount held.
     #[must_use]
     pub fn amount(&self) -> usize {
         self.amount
     }
 
-    /// Takes `more` as [`Budget::try_take`] does. Returns whether it did.
+    /// Takes `more` as [`Budget::try_take`] does. Returns whether it succeeded.
     pub fn try_grow(&mut self, more: usize) -> bool {
         let is_added = self.budget.try_add(more);
         self.amount += if is_added { more } else { 0 };
         is_added
     }
 
-    /// The same, but a permit that alone would exceed the limit takes the whole budget.
+    /// As [`Permit::try_grow`], but caps the permit at the budget's limit.
     pub fn try_grow_capped(&mut self, more: usize) -> bool {
         self.try_grow(more.min(self.budget.limit().saturating_sub(self.amount)))
     }
 
-    /// Gives its part back.
+    /// Releases the whole amount, and leaves the permit empty.
     pub fn release(&mut self) {
         if self.amount > 0 {
             self.budget.0.taken.fetch_sub(std::mem::take(&mut self.amount), SeqCst);
@@ -201,7 +201,7 @@ impl Drop for Permit {
     }
 }
 
-/// Counts a task among the waiters, also if it is cancelled.
+/// Counts a task as a waiter until dropped, so that cancellation is safe.
 struct Waiting<'a>(&'a Shared);
 
 impl<'a> Waiting<'a> {

@@ -19,7 +19,7 @@ impl LenEstimate {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Learns from a length. Of two threads that call this at once, one may be ignored.
+    /// Records an observed length. One of two concurrent calls may be lost.
     pub fn saw(&self, len: usize) {
         let before = self.get();
         self.0.store((before - before / 4).max(len), Ordering::Relaxed);

@@ -1,10 +1,10 @@
-//! The present and the highest fill level of a table, queue or buffer.
+//! The current and peak level of a bounded map, queue or buffer.
 //!
-//! A [`Gauge`] only measures, so a limit that is not kept shows as a peak above it. Other threads read it without locks.
+//! A [`Gauge`] enforces nothing, so a violated limit shows as a peak above it. Other threads read it without locks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Measures one table, queue or buffer.
+/// Measures one map, queue or buffer.
 #[derive(Debug)]
 pub struct Gauge {
     limit: u64,
@@ -13,60 +13,60 @@ pub struct Gauge {
     full: AtomicU64,
 }
 
-/// A gauge's numbers.
+/// A snapshot of a gauge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Level {
-    /// The name of the table, queue or buffer.
+    /// The name of what is measured.
     pub name: &'static str,
-    /// The present level.
+    /// The current level.
     pub now: u64,
-    /// The most there ever was.
+    /// The highest level so far.
     pub peak: u64,
-    /// The most there may be.
+    /// The highest level allowed.
     pub limit: u64,
-    /// How often there was no room: something was refused, lost, given up, or had to wait.
+    /// How often the limit was hit, so that something was refused, dropped, evicted or delayed.
     pub full: u64,
 }
 
 impl Gauge {
-    /// A gauge at 0, for something that may hold `limit`.
+    /// A gauge at 0.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         let limit = to_u64(limit);
         Self { limit, now: AtomicU64::new(0), peak: AtomicU64::new(0), full: AtomicU64::new(0) }
     }
 
-    /// The most there may be.
+    /// The highest level allowed.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.limit
     }
 
-    /// Sets the present level.
+    /// Sets the current level.
     pub fn set(&self, now: usize) {
         self.now.store(to_u64(now), Ordering::Relaxed);
         self.rose_to(now);
     }
 
-    /// There was no room.
+    /// Counts a hit of the limit.
     pub fn was_full(&self) {
         self.full.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether there is no room at all.
+    /// Whether the level has reached the limit.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.now.load(Ordering::Relaxed) >= self.limit
     }
 
-    /// Its numbers, under the name of the table, queue or buffer.
+    /// A snapshot under this name.
     #[must_use]
     pub fn level(&self, name: &'static str) -> Level {
         let [now, peak, full] = [&self.now, &self.peak, &self.full].map(|part| part.load(Ordering::Relaxed));
         Level { name, now, peak, limit: self.limit, full }
     }
 
-    /// Peaks are rare: most of the time this only reads.
+    /// Raises the peak. New peaks are rare, so the common case is a plain load.
     pub(crate) fn rose_to(&self, now: usize) {
         let now = to_u64(now);
         if now > self.peak.load(Ordering::Relaxed) {

@@ -1,13 +1,17 @@
-//! Numbers for monitoring. The thread that does the work counts, and other threads read without locks.
+//! Metrics and budgets: lock-free counters, gauges and histograms, and limits that report their own use.
+//!
+//! A server runs on one thread, which a scrape must not block. So that thread updates atomics, and others read them.
 //!
 //! ```text
-//!   a server's thread ──adds──> Histogram, Requests <──read── the thread that answers Prometheus
+//!   event loop ──updates──> Gauge, Budget, Histogram, Requests <──reads── the thread that serves Prometheus
 //! ```
-//! To count a request takes a few relaxed additions, about 10 ns. The reader may see a request in one number
-//! and not yet in another.
+//! Counting a request takes a few relaxed additions, about 10 ns. Reads are not snapshots: a request may show in one
+//! number and not yet in another.
 //!
-//! This module knows no text format. A [`Source`] lists its numbers as [`Metric`]s, and `dkvs-http` writes them
-//! down. Names have no prefix, and counters no `_total`.
+//! A [`Gauge`] measures a level against its limit. A [`Budget`] also enforces the limit, by handing out [`Permit`]s.
+//!
+//! This crate knows no exposition format. A [`Source`] lists its [`Metric`]s, and `dkvs-http` renders them. Names here
+//! have no prefix, and counters no `_total`.
 
 mod budget;
 mod estimate;
@@ -24,16 +28,16 @@ pub use self::budget::{Budget, Permit};
 pub use self::estimate::LenEstimate;
 pub use self::gauge::{Gauge, Level};
 
-/// The buckets of durations: 100 µs to 10 s.
+/// Bucket bounds for latencies: 100 µs to 10 s.
 pub const DURATION_BOUNDS_US: [u64; 16] = [
     100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000,
     2_000_000, 5_000_000, 10_000_000,
 ];
 
-/// The number that is one second, for histograms of microseconds.
+/// Microseconds per second: the scale for [`Histogram::value`] of durations.
 pub const US: f64 = 1e6;
 
-/// Counts numbers by their size.
+/// A histogram with fixed buckets.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static [u64],
@@ -42,38 +46,38 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// A histogram with a bucket up to each bound, and one for larger numbers. The bounds must ascend.
+    /// One bucket for each inclusive upper bound, and one for overflow. The bounds must ascend.
     #[must_use]
     pub fn new(bounds: &'static [u64]) -> Self {
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds, counts, sum: AtomicU64::new(0) }
     }
 
-    /// Counts a number.
+    /// Records a sample.
     pub fn record(&self, number: u64) {
         let bucket = self.bounds.partition_point(|bound| *bound < number);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(number, Ordering::Relaxed);
     }
 
-    /// Counts a duration in microseconds.
+    /// Records a duration in microseconds.
     pub fn record_time(&self, time: Duration) {
         self.record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// The number of records in each bucket.
+    /// The number of samples in each bucket.
     #[must_use]
     pub fn counts(&self) -> Vec<u64> {
         self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 
-    /// The sum of all records.
+    /// The sum of all samples.
     #[must_use]
     pub fn sum(&self) -> u64 {
         self.sum.load(Ordering::Relaxed)
     }
 
-    /// The contents as a metric. `one` is the number that counts as 1 there.
+    /// The histogram as a metric, with its bounds and sum divided by `one`.
     #[must_use]
     pub fn value(&self, one: f64) -> Value {
         let bounds = self.bounds.iter().map(|bound| to_f64(*bound) / one).chain([f64::INFINITY]);
@@ -81,37 +85,37 @@ impl Histogram {
     }
 }
 
-/// One number with its name.
+/// One time series and its current value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metric {
     /// The name, with the unit at its end.
     pub name: &'static str,
-    /// A sentence about it.
+    /// The help text.
     pub help: &'static str,
-    /// Names and values of the labels. They must not hold keys or texts of clients.
+    /// Label names and values. They must not contain keys or other client data.
     pub labels: Vec<(&'static str, String)>,
-    /// The number.
+    /// The current value.
     pub value: Value,
 }
 
 /// The value of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// A number that only grows, until a restart.
+    /// Only grows, until a restart.
     Counter(f64),
-    /// A number that also falls.
+    /// Can rise and fall.
     Gauge(f64),
-    /// Records by their size.
+    /// A distribution of samples.
     Histogram {
-        /// The upper bound of each bucket, and the number of records in this bucket alone.
+        /// Each bucket's upper bound and count. Counts are not cumulative.
         buckets: Vec<(f64, u64)>,
-        /// The sum of all records.
+        /// The sum of all samples.
         sum: f64,
     },
 }
 
 impl Metric {
-    /// A number without labels.
+    /// A metric without labels.
     #[must_use]
     pub fn new(name: &'static str, help: &'static str, value: Value) -> Self {
         Self { name, help, labels: Vec::new(), value }
@@ -133,9 +137,9 @@ impl Value {
     }
 }
 
-/// Somebody who counts.
+/// A component that exports metrics.
 pub trait Source: Debug + Send + Sync {
-    /// All numbers as they are now. The list has the same names and labels at any time.
+    /// The current values. Every call returns the same names and labels.
     fn metrics(&self) -> Vec<Metric>;
 
     /// The latest health of a server; `None` for other sources.
@@ -151,7 +155,7 @@ pub enum Outcome {
     Ok,
     /// It succeeded, and there is no value.
     NotFound,
-    /// A write that may take effect or not.
+    /// A write that may or may not take effect.
     Unknown,
     /// Too few servers answered. Nothing was written.
     Unavailable,
@@ -160,10 +164,10 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// All of them, in their order.
+    /// All outcomes, in declaration order.
     pub const ALL: [Self; 5] = [Self::Ok, Self::NotFound, Self::Unknown, Self::Unavailable, Self::Refused];
 
-    /// Its name in a label.
+    /// Its value as a label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -176,11 +180,11 @@ impl Outcome {
     }
 }
 
-/// The requests of clients at one door: a server's own port, or a listener for another protocol.
+/// Counts and latencies of client requests, for a server's native port or for one front end.
 #[derive(Debug)]
 pub struct Requests {
     front_end: &'static str,
-    /// The operations that this door knows.
+    /// The operations that this protocol supports.
     operations: &'static [Operation],
     /// In the order of [`Operation::ALL`].
     tallies: [Tally; Operation::ALL.len()],
@@ -194,21 +198,21 @@ struct Tally {
 }
 
 impl Requests {
-    /// No requests yet. `front_end` is the name of the protocol, and `operations` are those that clients can ask for.
+    /// `front_end` is the protocol's name, exported as the label `door`. `operations` are those that it supports.
     #[must_use]
     pub fn new(front_end: &'static str, operations: &'static [Operation]) -> Self {
         let tally = |_| Tally { outcomes: Default::default(), times_us: Histogram::new(&DURATION_BOUNDS_US) };
         Self { front_end, operations, tallies: Operation::ALL.map(tally) }
     }
 
-    /// Counts a request that was answered after this time.
+    /// Records an answered request and its latency.
     pub fn answered(&self, operation: Operation, outcome: Outcome, time: Duration) {
         let tally = &self.tallies[operation as usize];
         tally.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
         tally.times_us.record_time(time);
     }
 
-    /// The same numbers for a message. It leaves out operations that nobody has asked for.
+    /// The same numbers for an admin answer. Omits operations that were never requested.
     #[must_use]
     pub fn report(&self) -> Vec<RequestsReport> {
         let report = |(operation, tally): (Operation, &Tally)| {
@@ -246,7 +250,7 @@ impl Source for Requests {
     }
 }
 
-/// Prometheus knows only floating-point numbers. They are exact up to 2^53.
+/// Converts to a Prometheus value, which is always floating-point. Exact up to 2^53.
 #[must_use]
 #[expect(clippy::cast_precision_loss, reason = "as Prometheus itself does")]
 pub fn to_f64(number: u64) -> f64 {

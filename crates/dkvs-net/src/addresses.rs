@@ -1,8 +1,7 @@
-//! Where the servers of a ring receive.
+//! Resolves and caches the addresses of a ring's servers.
 //!
-//! A ring lists its servers by name. A name that is an IP address needs no more; a host name has to be looked
-//! up. It may have no address for a while, and another one later: machines are replaced, and containers may
-//! get a new address at every start. [`Addresses`] keeps the latest address of each server.
+//! A ring lists its servers by IP address or host name. A host name may not resolve for a while, and may later resolve
+//! differently: machines are replaced, and containers get new addresses. [`Addresses`] keeps the latest result.
 //!
 //! ```text
 //!   current ─────> the address found last, or why there is none yet
@@ -11,13 +10,12 @@
 //! ```
 //!
 //! Invariants:
-//! - no request waits for a resolver, which may take half a minute to give up;
-//! - an address stays until the resolver finds another one: a resolver that fails takes no server away;
-//! - a name is looked up by one thread at a time, and not more often than every 3 s.
+//! - no request waits for the resolver, which may take half a minute to time out;
+//! - a failed lookup never removes a known address;
+//! - a name is looked up by one thread at a time, and at most every 3 s.
 //!
-//! It leaves out one case: a name is looked up again only when its server was found silent. If another server
-//! of the ring has taken over both address and port by then, that one answers in its place, and nobody
-//! notices.
+//! A name is looked up again only when its server is silent. If another server of the ring has taken over both address
+//! and port by then, it answers instead, and the change goes unnoticed.
 
 use std::fmt;
 use std::io;
@@ -36,29 +34,26 @@ use crate::port::preferred;
 /// Finds the address of a server, and may block.
 pub type Resolver = Arc<dyn Fn(&ServerName) -> io::Result<SocketAddr> + Send + Sync>;
 
-/// Time from one lookup of a name to the next.
+/// Minimum interval between lookups of one name.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// How long a start waits for the first lookups. A resolver whose question was lost repeats it after 5 s, so
-/// a longer wait would rarely find more.
+/// How long startup waits for the first lookups. Resolvers retry a lost query after 5 s, so more would rarely help.
 const FIRST_MAX: Duration = Duration::from_secs(2);
 
 /// The current addresses of a ring's servers, in the ring's order. Clones share them.
 #[derive(Clone)]
 pub struct Addresses {
     places: Arc<[AddressSlot]>,
-    /// Finds servers that come later.
+    /// For servers that join later.
     resolver: Resolver,
 }
 
-/// Where one server is.
 #[derive(Clone)]
 enum AddressSlot {
     Fixed(SocketAddr),
     Named(Arc<Named>),
 }
 
-/// A server with a host name.
 struct Named {
     name: ServerName,
     resolver: Resolver,
@@ -71,7 +66,7 @@ struct State {
     again_at: Instant,
 }
 
-/// Addresses that never change, for servers whose names say nothing about where they are.
+/// Fixed addresses, for servers whose names are not meant to be resolved.
 impl From<Vec<SocketAddr>> for Addresses {
     fn from(addresses: Vec<SocketAddr>) -> Self {
         let places = addresses.into_iter().map(AddressSlot::Fixed).collect();
@@ -86,8 +81,8 @@ impl fmt::Debug for Addresses {
 }
 
 impl Addresses {
-    /// Looks up the names of all servers with the system's resolver, side by side. Returns after two seconds
-    /// at most: servers whose names have no address by then get one when it is found.
+    /// Resolves all names concurrently with the OS resolver. Returns within two seconds; slower lookups finish in the
+    /// background.
     pub async fn look_up(servers: &ServerList) -> Self {
         Self::look_up_with(servers, Arc::new(system_resolver)).await
     }
@@ -99,14 +94,13 @@ impl Addresses {
             servers.iter().map(|ServerEntry { name, .. }| AddressSlot::new(name, &resolver)).collect();
         let lookups: Vec<_> = places.iter().filter_map(AddressSlot::look_up).collect();
         for ended in lookups {
-            // A lookup that takes longer goes on in the background.
             let _ = timeout_at(now + FIRST_MAX, ended).await;
         }
         Self { places, resolver }
     }
 
-    /// The addresses of the servers in `now`, if these are the addresses of those in `before`. Servers in both
-    /// lists keep theirs. The names of the others are looked up in the background.
+    /// Applies a membership change from `before`, which `self` must match, to `now`. Servers in both lists keep their
+    /// addresses. New names are resolved in the background.
     #[must_use]
     pub fn follow(&self, before: &ServerList, now: &ServerList) -> Self {
         let place = |ServerEntry { name, .. }: &ServerEntry| {
@@ -127,7 +121,7 @@ impl Addresses {
         self.places.len()
     }
 
-    /// Where a server of the ring receives, as far as is known.
+    /// The last known address of a server.
     ///
     /// # Errors
     /// The reason why its name has no address yet.
@@ -135,15 +129,14 @@ impl Addresses {
         self.places[server.as_usize()].current()
     }
 
-    /// To be called when a server is silent: looks its name up again in the background, unless that was done
-    /// a moment ago.
+    /// Resolves a silent server's name again in the background, unless it was looked up recently.
     pub fn look_again(&self, server: ServerIndex) {
         drop(self.places[server.as_usize()].look_up());
     }
 }
 
 impl AddressSlot {
-    /// A host name has no address yet.
+    /// A host name starts out unresolved.
     fn new(name: &ServerName, resolver: &Resolver) -> Self {
         if let Some(ip) = name.ip() {
             return Self::Fixed(SocketAddr::new(ip, name.port()));
@@ -160,7 +153,7 @@ impl AddressSlot {
         }
     }
 
-    /// Starts a lookup if it is time for one. The receiver returned hears when it has ended.
+    /// Starts a lookup if one is due. The receiver completes when the lookup ends.
     fn look_up(&self) -> Option<oneshot::Receiver<()>> {
         let Self::Named(named) = self else { return None };
         let now = Instant::now();
@@ -172,7 +165,7 @@ impl AddressSlot {
         drop(state);
         let (ending, ended) = oneshot::channel();
         let in_thread = named.clone();
-        // Not one of the runtime's threads: a program that ends would wait for it.
+        // Not Tokio's blocking pool, which would delay the program's exit.
         let started = thread::Builder::new().name("dkvs-resolver".into()).spawn(move || {
             in_thread.learn((in_thread.resolver)(&in_thread.name));
             // The caller may have stopped waiting.
@@ -186,7 +179,7 @@ impl AddressSlot {
 }
 
 impl Named {
-    /// Takes the outcome of a lookup.
+    /// Records the result of a lookup.
     fn learn(&self, found: io::Result<SocketAddr>) {
         let mut state = lock(&self.state);
         state.is_looked_up = false;

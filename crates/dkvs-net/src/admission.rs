@@ -1,12 +1,12 @@
-//! Puts and coordinated gets wait here while the server has earlier work.
+//! The admission queue: puts and coordinated gets wait here while the server finishes earlier work.
 //!
-//! Such a request is quick to receive, but makes work for this server and others. If a server began all of them at
-//! once, its socket would fill up. The messages that finish begun requests would wait there behind new requests, and
-//! nothing would end in time. So a turn begins only so many requests, and fewer while datagrams wait.
+//! Such a request is cheap to receive, but makes work for this server and others. If a server started them all at once,
+//! its socket buffer would fill. The messages that complete running requests would queue behind new requests, and
+//! everything would time out. So each tick starts a bounded number, and fewer while datagrams are waiting.
 //!
-//! A burst leaves work behind for a moment, and so does a pause of the process. Only work that never runs out is
-//! overload (Nichols and Jacobson 2012, *Controlling Queue Delay*). Then the server is *busy*. It says so with each
-//! answer, and its callers slow down.
+//! A burst or a pause of the process leaves a brief backlog. Only a standing queue is overload (CoDel: Nichols and
+//! Jacobson 2012, *Controlling Queue Delay*). The server is then *busy*, and applies backpressure: it sends `Busy` with
+//! each answer, and its callers slow down.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,22 +15,21 @@ use tokio::time::Instant;
 
 use dkvs_metrics::Gauge;
 
-/// Requests that one turn begins: about a millisecond of work.
+/// Requests started per tick: about a millisecond of work.
 const TICK_LEN: usize = 128;
 
-/// The same in a turn that has left datagrams in the socket. It is not 0, so a flood of reads cannot stop all writes.
+/// The same for a tick that did not drain the socket. It is not 0, so a flood of reads cannot starve writes.
 const TICK_LEN_BEHIND: usize = 16;
 
-/// Requests that may wait. A server gets to the last one before its client turns to another server.
+/// Short enough that the server reaches the last request before its client fails over.
 const LEN_MAX: usize = 2_048;
 
-/// A server is busy if all turns have left work behind for this long.
+/// A server is busy if every tick has left a backlog for this long.
 const BUSY_AFTER: Duration = Duration::from_millis(20);
 
-/// Requests that have arrived and are not begun.
 pub(crate) struct AdmissionQueue<R> {
     waiting: VecDeque<R>,
-    /// Requests that this turn may still begin.
+    /// Requests that this tick may still start.
     allowed: usize,
     behind_since: Option<Instant>,
     is_busy: bool,
@@ -47,7 +46,7 @@ impl<R> AdmissionQueue<R> {
         self.waiting.is_empty()
     }
 
-    /// Whether one more request may wait. Counts it otherwise.
+    /// Whether one more request fits. Counts a refusal in the gauge.
     pub(crate) fn has_capacity(&self) -> bool {
         if self.is_full() {
             self.gauge.was_full();
@@ -68,7 +67,7 @@ impl<R> AdmissionQueue<R> {
         self.gauge.set(self.waiting.len());
     }
 
-    /// A turn has taken its datagrams: all of them, or some.
+    /// Sets this tick's quota. `is_emptied` says whether the tick has drained the socket.
     pub(crate) fn tick(&mut self, now: Instant, is_emptied: bool) {
         self.allowed = if is_emptied { TICK_LEN } else { TICK_LEN_BEHIND };
         let is_behind = !is_emptied || self.waiting.len() > self.allowed;
@@ -76,7 +75,7 @@ impl<R> AdmissionQueue<R> {
         self.is_busy = self.behind_since.is_some_and(|since| now - since >= BUSY_AFTER);
     }
 
-    /// The next request that this turn begins.
+    /// The next request, while this tick's quota lasts.
     pub(crate) fn next(&mut self) -> Option<R> {
         self.allowed = self.allowed.checked_sub(1)?;
         let next = self.waiting.pop_front()?;

@@ -1,4 +1,4 @@
-//! The transport's limits and times.
+//! The transport's limits and timeouts.
 
 use std::time::Duration;
 
@@ -6,43 +6,42 @@ use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MI
 
 use dkvs_auth::Keys;
 
-/// How an endpoint behaves. The defaults suit servers and clients in one data centre.
+/// An endpoint's settings. The defaults suit servers and clients in one data centre.
 #[derive(Clone, Debug)]
 pub struct EndpointConfig {
-    /// The credential with which the port calls others, and the callers that it accepts. Without a secret,
-    /// anybody who reaches a server's port can read and write everything.
+    /// The credential for outgoing calls, and the callers to accept. Without a secret, anyone who can reach a server's
+    /// port can read and write everything.
     pub keys: Keys,
-    /// Whether all keys follow from the seed, so that a simulation can be repeated. Such a port hides nothing,
-    /// and can speak only with other simulated ports.
+    /// Derives all keys from the seed, so that a simulation is reproducible. Such an endpoint is insecure, and can talk
+    /// only to other simulated endpoints.
     pub is_simulated: bool,
-    /// Longest datagram sent, in bytes. Longer messages take the stream lane. Datagrams of any length are
-    /// received. Hosts behind a smaller MTU get shorter ones.
+    /// Longest datagram sent, in bytes. Longer messages go by TCP, and hosts behind a smaller MTU get shorter
+    /// datagrams. Datagrams of any length are received.
     pub datagram_len_max: usize,
-    /// Calls waiting for their answers at one time; one more is refused as overloaded.
+    /// Calls in flight. One more fails with [`CallError::Full`](crate::CallError::Full).
     pub calls_max: usize,
-    /// Requests of clients being served at one time, and as many of other servers; one more is answered as
-    /// overloaded.
+    /// Client requests in progress, and separately those of other servers. One more is answered as overloaded.
     pub requests_max: usize,
     /// Has no effect.
     #[deprecated(note = "`calls_max` and `requests_max` limit waiting messages")]
     pub outbox_len_max: usize,
-    /// Callers whose puts are remembered so that none is executed twice.
+    /// Callers whose puts are remembered for deduplication.
     pub sessions_max: usize,
-    /// Streams served at one time. If all are taken, the one that has been silent longest gives way to a new
-    /// one. A client uses 1/128 of this number for long puts to one server, at least 8, and as many for long gets. A
-    /// server uses four times that. Raise it if long values travel far.
+    /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. A client uses
+    /// 1/128 of this number, at least 8, for long puts to one server, and as many for long gets. A server uses four
+    /// times that. Raise it if long values travel over high-latency links.
     pub streams_max: usize,
-    /// Streams to others that are open at one time, idle ones included; at least 1. Further calls wait for one.
+    /// Outbound TCP connections, idle ones included; at least 1. Further calls wait for one.
     pub outgoing_streams_max: usize,
-    /// Bytes of other servers' long requests and answers held at one time; clients' may take a part of that.
-    /// One more is answered as overloaded. A caller reads as many bytes of answers at one time.
+    /// Bytes buffered for other servers' requests and answers by TCP. Clients get a separate budget of an eighth of
+    /// this. A request over budget is answered as overloaded. Also limits the bytes of answers that a caller reads at
+    /// once.
     pub stream_bytes_max: usize,
-    /// First wait before a request is sent again. It must exceed a usual answer's time, a disk's flush
-    /// included.
+    /// The first retransmission timeout. It must exceed the usual latency of an answer, including a disk sync.
     pub retransmit_min: Duration,
-    /// Longest wait before a request is sent again; the waits double up to it.
+    /// The retransmission timeout doubles up to this.
     pub retransmit_max: Duration,
-    /// How long a stream may stay without traffic.
+    /// The idle timeout of an inbound TCP connection.
     pub stream_idle_max: Duration,
 }
 

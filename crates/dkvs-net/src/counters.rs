@@ -1,37 +1,36 @@
-//! Events on one port, counted for monitoring.
+//! Event counters for monitoring.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dkvs_metrics::Histogram;
 
-/// The buckets for the lengths of turns.
 const TICK_BOUNDS_US: [u64; 13] =
     [10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 100_000, 1_000_000, 10_000_000];
 
 /// Events on one port, counted since it started.
 #[derive(Debug)]
 pub struct Counters {
-    /// Datagrams that arrived.
+    /// Datagrams received.
     pub received: AtomicU64,
-    /// Datagrams that left.
+    /// Datagrams sent.
     pub sent: AtomicU64,
-    /// Datagrams that were not ours, damaged, malformed, or answers without a call.
+    /// Datagrams that were foreign, corrupt or malformed, and answers that matched no call.
     pub junk: AtomicU64,
     /// Hellos that were answered.
     pub greeted: AtomicU64,
-    /// Requests sent again.
+    /// Retransmissions of requests.
     pub retransmitted: AtomicU64,
-    /// Messages lost on this side: the outbox was full or the socket did not take them.
+    /// Messages dropped locally: the outbox was full, there was no channel, or the socket refused them.
     pub unsent: AtomicU64,
     /// Requests answered as overloaded.
     pub overloaded: AtomicU64,
     /// Answers that asked their callers to slow down.
     pub busy: AtomicU64,
-    /// Requests that came too late to be begun.
+    /// Requests whose lease had expired on arrival.
     pub expired: AtomicU64,
-    /// The longest turn, in microseconds.
+    /// The longest tick of the event loop, in microseconds.
     pub longest_tick_us: AtomicU64,
-    /// The length of each turn, in microseconds.
+    /// The duration of each tick, in microseconds.
     pub ticks_us: Histogram,
 }
 

@@ -1,14 +1,14 @@
-//! The turns in which the datagrams of a port come and go.
+//! The event loop, which receives and sends all datagrams of a port.
 //!
 //! ```text
-//!                ┌────────────── one turn ──────────────┐
-//!   datagrams ──>│ answers ──> calls ──> callers go on  │
+//!                ┌────────────── one tick ──────────────┐
+//!   datagrams ──>│ answers ──> calls ──> callers resume │
 //!                │ requests ──> server ──> answers      │──> one send for each destination
 //!                └──────────────────────────────────────┘
 //! ```
-//! A turn takes the datagrams that have arrived, lets the tasks run that they have woken, and sends the
-//! messages of these tasks. One task takes the turns: the server itself, or a task that a client starts.
-//! Callers never touch the socket or a timer, so calls work on every thread and executor.
+//! A tick receives the datagrams that have arrived, yields to the tasks that they woke, and sends those tasks'
+//! messages. One task runs the loop: the server itself, or a task that a client spawns. Callers never touch the socket
+//! or a timer, so calls work on any thread and executor.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -33,24 +33,22 @@ use crate::udp::datagrams::{Datagrams, Leaving, Requests, Taken};
 use crate::udp::path_mtu::exceeds_mtu;
 use dkvs_metrics::Budget;
 
-/// Time between two looks at the calls in flight. Deadlines and repetitions are late by up to this.
-const TICK: Duration = Duration::from_millis(20);
+/// Interval between checks of the calls in flight. Timeouts and retransmissions are late by up to this.
+const TIMER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// While the socket is never empty, the next look at the calls waits for this long at most. Their answers may
-/// be among the datagrams.
-const TICK_LATE_MAX: Duration = Duration::from_millis(100);
+/// That check waits up to this long for the socket to drain, because the answers may be among its datagrams.
+const TIMER_LATE_MAX: Duration = Duration::from_millis(100);
 
-/// Work after which a turn ends, so that answers leave. The rest of the datagrams waits for the next turn.
-/// Timers and streams of other tasks wait no longer either.
+/// A tick stops receiving after this long, so that answers are sent and other tasks' timers and connections are served.
 const TICK_MAX: Duration = Duration::from_millis(1);
 
-/// Buffers of datagrams that one turn takes at most. Simulated time stands still within a turn.
+/// Receive buffers per tick. `TICK_MAX` is not enough, because simulated time stands still within a tick.
 ///
-/// A buffer may hold a single message. With few buffers, a port that has fallen behind would keep sending as many
-/// small datagrams as it takes, and never catch up.
+/// A buffer may hold a single message. With a low limit, a port that has fallen behind would keep sending as many small
+/// datagrams as it receives, and never catch up.
 const BUFFERS_MAX: usize = 128;
 
-/// The parts of a port, which all its handles share.
+/// The state of a port, shared by all its handles.
 pub(crate) struct Shared<S: Socket> {
     pub(crate) socket: S,
     pub(crate) config: EndpointConfig,
@@ -58,17 +56,16 @@ pub(crate) struct Shared<S: Socket> {
     pub(crate) datagrams: Mutex<Datagrams>,
     pub(crate) stream_permits: StreamPermits,
     pub(crate) idle_streams: IdleStreams<SealedStream<S::Stream>>,
-    /// Room for the answers that are read from streams.
+    /// Limits the answers that are being read from TCP connections.
     pub(crate) answer_bytes: Budget,
-    /// Not a `watch`, which wakes those that wait in a random order: the simulator could not repeat a run.
+    /// Not a `watch`, which wakes waiters in random order and would make simulations irreproducible.
     pub(crate) closed: CancellationToken,
-    /// Where calls by stream run.
+    /// Runs the calls that go by TCP.
     pub(crate) runtime: Handle,
 }
 
 impl<S: Socket> Shared<S> {
-    /// Works with the calls and the outbox, then wakes the callers whose calls have ended, and the task that
-    /// sends if it waits.
+    /// Runs `work` under the lock. Then wakes the callers whose calls ended, and the event loop if it has to send.
     pub(crate) fn with<A>(&self, work: impl FnOnce(&mut Datagrams) -> A) -> A {
         let (done, woken, idle) = {
             let mut datagrams = lock(&self.datagrams);
@@ -91,40 +88,38 @@ impl<S: Socket> Shared<S> {
         idle.into_iter().for_each(Waker::wake);
     }
 
-    /// Takes one turn after the other until the port is closed: waits until there is something to do, hands
-    /// the requests of each datagram to `requested`, lets the tasks run that this has woken, and sends their
-    /// messages. Closes the port if dropped earlier.
+    /// Runs until the port is closed, and closes the port if dropped earlier.
     ///
-    /// `all_taken` is called once in a turn, after `requested`, and learns whether the socket is empty. It returns whether
-    /// it has work left. Then the next turn does not wait.
+    /// `requested` gets the requests of each datagram. `all_taken` runs after that, once per tick, and is told whether
+    /// the socket was drained. If it returns true, it has work left, and the next tick starts without waiting.
     pub(crate) async fn run_event_loop(
         &self,
         mut requested: impl FnMut(Instant, &Requests<'_>),
         mut all_taken: impl FnMut(Instant, bool) -> bool,
     ) {
         let _closing = Closing(self);
-        let mut tick = pin!(sleep_until(Instant::now() + TICK));
+        let mut timer = pin!(sleep_until(Instant::now() + TIMER_INTERVAL));
         let (mut waited, mut has_work) = (Instant::now(), false);
         loop {
-            let has_waited = !has_work && self.something_to_do(tick.as_mut()).await;
+            let has_waited = !has_work && self.something_to_do(timer.as_mut()).await;
             if self.closed.is_cancelled() {
                 return;
             }
             let began = Instant::now();
             let is_emptied = self.receive(began, &mut requested);
             has_work = all_taken(began, is_emptied);
-            let due = tick.deadline();
-            if began >= due && (is_emptied || began >= due + TICK_LATE_MAX) {
+            let due = timer.deadline();
+            if began >= due && (is_emptied || began >= due + TIMER_LATE_MAX) {
                 let repeated = self
                     .with(|Datagrams { peers, channels, outbox, .. }| peers.tick(began, channels, outbox));
                 self.counters.retransmitted.fetch_add(repeated, Ordering::Relaxed);
-                tick.as_mut().reset(began + TICK);
+                timer.as_mut().reset(began + TIMER_INTERVAL);
             }
             if has_waited {
                 waited = began;
             }
-            // Tokio looks at timers and streams when no task is ready. A server that always has work must
-            // leave it such moments. With work left, Tokio must also notice new datagrams.
+            // Tokio polls timers and sockets when no task is ready, so a loop that never waits must yield to it. With
+            // work left, the loop also needs Tokio to notice new datagrams.
             if began - waited < TICK_MAX && !has_work {
                 others_first().await;
             } else {
@@ -138,12 +133,12 @@ impl<S: Socket> Shared<S> {
         }
     }
 
-    /// Waits until there is a datagram or something to send, until the port is closed or, if there are calls,
-    /// until `tick`. Returns whether it had to wait.
-    async fn something_to_do(&self, mut tick: Pin<&mut Sleep>) -> bool {
+    /// Waits for a datagram, a message to send, the port to close or, if calls are in flight, `timer`. Returns whether
+    /// it had to wait.
+    async fn something_to_do(&self, mut timer: Pin<&mut Sleep>) -> bool {
         let (mut readable, mut has_waited) = (pin!(self.socket.readable()), false);
         std::future::poll_fn(|cx| {
-            let ready = self.poll_work(cx, readable.as_mut(), tick.as_mut());
+            let ready = self.poll_work(cx, readable.as_mut(), timer.as_mut());
             has_waited |= ready.is_pending();
             ready
         })
@@ -156,7 +151,7 @@ impl<S: Socket> Shared<S> {
         &self,
         cx: &mut Context<'_>,
         readable: Pin<&mut impl Future<Output = io::Result<()>>>,
-        tick: Pin<&mut Sleep>,
+        timer: Pin<&mut Sleep>,
     ) -> Poll<()> {
         let has_calls = {
             let Datagrams { peers, outbox, idle, .. } = &mut *lock(&self.datagrams);
@@ -172,10 +167,10 @@ impl<S: Socket> Shared<S> {
             }
             return Poll::Ready(());
         }
-        if has_calls { tick.poll(cx) } else { Poll::Pending }
+        if has_calls { timer.poll(cx) } else { Poll::Pending }
     }
 
-    /// Takes datagrams that have arrived, for as long as a turn may last. Returns whether it took all.
+    /// Receives datagrams up to a tick's limits. Returns whether it drained the socket.
     fn receive(&self, began: Instant, requested: &mut impl FnMut(Instant, &Requests<'_>)) -> bool {
         let mut now = began;
         lock(&self.datagrams).channels.begin_tick();
@@ -219,7 +214,7 @@ impl<S: Socket> Shared<S> {
         }
     }
 
-    /// Sends all messages that wait.
+    /// Sends everything in the outbox.
     pub(crate) fn flush(&self) {
         let now = Instant::now();
         loop {
@@ -247,7 +242,7 @@ impl<S: Socket> Shared<S> {
         }
     }
 
-    /// Sends datagrams now, or loses them. Returns whether the socket took them.
+    /// Sends datagrams without blocking, or drops them. Returns whether the socket took them.
     fn send(&self, local: Option<IpAddr>, to: SocketAddr, bytes: &[u8], segment_len: usize) -> bool {
         let datagrams = bytes.len().div_ceil(segment_len.max(1));
         self.counters.sent.fetch_add(datagrams as u64, Ordering::Relaxed);
@@ -261,7 +256,7 @@ impl<S: Socket> Shared<S> {
     }
 }
 
-/// Closes the port when the task that takes the turns ends: no other task hears answers or keeps deadlines.
+/// Closes the port when the event loop ends, because no other task receives answers or enforces deadlines.
 struct Closing<'a, S: Socket>(&'a Shared<S>);
 
 impl<S: Socket> Drop for Closing<'_, S> {
@@ -270,8 +265,7 @@ impl<S: Socket> Drop for Closing<'_, S> {
     }
 }
 
-/// Lets all tasks run that are ready now. Unlike `yield_now`, it does not have Tokio ask the system for
-/// events.
+/// Yields to all tasks that are ready now. Unlike `yield_now`, it does not make Tokio poll the kernel for events.
 pub async fn others_first() {
     let mut has_yielded = false;
     std::future::poll_fn(|cx| {

@@ -1,7 +1,7 @@
-//! A socket that behaves like a bad network, from a seed.
+//! Seeded fault injection for any [`Socket`], real or simulated.
 //!
-//! Wraps any [`Socket`], real or simulated, and loses or repeats datagrams on their way out and in. Streams
-//! pass, as TCP repairs itself, unless a firewall stops all of them.
+//! Drops or duplicates datagrams in both directions. TCP recovers from such faults itself, so connections are either
+//! left alone or blocked altogether.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,14 +13,14 @@ use rand::{RngExt, SeedableRng};
 use crate::lock;
 use crate::socket::{EachDatagram, Socket};
 
-/// How bad the network is. Each is a probability from 0 to 1, for each datagram and direction.
+/// The faults to inject. Probabilities are from 0 to 1, and apply to each datagram in each direction.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Faults {
     /// The datagram is lost.
     pub loss: f64,
     /// The datagram arrives twice.
     pub duplication: f64,
-    /// A firewall lets no TCP out.
+    /// Refuses all outbound TCP connections, like a firewall.
     pub blocks_streams: bool,
 }
 
@@ -33,7 +33,7 @@ pub struct FaultySocket<S> {
 }
 
 impl<S: Socket> FaultySocket<S> {
-    /// Wraps `inner`. The same seed and the same traffic meet the same faults.
+    /// Wraps `inner`. The same seed and the same traffic give the same faults.
     pub fn new(inner: S, faults: Faults, seed: u64) -> Self {
         Self { inner, faults, random: Mutex::new(StdRng::seed_from_u64(seed)) }
     }

@@ -1,35 +1,33 @@
-//! The transport of DKVS: requests and their answers over UDP, and over a TCP stream when they do not fit.
+//! The transport of DKVS: RPC over UDP, with TCP for messages that do not fit a datagram.
 //!
-//! UDP loses, repeats and reorders, and the sender's address of a datagram may be forged. This crate turns
-//! that into one call: [`Endpoint::call`] returns the answer, or an error that says whether the request may
-//! have been executed.
+//! UDP drops, duplicates and reorders datagrams, and source addresses can be spoofed. [`Endpoint::call`] hides that. It
+//! returns the answer, or an error that says whether the request may have been executed.
 //!
 //! ```text
-//!   call ──> calls in flight ──> outbox ──(a turn's messages share datagrams)──> sealed ───────> Socket
-//!              ^   │ repeated with growing pauses until the deadline                               │
-//!              │   v                                                                               v
-//!   answer <───┴─ matched by id and sender <──────────────────────────────── opened <────────── receive
-//!                                                         request ──> at most once ──> Service ──> Reply
+//!   call ──> calls in flight ──> outbox (coalesces a tick's messages) ──> seal ──> Socket
+//!              ^   retransmit with backoff until the deadline                        │
+//!              │                                                                     v
+//!   answer <───┴─ matched by id and sender <───────────────────────────── open <── receive
+//!                                                                          │
+//!   Responder <── Service <── admission queue <── deduplication <── request┘
 //! ```
 //!
 //! Invariants:
-//! - an answer counts only if it comes from the address the request went to, with its id;
-//! - a put is executed at most once for each session and id, however often its datagrams are repeated;
-//! - no request is begun after its caller stopped counting on it ([`lease`]);
-//! - only holders of a credential are answered ([`credential`]), and nobody else can read or change a datagram
-//!   (`seal`);
-//! - an address that has not proved to receive is sent fewer bytes than it sent;
-//! - every table and queue is bounded ([`gauges`]). A message over a bound is answered *overloaded*, waits
-//!   for room until its deadline, or is a lost datagram;
-//! - sending never waits.
+//! - an answer is accepted only from the address that was called, and with the request's id;
+//! - a put is executed at most once for each session and id, unless the server has to evict the session;
+//! - no request is started after its caller has given up on it ([`rpc::lease`]);
+//! - only holders of a credential ([`dkvs_auth`]) are answered, and nobody else can read or alter a datagram;
+//! - an unverified address is sent fewer bytes than it sent, so a server cannot amplify an attack;
+//! - every map and queue is bounded, and has a gauge ([`dkvs_metrics`]). A message over a limit is answered as
+//!   *overloaded*, waits until its deadline, or is dropped;
+//! - sending a datagram never blocks.
 //!
-//! Reading order: [`socket`] (the world), [`gauges`] and [`lease`] (how much, and how late), [`metrics`]
-//! (numbers for monitoring), [`credential`] and `seal` (the callers that are heard), `path_mtu`, `outbox`,
-//! `datagrams`, `ticks`, [`endpoint`], [`calling`], [`serving`]; then [`port`] (real sockets), [`addresses`] (where
-//! servers are), [`faults`] and [`scripted`] (bad networks and bad peers for tests).
+//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `tcp` and
+//! `seal` (encryption). [`port`] has the real sockets, and [`addresses`] resolves names. [`faults`] and [`scripted`]
+//! give tests bad networks and byzantine peers.
 //!
-//! It leaves out congestion control for the network. A busy server asks its callers to slow down, but a narrow path
-//! shows only as loss, and callers repeat more slowly.
+//! There is no congestion control for UDP. A busy server applies backpressure, but a congested path shows only as loss,
+//! to which callers respond by backing off their retransmissions.
 
 pub mod config;
 
@@ -72,7 +70,7 @@ pub use socket::Socket;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks a mutex whose data is valid at every point where a holder could panic.
+/// Ignores poisoning. The data must be valid at every point where a holder could panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

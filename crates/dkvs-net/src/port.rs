@@ -13,19 +13,17 @@ use crate::lock;
 use crate::socket::{EachDatagram, Socket};
 use crate::udp::watched::Watched;
 
-/// Kernel buffer asked for in each direction, in bytes: room for a burst of some thousand datagrams. The
-/// kernel grants what its own limit allows.
+/// Socket buffer size requested for each direction: enough for a burst of a few thousand datagrams. The kernel caps it.
 const KERNEL_BUFFER_LEN: usize = 4 << 20;
 
-/// Receive buffers filled by one system call, and the length of each: with receive offload, a buffer holds a
-/// run of datagrams from one sender.
+/// Receive buffers per system call. With receive offload (GRO), each holds a run of datagrams from one sender.
 const BUFFERS: usize = 8;
 const BUFFER_LEN: usize = 64 * 1024;
 
-/// How often a free UDP port is looked for that is free in TCP too.
+/// Attempts to find a port number that is free for both UDP and TCP.
 const PORT_TRIES: usize = 64;
 
-/// Finds peers whose machines are gone, so that no request is sent on a dead connection that was kept.
+/// Detects dead peers, so that no request is sent on a dead pooled connection.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
 
@@ -38,12 +36,11 @@ pub struct Port {
     received: Mutex<Received>,
 }
 
-/// Runs of datagrams that the kernel has handed over. Each call of [`Socket::try_recv`] passes one of them
-/// on.
+/// Runs of datagrams received from the kernel. Each call of [`Socket::try_recv`] delivers one run.
 struct Received {
     buffers: Vec<u8>,
     metas: [RecvMeta; BUFFERS],
-    /// The datagrams that have not been passed on.
+    /// The buffers not yet delivered.
     left: std::ops::Range<usize>,
 }
 
@@ -53,7 +50,7 @@ impl std::fmt::Debug for Port {
     }
 }
 
-/// A port that is bound and not in use yet. It can be moved to the thread that will use it.
+/// A port that is bound but not yet registered with a runtime, so it can move to another thread.
 #[derive(Debug)]
 pub struct Bound {
     udp: std::net::UdpSocket,
@@ -62,10 +59,10 @@ pub struct Bound {
 }
 
 impl Bound {
-    /// Binds both lanes to one address. With port 0, finds a port that is free in both.
+    /// Binds UDP and TCP to one address. With port 0, finds a port that is free for both.
     ///
     /// # Errors
-    /// As the operating system has them; most often the address is in use.
+    /// Any error from binding; most often the address is in use.
     pub fn new(address: SocketAddr) -> io::Result<Self> {
         let mut tries = if address.port() == 0 { PORT_TRIES } else { 1 };
         loop {
@@ -80,23 +77,23 @@ impl Bound {
         }
     }
 
-    /// The address that was found.
+    /// The bound address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// The port, for the current runtime.
+    /// Registers the port with the current runtime.
     ///
     /// # Errors
-    /// When the runtime does not take the sockets.
+    /// When the runtime cannot register the sockets.
     pub fn open(self) -> io::Result<Port> {
         Port::new(self.udp, Some(TcpListener::from_std(self.listener)?))
     }
 }
 
 impl Port {
-    /// Binds both lanes to one address, for the current runtime; see [`Bound::new`].
+    /// Binds UDP and TCP to one address, on the current runtime; see [`Bound::new`].
     ///
     /// # Errors
     /// As [`Bound::new`].
@@ -104,10 +101,10 @@ impl Port {
         Bound::new(address)?.open()
     }
 
-    /// A port for calling only, that can reach all of `peers`.
+    /// A client-only port, in an address family that reaches all of `peers`.
     ///
     /// # Errors
-    /// As the operating system has them.
+    /// Any error from binding.
     pub fn for_calls(peers: &[SocketAddr]) -> io::Result<Self> {
         let any_v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let udp = if peers.iter().all(SocketAddr::is_ipv4) {
@@ -137,7 +134,7 @@ impl Port {
         self.listener.is_some() && self.local_addr.ip().is_unspecified()
     }
 
-    /// A socket of the IPv6 family reaches IPv4 addresses under their mapped form.
+    /// An IPv6 socket reaches IPv4 peers by their IPv4-mapped addresses.
     fn in_our_family(&self, to: SocketAddr) -> SocketAddr {
         match to.ip() {
             IpAddr::V4(v4) if self.local_addr.is_ipv6() => {
@@ -147,7 +144,7 @@ impl Port {
         }
     }
 
-    /// Takes datagrams from the kernel, as many as there are buffers for.
+    /// Fills the receive buffers with one system call.
     fn fill(&self, Received { buffers, metas, left }: &mut Received) -> io::Result<()> {
         let mut received = 0;
         let asked = self.udp.try_take(|socket| {
@@ -155,9 +152,8 @@ impl Port {
             let mut slices: [IoSliceMut<'_>; BUFFERS] =
                 std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
             received = self.state.recv(socket, &mut slices, metas)?;
-            // A batch that is not full has emptied the socket. `WouldBlock` tells Tokio so, without a second
-            // question to the kernel. A second `try_io` would be too late for it: that one could discard the
-            // event of a datagram that has come in between.
+            // A short batch means that the socket is drained. `WouldBlock` tells Tokio so without another system call.
+            // Saying it in a second `try_io` could clear the readiness of a datagram that arrived in between.
             if received < BUFFERS.min(BATCH_SIZE) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
         *left = 0..received;
@@ -165,19 +161,19 @@ impl Port {
     }
 }
 
-/// Has the kernel refuse datagrams above the MTU that a router has reported. `quinn_udp` makes it ignore such reports,
-/// because QUIC sends probes of its own.
+/// Makes the kernel refuse datagrams above the path MTU that routers report. `quinn_udp` has it ignore those reports,
+/// because QUIC sends its own probes.
 #[cfg(target_os = "linux")]
 fn discover_path_mtu(udp: &std::net::UdpSocket, local_addr: SocketAddr) {
     use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
-    // Without the options, the MTU of the interface still counts.
+    // If this fails, the interface's MTU still applies.
     let _ = sockopt::set_ip_mtu_discover(udp, Ipv4PathMtuDiscovery::DO);
     if local_addr.is_ipv6() {
         let _ = sockopt::set_ipv6_mtu_discover(udp, Ipv6PathMtuDiscovery::DO);
     }
 }
 
-/// Whether the kernel sends from this address. A link-local one would need its interface too.
+/// Whether the kernel can send from this address. A link-local one would need its interface too.
 fn can_be_source(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(v4) => !v4.is_multicast() && !v4.is_broadcast(),
@@ -203,7 +199,7 @@ fn bind_tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     if address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         socket.set_only_v6(false)?;
     }
-    // Connections of a server that has just stopped linger; they must not keep it from starting again.
+    // Connections in TIME_WAIT must not block a restart.
     #[cfg(unix)]
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
@@ -212,7 +208,7 @@ fn bind_tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Sets the options of a connection. That fails only if it was reset, which its first use reports.
+/// Setting options fails only on a connection that was reset, which its first use reports.
 fn tuned(stream: TcpStream) -> TcpStream {
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
@@ -238,7 +234,7 @@ impl Socket for Port {
         segment_len: usize,
     ) -> io::Result<()> {
         let to = self.in_our_family(to);
-        // Segmentation offload where the kernel has it; otherwise one datagram a call.
+        // Segmentation offload (GSO) where the kernel has it; otherwise one datagram per system call.
         let run_len = segment_len * self.state.max_gso_segments().max(1);
         for run in bytes.chunks(run_len.max(1)) {
             let transmit = Transmit {
@@ -248,7 +244,7 @@ impl Socket for Port {
                 segment_size: (run.len() > segment_len).then_some(segment_len),
                 src_ip: local,
             };
-            // Not through Tokio, which would not try before it has heard that the socket takes something.
+            // Bypasses Tokio, which would not try before it has seen the socket writable.
             self.state.try_send(self.udp.socket(), &transmit)?;
         }
         Ok(())
@@ -288,8 +284,7 @@ impl Socket for Port {
     }
 }
 
-/// Finds the address of a server named by an IP address or a host name. IPv4 is preferred where a name has
-/// both.
+/// Resolves an IP address or a host name, preferring IPv4.
 ///
 /// # Errors
 /// When the name has no address.
@@ -297,7 +292,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     preferred(tokio::net::lookup_host((host, port)).await?)
 }
 
-/// The first IPv4 address, or the first one if there are only others.
+/// The first IPv4 address, or else the first address.
 pub(crate) fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<SocketAddr> {
     addresses
         .min_by_key(SocketAddr::is_ipv6)

@@ -1,7 +1,7 @@
-//! A peer for tests, of which every datagram is written by hand.
+//! A scripted peer for tests, which control every datagram that it sends.
 //!
-//! It seals and opens datagrams like a port, but has no socket and no rules: it repeats nothing, remembers
-//! nothing, and says anything to anybody. Its keys follow from its session, so they are no secret.
+//! It seals and opens datagrams like a real port, but has no socket and follows no protocol rules: it neither
+//! retransmits nor deduplicates. Its keys are derived from its session, so they are not secret.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,13 +26,13 @@ pub struct Scripted(Channels);
 /// A datagram, as a scripted peer understands it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// A caller begins a handshake. Send this back to go on with it.
+    /// A caller begins a handshake. Send these bytes back to complete it.
     Hello(Vec<u8>),
     /// The other side has answered our hello.
     Answer,
     /// Messages, perhaps none.
     Messages(Vec<Message>),
-    /// It is not for this process.
+    /// The datagram is invalid, or not for this process.
     Nothing,
 }
 
@@ -50,7 +50,7 @@ pub struct Message {
 }
 
 impl Scripted {
-    /// A process that has drawn this session. It can call and be called.
+    /// A process with this session. It can call and be called.
     #[must_use]
     pub fn new(keys: Keys, session: u64) -> Self {
         let (clock, random) = (ExpiryClock::new(session << 32), StdRng::seed_from_u64(session));
@@ -68,7 +68,7 @@ impl Scripted {
         self.0.hello(to, Instant::now())
     }
 
-    /// Takes a datagram that came from `from`.
+    /// Handles a datagram from `from`.
     pub fn hears(&mut self, from: SocketAddr, datagram: &[u8]) -> Heard {
         self.0.begin_tick();
         match self.0.received(Instant::now(), from, &mut datagram.to_vec()) {
@@ -100,7 +100,7 @@ impl Scripted {
         Some(datagram)
     }
 
-    /// Opens a sealed stream on a connection to a server.
+    /// Runs the client's handshake on a TCP connection, and returns the sealed stream.
     ///
     /// # Errors
     /// Also if the server does not answer the hello.
@@ -111,10 +111,10 @@ impl Scripted {
         stream::connect(stream, self.0.hello_by_stream()).await
     }
 
-    /// Accepts a sealed stream on a connection that a caller has opened.
+    /// Runs the server's handshake on a TCP connection, and returns the sealed stream.
     ///
     /// # Errors
-    /// Also if it begins with no valid hello.
+    /// Also if the hello is invalid.
     pub async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         mut stream: T,

@@ -1,7 +1,7 @@
-//! The world, as the transport sees it: one port number with datagrams and streams.
+//! The transport's interface to the network: UDP and TCP on one port number.
 //!
-//! Everything above is generic over [`Socket`], so that the same code runs on real sockets, on sockets that
-//! misbehave from a seed, and in a simulated network.
+//! The transport is generic over [`Socket`], so the same code runs on real sockets, under fault injection, and in the
+//! simulator.
 
 use std::future::Future;
 use std::io;
@@ -9,22 +9,21 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Takes a datagram's sender, the local address at which it has arrived, and its bytes.
+/// A callback for a datagram's sender, the local address that it arrived on, and its bytes.
 pub type EachDatagram<'a> = dyn FnMut(SocketAddr, Option<IpAddr>, &mut [u8]) + 'a;
 
-/// A port: UDP for datagrams and TCP under the same number for streams.
+/// A UDP socket and a TCP listener on the same port number.
 pub trait Socket: Send + Sync + 'static {
-    /// A connection.
+    /// A TCP connection.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
 
     /// The address the port is bound to.
     fn local_addr(&self) -> SocketAddr;
 
-    /// Sends `bytes` to `to`, cut into datagrams of `segment_len` bytes of which the last may be shorter.
-    /// Never waits.
+    /// Sends `bytes` to `to` as datagrams of `segment_len` bytes; the last may be shorter. Never blocks.
     ///
     /// # Errors
-    /// An error is a lost datagram, whatever its kind: a full buffer, a filter's refusal, no route.
+    /// Any error counts as packet loss: a full buffer, a firewall, no route.
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()>;
 
     /// As [`Socket::send`], from a local address that [`Socket::try_recv_at`] has reported. `None` leaves the choice
@@ -42,22 +41,21 @@ pub trait Socket: Send + Sync + 'static {
         self.send(to, bytes, segment_len)
     }
 
-    /// Waits until a datagram has arrived, or seems to have.
+    /// Waits until a datagram has arrived. Wakeups may be spurious.
     ///
     /// # Errors
     /// Receiving goes on after an error.
     fn readable(&self) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Hands some datagrams that have arrived to `each`, with their sender. `each` may change the bytes, because
-    /// it opens a sealed datagram in its place. One call takes no more than a few
-    /// dozen, so that others get their turn.
+    /// Passes received datagrams and their senders to `each`, which may decrypt them in place. One call delivers a few
+    /// dozen at most, so that other work is not starved.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] when there are none. Another error concerns one datagram at most.
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()>;
 
-    /// As [`Socket::try_recv`], with the local address at which each datagram has arrived. Callers accept answers only
-    /// from there. It is `None` if the port has no choice of addresses.
+    /// As [`Socket::try_recv`], with the local address that each datagram arrived on. Callers accept answers only from
+    /// that address. It is `None` if the port has no choice of addresses.
     ///
     /// # Errors
     /// As [`Socket::try_recv`].
@@ -65,13 +63,13 @@ pub trait Socket: Send + Sync + 'static {
         self.try_recv(&mut |from, datagram| each(from, None, datagram))
     }
 
-    /// Opens a stream to a port.
+    /// Opens a TCP connection.
     ///
     /// # Errors
     /// When no server accepts connections there.
     fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    /// Waits for a caller to open a stream. A port that only calls waits for ever.
+    /// Accepts a TCP connection. Never completes on a client-only port.
     ///
     /// # Errors
     /// When one connection failed or the process has no descriptors left; accepting goes on.

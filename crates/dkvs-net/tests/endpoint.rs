@@ -1,4 +1,4 @@
-//! Two endpoints on real sockets, and the bad networks and strangers between them.
+//! Endpoints on real sockets, with network faults and misbehaving peers.
 
 #![allow(clippy::unwrap_used)]
 
@@ -73,7 +73,7 @@ fn replica_request(ask: Ask) -> Request {
     Request::Replica(ReplicaRequest { ring: RingId::from_bits(1), from, to, ask })
 }
 
-/// A request of one server to another, with a key so long that it goes by stream.
+/// A replica request with a key so long that it goes by TCP.
 fn long_fetch() -> Request {
     replica_request(Ask::Fetch { key: Bytes::from(vec![b'k'; 100_000]), known: EntryHash::ZERO })
 }
@@ -82,11 +82,11 @@ fn scan(len_max: u32) -> Request {
     Request::Admin(AdminRequest::Scan { after: None, len_max })
 }
 
-/// Counts the requests that it executes. A put is answered with its value, a scan with as many bytes as it
-/// asks for. Each request needs a permit: without one, the answer comes later.
+/// Counts the requests that it executes. Answers a put with its value, and a scan with as many bytes as it asks for.
+/// Each answer waits for a permit.
 struct Counting {
     executed: Mutex<Vec<u64>>,
-    /// When the requests of servers expired, `None` for never.
+    /// The lease expiries of replica requests; `None` for never.
     expiries: Mutex<Vec<Option<Instant>>>,
     started: AtomicUsize,
     permits: Semaphore,
@@ -193,7 +193,7 @@ impl<S: Socket> Hosted<S> {
         self.endpoint.local_addr()
     }
 
-    /// Does something with the server on its thread.
+    /// Runs `work` on the server's thread.
     async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         &self,
         work: impl FnOnce(Server<S, Counter>) -> F + Send + 'static,
@@ -223,18 +223,18 @@ async fn caller() -> Endpoint<Port> {
     Endpoint::start(port, EndpointConfig::default(), rand::random())
 }
 
-/// Sends nothing twice.
+/// Never retransmits.
 fn without_repetitions() -> EndpointConfig {
     EndpointConfig { retransmit_min: PATIENCE, retransmit_max: PATIENCE, ..Default::default() }
 }
 
-/// A caller that does not repeat its requests, however slow this machine is.
+/// A caller that never retransmits, however slow the machine is.
 async fn caller_without_repetitions() -> Endpoint<Port> {
     let port = Port::for_calls(&["127.0.0.1:1".parse().unwrap()]).unwrap();
     Endpoint::start(port, without_repetitions(), rand::random())
 }
 
-/// A server made by hand: a socket, and the process that listens there.
+/// A scripted server on a real socket.
 struct Faked {
     socket: UdpSocket,
     process: Scripted,
@@ -251,13 +251,13 @@ impl Faked {
         self.socket.local_addr().unwrap()
     }
 
-    /// Another process takes the place of this one, which can still say something.
+    /// Simulates a restart. Returns the old process, so that a test can send its late messages.
     fn restart(&mut self, session: u64) -> Scripted {
         self.heard.clear();
         std::mem::replace(&mut self.process, Scripted::new(Keys::open(), session))
     }
 
-    /// The next message, and its sender. Shakes hands with callers.
+    /// The next message and its sender. Answers hellos meanwhile.
     async fn hears(&mut self) -> (Message, SocketAddr) {
         loop {
             if let Some(next) = self.heard.pop_front() {
@@ -335,7 +335,7 @@ async fn what_does_not_fit_a_datagram_takes_the_stream_both_ways_and_is_executed
         assert!(answered_value(answer) == value, "{len} bytes");
     }
     assert_eq!(service.executed(), [0, 1, 2, 3, 4]);
-    // A small request with a long answer: asked by datagram, told to use the stream.
+    // A short request with a long answer: sent by UDP, and redirected to TCP.
     for len in [1_000, 1_300, 1 << 20] {
         let Ok(Answer::Admin(AdminAnswer::Page(page))) = caller.call(to, &scan(len), options()).await else {
             panic!("no page of {len} bytes")
@@ -356,7 +356,7 @@ async fn a_peer_that_works_is_waited_for_and_one_that_is_gone_is_not() {
         let options = options.clone();
         async move { caller.call(to, &put(1, "slow"), options).await }
     });
-    // The caller has asked more than once, so it was told that its request is worked on.
+    // The caller has retransmitted, so it has been answered with `Working`.
     while caller.counters().retransmitted.load(Ordering::Relaxed) < 8 {
         tokio::task::yield_now().await;
     }
@@ -392,7 +392,7 @@ async fn a_server_with_too_much_to_do_says_so_and_does_nothing() {
     assert_eq!(service.executed(), [1, 2]);
 }
 
-/// A bulk load of long values: nothing but streams, and more of them than answers are kept.
+/// A bulk load of long values uses only TCP, and has more puts than a server can remember answers.
 #[tokio::test]
 async fn a_caller_by_stream_says_which_answers_it_has_had() {
     let service = Counting::new(100);
@@ -405,7 +405,7 @@ async fn a_caller_by_stream_says_which_answers_it_has_had() {
     assert!(answers.peak <= 2, "{answers:?}");
 }
 
-/// Each caller keeps its connection for later; together they keep more than the server has room for.
+/// Together, the callers pool more connections than the server has slots.
 #[tokio::test]
 async fn connections_that_are_kept_give_way_to_new_ones() {
     let service = Counting::new(100);
@@ -427,7 +427,7 @@ async fn connections_that_are_kept_give_way_to_new_ones() {
     assert_eq!(streams.peak, 2, "{streams:?}");
 }
 
-/// A frame as it stands on a stream.
+/// A frame as encoded on a TCP connection.
 fn on_stream(frame: &Frame<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     frame.write_head(&mut bytes);
@@ -438,20 +438,20 @@ fn on_stream(frame: &Frame<'_>) -> Vec<u8> {
     bytes
 }
 
-/// A stream opened by hand.
+/// A sealed TCP connection from a scripted caller.
 async fn opened(to: SocketAddr) -> impl AsyncRead + AsyncWrite + Unpin {
     let stream = TcpStream::connect(to).await.unwrap();
     Scripted::new(Keys::open(), 1).connect(stream).await.unwrap()
 }
 
-/// TCP delivers a request that its caller gave up minutes ago, once an outage is over.
+/// After an outage, TCP may deliver a request that its caller gave up on minutes ago.
 #[tokio::test]
 async fn requests_expire_on_the_stream_lane_too() {
     let service = Counting::new(100);
     let server = server(service.clone(), EndpointConfig::default()).await;
     let (caller, to) = (caller().await, server.local_addr());
     let options = options();
-    // Its caller has not heard of the server's clock before.
+    // The caller does not know the server's clock yet.
     caller.call(to, &long_fetch(), options.clone()).await.unwrap();
     let expiry = service.expiries.lock().unwrap().last().copied().unwrap();
     assert!(expiry.is_some_and(|expiry| expiry <= options.deadline), "{expiry:?}");
@@ -473,7 +473,7 @@ async fn requests_expire_on_the_stream_lane_too() {
     assert_eq!(service.started.load(Ordering::SeqCst), started, "it was not begun");
 }
 
-/// Binds a port that a server is about to let go.
+/// Binds a port that a server is about to release.
 async fn free_again(address: SocketAddr) -> Port {
     let port = timeout(PATIENCE, async {
         loop {
@@ -500,7 +500,7 @@ async fn a_restarted_server_is_asked_for_its_new_clock() {
     assert!(expiries.iter().all(Option::is_some), "{expiries:?}");
 }
 
-/// A server whose streams a test serves. To every datagram it answers "ask by stream".
+/// A server whose TCP side the test plays. It answers every datagram with `UseStream`.
 async fn listener() -> (TcpListener, SocketAddr) {
     let (mut udp, listener) = loop {
         let udp = Faked::start(1).await;
@@ -518,19 +518,19 @@ async fn listener() -> (TcpListener, SocketAddr) {
     (listener, to)
 }
 
-/// The next stream to the process of [`listener`].
+/// Accepts the next connection to [`listener`].
 async fn accepted(listener: &TcpListener) -> impl AsyncRead + AsyncWrite + Unpin + use<> {
     let (stream, _) = listener.accept().await.unwrap();
     Scripted::new(Keys::open(), 1).accept(stream).await.unwrap()
 }
 
-/// A server executes a request, and is restarted before its answer is there. The process after it refuses.
+/// A server executes a request, and restarts before it answers. The new process refuses the retry.
 #[tokio::test]
 async fn a_refusal_on_a_second_connection_speaks_for_the_second_process_alone() {
     let (listener, to) = listener().await;
     let refused = Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::Overloaded)));
     let (kind, refusal) = refused.encode();
-    // Answers so many requests on a connection, then reads one more and closes it.
+    // Answers this many requests on a connection, then reads one more and closes it.
     let serve = async |answered: usize| {
         let mut stream = accepted(&listener).await;
         for number in 0..=answered {
@@ -566,7 +566,7 @@ async fn a_refusal_on_a_second_connection_speaks_for_the_second_process_alone() 
     assert_eq!(maybe_done_before, [false, true]);
 }
 
-/// A caller made by hand. Each session is another caller to the server.
+/// Scripted callers on one socket, one for each session.
 struct Raw {
     socket: UdpSocket,
     to: SocketAddr,
@@ -669,7 +669,7 @@ async fn a_caller_with_too_many_calls_is_refused_one_more() {
     assert!(matches!(answer, Err(CallError::TimedOut | CallError::Absent(_))), "there is room again");
 }
 
-/// A stranger without a credential says all kinds of things to a server with secrets.
+/// A caller without a credential sends all kinds of datagrams to a server with secrets.
 #[tokio::test]
 async fn a_stranger_hears_nothing() {
     let service = Counting::new(100);
@@ -698,14 +698,14 @@ async fn a_stranger_hears_nothing() {
         stranger.send_to(datagram, to).await.unwrap();
     }
     let received = || server.endpoint.counters().junk.load(Ordering::Relaxed);
-    // An empty datagram has nothing in it to count.
+    // An empty datagram is not counted.
     while received() < datagrams.len() as u64 - 1 {
         tokio::task::yield_now().await;
     }
     caller.call(to, &scan(1), options()).await.unwrap();
     assert!(stranger.try_recv(&mut [0; 2_048]).is_err(), "the stranger was answered");
     assert!(service.executed().is_empty());
-    // The whole recording is answered, but with no more bytes than it has.
+    // A replay of the whole hello is answered, but without amplification.
     stranger.send_to(&recorded, to).await.unwrap();
     let mut answer = vec![0; 2_048];
     let len = timeout(PATIENCE, stranger.recv(&mut answer)).await.unwrap().unwrap();
@@ -733,7 +733,7 @@ async fn a_channel_is_worth_nothing_at_another_address() {
     assert_eq!(service.executed(), [1]);
 }
 
-/// Somebody on the path has recorded a conversation, and sends all of it again.
+/// An eavesdropper replays a whole conversation.
 #[tokio::test]
 async fn a_recorded_conversation_does_nothing_twice_now_or_after_a_restart() {
     let service = Counting::new(100);
@@ -767,7 +767,7 @@ async fn a_recorded_conversation_does_nothing_twice_now_or_after_a_restart() {
     assert_eq!(service.executed(), [1]);
 }
 
-/// The network holds a request back until the caller has given it up.
+/// The network delays a request until its caller has given up.
 #[tokio::test]
 async fn what_a_caller_gave_up_is_not_begun_any_more() {
     let service = Counting::new(100);
@@ -808,7 +808,7 @@ async fn what_a_caller_gave_up_is_not_begun_any_more() {
         }
     };
     assert!(matches!(answer, Err(CallError::Silent(_))), "{answer:?}");
-    // The caller has also said hello again.
+    // The caller has also sent new hellos.
     datagrams.retain(|datagram| Header::parse(datagram).unwrap().kind == DatagramKind::Sealed);
     assert!(!datagrams.is_empty());
     while to_server.try_recv(&mut back).is_ok() {}
@@ -821,8 +821,7 @@ async fn what_a_caller_gave_up_is_not_begun_any_more() {
     assert_eq!(service.executed(), [1]);
 }
 
-/// A server that is restarted while a request is under way: the old process may have executed it, the new one
-/// knows nothing of it.
+/// The old process may have executed a request in flight, and the new one knows nothing of it.
 #[tokio::test]
 async fn a_restarted_server_gets_requests_under_new_ids() {
     let mut server = Faked::start(1).await;
@@ -851,7 +850,7 @@ async fn a_restarted_server_gets_requests_under_new_ids() {
     assert!(maybe_done_before, "the process before may have executed it too");
 }
 
-/// The process before may have executed the request, but will not any more.
+/// The old process may have executed the request, but can no longer start it.
 #[tokio::test]
 async fn a_request_that_a_restarted_server_refuses_may_go_to_another_one() {
     let mut server = Faked::start(1).await;
@@ -866,8 +865,7 @@ async fn a_request_that_a_restarted_server_refuses_may_go_to_another_one() {
     assert!(!error.nothing_was_done() && !error.may_begin_later());
 }
 
-/// A server that passes requests on is restarted. Another server may still begin a request that the old
-/// process has passed on.
+/// The old process may have forwarded the request, so another server may still start it.
 #[tokio::test]
 async fn a_request_that_may_have_been_passed_on_is_not_made_anew() {
     let mut server = Faked::start(1).await;
@@ -884,7 +882,7 @@ async fn a_request_that_may_have_been_passed_on_is_not_made_anew() {
     assert!(matches!(error, CallError::Restarted) && error.may_begin_later(), "{error:?}");
 }
 
-/// A stranger knows the caller's address and its request's id, and answers before the server does.
+/// An attacker knows the caller's address and the request's id, and answers before the server does.
 #[tokio::test]
 async fn an_answer_from_a_stranger_is_not_believed() {
     let mut real = Faked::start(1).await;
@@ -1045,7 +1043,7 @@ async fn a_server_that_stops_answers_the_requests_it_has_and_refuses_others() {
             let caller = caller.clone();
             spawn_local(async move { caller.call(to, &put(1, value), options()).await })
         };
-        // One by datagram, and one by stream that is longer than the buffer of a socket.
+        // One by UDP, and one by TCP that exceeds the socket buffer.
         let begun = [Bytes::from("short"), Bytes::from(vec![b'x'; 8 << 20])];
         let calls = begun.clone().map(ask);
         let asked = server.service().take(2).await;
@@ -1141,7 +1139,7 @@ fn calls_end_with_the_runtime_that_made_their_endpoint() {
     }
 }
 
-/// Counts the datagrams that it gets, and has no room for the first ones.
+/// Counts the datagrams sent, and refuses the first `refused` of them.
 struct Sending {
     port: Port,
     sent: Arc<AtomicUsize>,
@@ -1235,7 +1233,7 @@ async fn a_tick_ends_though_time_stands_still() {
     while received() == 0 {
         tokio::task::yield_now().await;
     }
-    // Tokio may give the port some dozen turns in a row.
+    // Tokio may run a few dozen ticks in a row.
     assert!(received() < 50_000, "{} datagrams before any other task ran", received());
 }
 
@@ -1334,7 +1332,7 @@ async fn a_server_that_answers_by_datagram_only_is_named_with_its_port() {
     assert_eq!(error.to_string(), expected);
 }
 
-/// A server closes connections once a request has come. Then it goes on to listen, or does not.
+/// A server closes each connection once the request has arrived. Then it keeps listening, or stops.
 #[tokio::test]
 async fn a_request_sent_on_a_connection_that_broke_may_have_been_executed() {
     let long = vec![0; 100_000];
@@ -1406,7 +1404,7 @@ async fn a_put_whose_long_answer_finds_no_capacity_is_not_said_to_have_no_effect
     let short = ask(put(1, vec![b'v'; 900]));
     service.has_started(1).await;
     server.with(|_| async {}).await;
-    // The permit goes to the short put, and then stays here. So the long put keeps all room.
+    // The permit goes to the short put, and then stays here. So the long put holds the whole byte budget.
     let mut next = pin!(service.permits.acquire());
     assert!(futures::poll!(&mut next).is_pending());
     let _long = ask(put(2, vec![b'v'; 5_000]));

@@ -1,4 +1,4 @@
-//! Finds the end of a certificate's validity (RFC 5280, §4.1). rustls does not tell it to a server.
+//! Reads a certificate's expiry date (RFC 5280, §4.1), which rustls does not expose to a server.
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::utc;

@@ -1,7 +1,7 @@
 //! Reads a certificate and its private key.
 //!
-//! Authorities and tools hand them out in many forms, and rustls takes few. For the others, an error names the form
-//! and the command that converts it.
+//! CAs and tools produce many formats, and rustls accepts few. For the others, the error names the format and the
+//! command that converts it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,13 +15,12 @@ use tokio_rustls::rustls::{self, InconsistentKeys};
 
 use crate::TlsError;
 
-/// The PEM files.
 pub(crate) struct Files {
     pub(crate) certificate: PathBuf,
     pub(crate) private_key: PathBuf,
 }
 
-/// A mark in a PEM file without a certificate, and what the file has instead.
+/// Markers to look for in a PEM file that has no certificate, each with its diagnosis.
 const NO_CERTIFICATE: &[(&str, &str)] = &[
     (
         "CERTIFICATE REQUEST-",
@@ -83,7 +82,7 @@ impl Files {
         match pair.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(Arc::new(pair)),
             Err(rustls::Error::InconsistentKeys(_)) => Err(self.unsupported_certificate(MISMATCH)),
-            // rustls has no variant for it, and passes on the name that webpki gives it.
+            // rustls has no variant for this, and only wraps webpki's error.
             Err(error) if format!("{error:?}").contains("UnsupportedCertVersion") => {
                 Err(self.unsupported_certificate(VERSION_1))
             }
@@ -104,7 +103,7 @@ fn unsupported(what: &'static str, path: &Path, reason: &str) -> TlsError {
     TlsError::Unsupported { what, path: path.into(), reason: reason.into() }
 }
 
-/// The text of a PEM file, without byte order marks and indentation. Remarks between sections may be in any encoding.
+/// The text of a PEM file, without byte order marks and indentation. Comments in it may be in any encoding.
 fn pem_text(bytes: &[u8]) -> Result<String, String> {
     text::check_start(bytes).map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(bytes);
@@ -112,7 +111,7 @@ fn pem_text(bytes: &[u8]) -> Result<String, String> {
     if bytes.starts_with(b"\x30") && text.contains('\x02') {
         return Err(BINARY.into());
     }
-    // `cat` joins two sections in one line if the first file lacks its last line end.
+    // `cat` joins two sections on one line if the first file has no final newline.
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     Ok(text::lines(&text).flat_map(|line| [line.trim(), "\n"]).collect())
 }

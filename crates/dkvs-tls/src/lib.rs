@@ -1,13 +1,14 @@
-//! Encrypted connections for the doors: TLS 1.2 and 1.3.
+//! TLS 1.2 and 1.3 for the front ends.
 //!
 //! ```text
-//!   certificate, private key ──> Tls ──> Stream::open ──> Stream ──> a door, which reads and writes as ever
+//!   certificate, private key ──> Tls ──> Stream::open ──> Stream ──> front end, the same with or without TLS
 //! ```
-//! Certificates expire, so [`Tls::read_again`] replaces one while the door is open. Connections that are open go on
-//! with the certificate that they began with.
+//! [`Tls::read_again`] reloads the certificate while the front end is serving. Open connections are not affected.
 //!
-//! The servers themselves do not use TLS among each other: they share a secret instead of certificates.
-//! It leaves out certificates of clients, who have credentials.
+//! This is a crate of its own, apart from `dkvs-auth`, so that the client library does not depend on rustls.
+//!
+//! Servers do not use TLS among themselves: they authenticate with the cluster key. Client certificates are not
+//! supported, because clients have credentials.
 
 mod expiry;
 mod files;
@@ -30,7 +31,7 @@ use tokio_rustls::server::TlsStream;
 
 use self::files::Files;
 
-/// Why a door cannot encrypt.
+/// Why a certificate or its private key cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The file with the certificate cannot be read.
@@ -49,17 +50,17 @@ pub enum TlsError {
         /// The reason.
         error: pem::Error,
     },
-    /// A file was read, and has something else than a door needs.
+    /// A file is readable, but its contents are of the wrong kind or format.
     #[error("cannot use the {what} in {}: {reason}", path.display())]
     Unsupported {
         /// `certificate` or `private key`.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// What it has, and what to do.
+        /// What the file contains, and the remedy.
         reason: String,
     },
-    /// The files were read, and cannot be used together.
+    /// rustls rejects the certificate with this key.
     #[error("cannot use the certificate in {} with its private key: {error}", path.display())]
     Unfit {
         /// The file with the certificate.
@@ -69,7 +70,7 @@ pub enum TlsError {
     },
 }
 
-/// The certificate of a door. Clones share it.
+/// A front end's certificate and TLS settings. Clones share them.
 #[derive(Clone)]
 pub struct Tls {
     files: Arc<Files>,
@@ -93,7 +94,7 @@ impl ResolvesServerCert for Present {
     }
 }
 
-/// The same library as everywhere in DKVS.
+/// `ring`, which the rest of DKVS uses too.
 #[expect(
     deprecated,
     reason = "it has no key exchange against quantum computers, and neither has the rest of DKVS"
@@ -103,7 +104,7 @@ fn provider() -> CryptoProvider {
 }
 
 impl Tls {
-    /// Reads a certificate, with those between it and its authority, and its private key. Both files are PEM.
+    /// Reads a certificate chain and its private key. Both files are PEM.
     ///
     /// # Errors
     /// [`TlsError`] names the file.
@@ -117,47 +118,47 @@ impl Tls {
         Ok(Self { files: Arc::new(files), present, acceptor: Arc::new(config).into() })
     }
 
-    /// Reads the files again, for all connections that open from now on.
+    /// Reloads both files. New connections get the new certificate.
     ///
     /// # Errors
-    /// [`TlsError`] names the file. Then the certificate before stays.
+    /// [`TlsError`] names the file. The previous certificate stays in use.
     pub fn read_again(&self) -> Result<(), TlsError> {
         let newer = self.files.read(self.acceptor.config().crypto_provider())?;
         *self.present.0.write().unwrap_or_else(PoisonError::into_inner) = newer;
         Ok(())
     }
 
-    /// When the present certificate expires; `None` if its date is malformed. The rest of its chain does not count,
-    /// because a client may know a way around an expired link.
+    /// When the current leaf certificate expires; `None` if its date is malformed. The rest of the chain is ignored,
+    /// because a client may find a path around an expired intermediate.
     #[must_use]
     pub fn expires(&self) -> Option<WallMs> {
         expiry::not_after(self.present.0.read().unwrap_or_else(PoisonError::into_inner).cert.first()?)
     }
 }
 
-/// A connection of a client.
+/// A client's connection, with or without TLS.
 #[derive(Debug)]
 pub enum Stream<T> {
-    /// A stream that anybody on the way can read and change.
+    /// Neither encrypted nor authenticated.
     Plain(T),
-    /// A stream that nobody on the way can read or change.
+    /// Protected by TLS.
     Encrypted(Box<TlsStream<T>>),
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
-    /// Agrees with the client on encryption, if the door has a certificate. This takes as long as the client likes.
+    /// Runs the TLS handshake if `tls` is given. There is no timeout, so the caller must set one.
     ///
     /// # Errors
     /// The client speaks no TLS, or does not trust the certificate.
     pub async fn open(stream: T, tls: Option<&Tls>) -> io::Result<Self> {
         match tls {
             None => Ok(Self::Plain(stream)),
-            // Boxed, as it is far larger than a connection that is open.
+            // The handshake's future is boxed, because it is far larger than an open connection.
             Some(tls) => Ok(Self::Encrypted(Box::new(Box::pin(tls.acceptor.accept(stream)).await?))),
         }
     }
 
-    /// The connection beneath.
+    /// The underlying connection.
     pub fn get_ref(&self) -> &T {
         match self {
             Self::Plain(stream) => stream,

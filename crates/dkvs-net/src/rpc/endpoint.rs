@@ -1,4 +1,4 @@
-//! One port: the handle to its calls and its turns.
+//! The handle to one port: its calls and its event loop.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -52,22 +52,21 @@ impl<S: Socket> Drop for Open<S> {
 }
 
 impl<S: Socket> Endpoint<S> {
-    /// An endpoint that only calls. A task of the current runtime takes its turns: if the runtime ends, all
-    /// calls end as [closed](crate::CallError::Closed). `seed` is where its session and its jitter come from:
-    /// it must not be guessable by strangers.
+    /// A client-only endpoint. Its event loop is a task on the current runtime; if that shuts down, all calls end as
+    /// [closed](crate::CallError::Closed). `seed` determines the session and the jitter, and must be unpredictable.
     ///
     /// Must be called within a Tokio runtime.
     pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {
         let endpoint = Self::new(socket, config, seed, None);
         let shared = endpoint.shared.clone();
         tokio::spawn(async move {
-            // A port that only calls is asked for nothing.
+            // A client-only port serves no requests.
             shared.run_event_loop(|_, _| Counters::count(&shared.counters.junk), |_, _| false).await;
         });
         endpoint
     }
 
-    /// An endpoint whose turns are taken by a server ([`crate::rpc::server`]), by whose clock requests expire.
+    /// Leaves running the event loop to the caller. A [server](crate::rpc::server) passes the `clock` for its leases.
     pub(crate) fn new(socket: S, config: EndpointConfig, seed: u64, clock: Option<ExpiryClock>) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let session = random.next_u64();
@@ -116,14 +115,14 @@ impl<S: Socket> Endpoint<S> {
         &self.shared.counters
     }
 
-    /// The servers that calls wait for, and that have said nothing for this long. These calls will show whether the
-    /// server is there, so a caller with a choice asks another one meanwhile.
+    /// The servers that have calls in flight and have been silent for this long. Those calls will show whether the
+    /// server is up, so a caller with a choice should use another server meanwhile.
     #[must_use]
     pub fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
         lock(&self.shared.datagrams).peers.overdue(silence)
     }
 
-    /// Opens a TCP connection to `to`, and closes it. A kept connection would not show a new firewall.
+    /// Opens a TCP connection to `to`, and closes it. A pooled connection would not reveal a new firewall rule.
     ///
     /// # Errors
     /// As [`Socket::connect`].
@@ -131,7 +130,7 @@ impl<S: Socket> Endpoint<S> {
         self.shared.socket.connect(to).await.map(drop)
     }
 
-    /// How full everything here is that has a limit, and was at most.
+    /// Snapshots of the endpoint's gauges.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         let Shared { idle_streams, answer_bytes, stream_permits, datagrams, .. } = &*self.shared;

@@ -1,23 +1,21 @@
-//! Until when a request may be begun.
+//! Leases: the time until which a server may start a request.
 //!
-//! A caller that hears nothing from one server asks another. The first must then not begin the request any
-//! more: a put that is begun late would replace newer values. No message can stop a server that cannot be
-//! reached, but time can: each request says when it expires (a lease, Gray and Cheriton 1989), and the caller
-//! goes elsewhere only after that. A server that was paused, or whose datagrams were held back, finds the
-//! request expired. Requests without a caller are not worth the work anyway.
+//! A caller that hears nothing from one server fails over to another. The first must then never start the request,
+//! because a late put would replace newer values. No message can stop an unreachable server, but a timeout can. Each
+//! request carries an expiry (Gray and Cheriton 1989), and the caller fails over only after it. A server that was
+//! paused, or whose datagrams were delayed, finds the request expired. This also sheds work that nobody waits for.
 //!
 //! ```text
-//!   server's clock   ... 1000 ────────────── 1180 ──────── 1250 ──────> expired: not begun
+//!   server's clock   ... 1000 ────────────── 1180 ──────── 1250 ──────> expired: never started
 //!                          │ "it is 1000"       ^ "until 1250"
-//!   caller               heard at 0 ──────── sends at 180, goes elsewhere at 250, not before
+//!   caller               heard at 0 ──────── sends at 180, fails over at 250, not before
 //! ```
-//! The moment is told on the server's clock, so no two clocks have to agree; they have to run at the same
-//! speed, within one part in 1,024. The caller learns the server's clock in a handshake. By the time it
-//! hears of it, the clock has gone on: its estimate is never ahead, and the request expires too early
-//! rather than too late.
+//! The expiry is stated on the server's clock, so clocks need not be synchronized. Their rates must agree within one
+//! part in 1,024. The caller learns the server's clock in the handshake. That reading is already old on arrival, so the
+//! caller's estimate is never ahead, and a lease expires early rather than late.
 //!
-//! It leaves out a machine whose monotonic clock stands still while it sleeps. A virtual machine that
-//! is frozen and thawed without being told may begin a request late.
+//! The monotonic clock must not stop. A suspended machine, or a VM paused without its knowledge, may start a request
+//! late.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,14 +23,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Clocks run differently by at most one part in this many. NTP slews by at most one in 2,000, each of the
-/// two.
+/// Clock rates differ by at most one part in this many. NTP slews each of the two clocks by at most one in 2,000.
 const DRIFT: u32 = 1_024;
 
-/// An expiry farther ahead than this is no reading of this clock, but of the one before the last start.
+/// An expiry further ahead than this must come from the clock of a previous process.
 const AHEAD_MAX: Duration = Duration::from_secs(3_600);
 
-/// The farthest expiry that is sent. A caller that waits longer extends it with its repetitions.
+/// The furthest expiry that is sent. A caller that waits longer extends it by retransmitting.
 const SENT_AHEAD_MAX: Duration = Duration::from_secs(1_800);
 
 const _: () = assert!(SENT_AHEAD_MAX.as_secs() < AHEAD_MAX.as_secs(), "a server believes what callers send");
@@ -40,8 +37,8 @@ const _: () = assert!(SENT_AHEAD_MAX.as_secs() < AHEAD_MAX.as_secs(), "a server 
 /// Stands for "never" in a frame.
 pub(crate) const NEVER: u64 = 0;
 
-/// A server's clock for expiries: microseconds since a moment drawn at random at each start, so that readings
-/// from before a start are known as such.
+/// A server's lease clock, in microseconds. Each process starts it at a random offset, so that expiries meant for a
+/// previous process are recognized.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiryClock {
     start: Instant,
@@ -57,18 +54,18 @@ impl ExpiryClock {
         self.reading_at_start.saturating_add(micros(now - self.start))
     }
 
-    /// The meaning of the expiry of a request that has come now.
+    /// The lease of a request that arrives now.
     pub(crate) fn lease(&self, expires: u64, now: Instant) -> Lease {
         Lease { clock: Some(*self), until: Until::Fixed(self.until(expires, now)) }
     }
 
-    /// The same, for a request whose repetitions extend it.
+    /// The same, for a request whose retransmissions extend the lease.
     pub(crate) fn extensible_lease(&self, expires: u64, now: Instant) -> Lease {
         let until = Arc::new(AtomicU64::new(self.until(expires, now)));
         Lease { clock: Some(*self), until: Until::Extensible(until) }
     }
 
-    /// An expiry by this clock; `u64::MAX` for never. A number that is no reading of this clock has passed.
+    /// Validates an expiry. Returns `u64::MAX` for never, and 0 (expired) for a reading of another clock.
     fn until(&self, expires: u64, now: Instant) -> u64 {
         match expires {
             NEVER => u64::MAX,
@@ -82,7 +79,7 @@ impl ExpiryClock {
     }
 }
 
-/// Until when one request may be begun. Clones share it; repetitions of the request may extend it.
+/// The time until which one request may start. Clones share it, and retransmissions may extend it.
 #[derive(Clone, Debug)]
 pub struct Lease {
     clock: Option<ExpiryClock>,
@@ -106,20 +103,20 @@ impl Until {
 }
 
 impl Lease {
-    /// The validity of a request that does not expire.
+    /// A lease that never expires.
     #[must_use]
     pub fn unlimited() -> Self {
         Self { clock: None, until: Until::Fixed(u64::MAX) }
     }
 
-    /// The validity of a request that expires after `duration`.
+    /// A lease that expires after `duration`.
     #[must_use]
     pub fn lasting(duration: Duration) -> Self {
         let (clock, now) = (ExpiryClock::new(0), Instant::now());
         clock.lease(clock.reading(now).saturating_add(micros(duration)), now)
     }
 
-    /// Whether the request may still be begun.
+    /// Whether the request may still start.
     #[must_use]
     pub fn holds(&self) -> bool {
         self.holds_at(Instant::now())
@@ -136,7 +133,7 @@ impl Lease {
         self.clock.filter(|_| until != u64::MAX).map(|clock| clock.instant(until))
     }
 
-    /// A repetition has come now, and says how long the request may be begun.
+    /// Applies the expiry of a retransmission. A lease never gets shorter.
     pub(crate) fn extend(&self, expires: u64, now: Instant) {
         if let (Some(clock), Until::Extensible(until)) = (self.clock, &self.until) {
             until.fetch_max(clock.until(expires, now), Ordering::Relaxed);
@@ -144,7 +141,7 @@ impl Lease {
     }
 }
 
-/// A server's clock, as its caller knows it: a reading, and when the caller heard it. The reading is older.
+/// A caller's estimate of a server's clock: a reading, and the later moment at which it arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KnownClock {
     reading: u64,
@@ -156,19 +153,19 @@ impl KnownClock {
         Self { reading, heard }
     }
 
-    /// The clock's reading at `instant`, or less.
+    /// A lower bound on the server's clock at `instant`.
     pub(crate) fn at_most(&self, instant: Instant) -> u64 {
         let elapsed = instant.saturating_duration_since(self.heard);
         self.reading.saturating_add(micros(elapsed - elapsed / DRIFT))
     }
 
-    /// The better of two readings of one clock: as neither is ahead, the later one.
+    /// The tighter of two estimates. Both are lower bounds, so it is the higher one.
     pub(crate) fn better(self, other: Self, now: Instant) -> Self {
         if other.at_most(now) > self.at_most(now) { other } else { self }
     }
 }
 
-/// An expiry in a frame, on the receiver's clock.
+/// Converts `until` to a frame's expiry, on the receiver's clock.
 pub(crate) fn expires(clock: KnownClock, until: Instant, now: Instant) -> u64 {
     clock.at_most(until.min(now + SENT_AHEAD_MAX)).max(NEVER + 1)
 }

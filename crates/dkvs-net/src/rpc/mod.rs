@@ -1,7 +1,7 @@
-//! Requests and their answers, over UDP or TCP.
+//! Requests and answers, over UDP or TCP.
 //!
 //! An [`endpoint`] is one port. Its [`client`] side retransmits a request until a deadline, and its [`server`] side
-//! executes a put at most once. A [`lease`] says until when a request may begin.
+//! executes a put at most once. A [`lease`] bounds when a request may start.
 
 pub mod client;
 pub mod endpoint;

@@ -4,12 +4,11 @@
 //!   Incoming, by number:   key to open, window ────> session and role of the sender
 //!   Outgoing, by address:  key to seal, counter ───> the latest channel with the process at that address
 //! ```
-//! Two servers that call each other share a channel: each of them has told its session and its clock in the
-//! handshake. So requests and answers to one server share datagrams.
+//! Two servers that call each other share one channel, because the handshake exchanges both sessions and clocks. So
+//! requests and answers to one server share datagrams.
 //!
-//! The port that an address belongs to may be restarted. Then its new process has another session and does not
-//! know the old keys. A channel with it replaces the old one, never the other way round: a message that was
-//! held back cannot bring an old process back.
+//! A restarted peer has a new session, and has lost the old keys. A channel to the new process replaces the old one,
+//! never the reverse: a delayed message cannot bring an old process back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -28,37 +27,37 @@ use crate::rpc::lease::{ExpiryClock, KnownClock};
 use dkvs_auth::{Changes, Credential, KEY_LEN, Keys};
 use dkvs_metrics::Gauge;
 
-/// A caller replaces a channel at this age, or after so many datagrams.
+/// A caller rekeys a channel at this age, or after this many datagrams.
 const RENEWED_AFTER: Duration = Duration::from_secs(30);
 const RENEWED_AFTER_DATAGRAMS: u64 = 1 << 22;
 
-/// How long a hello is repeated. Then a new one takes its place.
+/// How long one hello is retransmitted before a new one replaces it.
 const HELLO_LIFE: Duration = Duration::from_secs(5);
 
-/// A server has one thread, and an answer to a hello takes 0.1 ms of it.
+/// Answering a hello takes 0.1 ms of the server's only thread.
 const HELLOS_PER_TICK_MAX: u32 = 8;
 const HELLOS_PER_SECOND_MAX: u32 = 1_000;
 
-/// The part of them that is kept for addresses with a channel.
+/// The share reserved for addresses that already have a channel.
 const HELLOS_PER_SECOND_KEPT: u32 = 200;
 
-/// The part of them for callers that have a good channel. All callers of a slow server suspect a restart, and their
-/// handshakes would make it slower.
+/// The share for callers whose channel is still good. All callers of a slow server suspect a restart, and their
+/// handshakes would slow it further.
 const NEEDLESS_HELLOS_PER_SECOND_MAX: u32 = 50;
 
-/// Channels at one time. There is room for all that can be made within the life of one.
+/// Enough for all handshakes that the rate limit allows in a channel's lifetime.
 const CHANNELS_MAX: usize = 65_536;
 
 const _: () = assert!(HELLOS_PER_SECOND_MAX as u64 * CHANNEL_LIFE.as_secs() < CHANNELS_MAX as u64);
 
-/// Channels whose callers have not proved their address. One more takes the place of the oldest.
+/// Channels whose callers have not yet proved their address. One more evicts the oldest.
 const HALF_OPEN_MAX: usize = 1_024;
 
 /// A datagram that belongs to a channel or a handshake.
 #[derive(Debug)]
 pub(crate) enum Arrival<'a> {
-    /// Messages. `is_new_way` tells that the sender can be [called](Channels::way) on another channel from now
-    /// on.
+    /// Messages. `is_new_way` is set if this datagram has opened a new channel for [calls](Channels::way) to the
+    /// sender.
     Sealed { sender: Sender, contents: &'a [u8], is_new_way: bool },
     /// A caller begins a handshake. This answer goes back to it.
     Hello(Vec<u8>),
@@ -85,12 +84,12 @@ pub(crate) enum Junk {
     Reflected,
 }
 
-/// How to call a server.
+/// What a call needs to know about the channel to a server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Way {
     pub(crate) session: u64,
     pub(crate) clock: KnownClock,
-    /// Whether a hello should go out, to replace the channel.
+    /// Whether the channel is due for rekeying.
     pub(crate) is_old: bool,
 }
 
@@ -103,7 +102,7 @@ struct Asked {
     made: Instant,
 }
 
-/// An answered hello, so that its repetitions get the same answer without costly arithmetic.
+/// An answered hello, cached so that a retransmission gets the same answer without another key exchange.
 #[derive(Debug)]
 struct Answered {
     from: SocketAddr,
@@ -112,7 +111,7 @@ struct Answered {
     answer: Vec<u8>,
 }
 
-/// An answered hello that opens a stream.
+/// An answered hello on a TCP connection.
 #[derive(Debug)]
 pub(crate) struct Greeted {
     pub(crate) answer: Vec<u8>,
@@ -121,7 +120,7 @@ pub(crate) struct Greeted {
     pub(crate) keys: ChannelKeys,
 }
 
-/// Limits the time that a server spends on handshakes.
+/// Rate-limits handshakes, to bound their CPU time.
 #[derive(Debug)]
 struct HandshakeRate {
     second: Instant,
@@ -130,14 +129,14 @@ struct HandshakeRate {
     in_tick: u32,
 }
 
-/// How much a caller needs the channel that it asks for.
+/// The priority of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Its address has none.
+    /// The caller's address has no channel.
     First,
-    /// Its channel is old, or of another process or credential.
+    /// Its channel is old, or belongs to another process or credential.
     Next,
-    /// It has a good one. It asks because answers were late.
+    /// Its channel is good. It asks only because answers were late.
     None,
 }
 
@@ -157,17 +156,16 @@ impl HandshakeRate {
     }
 }
 
-/// All channels of one port.
 #[derive(Debug)]
 pub(crate) struct Channels {
     keys: Keys,
     key_changes: Changes,
     session: u64,
-    /// The clock by which requests expire. A port without one takes no requests.
+    /// The lease clock. `None` for a client-only port.
     clock: Option<ExpiryClock>,
     random: StdRng,
     is_simulated: bool,
-    /// By the number that this port gave them.
+    /// By the index that this port gave them.
     incoming: BTreeMap<u32, Box<Incoming>>,
     outgoing: BTreeMap<SocketAddr, Outgoing>,
     asked: BTreeMap<SocketAddr, Asked>,
@@ -180,7 +178,7 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    /// For a port without channels. All its keys come from `random`, so nobody may be able to guess its seed.
+    /// All ephemeral keys come from `random`, so its seed must be unpredictable.
     pub(crate) fn new(
         keys: Keys,
         session: u64,
@@ -206,12 +204,12 @@ impl Channels {
         }
     }
 
-    /// The same for a port in a simulation; see [`super::simulated`].
+    /// Switches to the key exchange of [`super::simulated`].
     pub(crate) fn simulated(self) -> Self {
         Self { is_simulated: true, ..self }
     }
 
-    /// A turn begins, in which some hellos may be answered.
+    /// Resets the tick's quota of hellos, and applies replaced keys.
     pub(crate) fn begin_tick(&mut self) {
         self.budget.in_tick = 0;
         if self.key_changes.has_come() {
@@ -219,8 +217,7 @@ impl Channels {
         }
     }
 
-    /// Ends the channels of all credentials that are no longer accepted. This takes a few microseconds for each
-    /// channel, whenever an operator replaces the keys.
+    /// Closes the channels of credentials that are no longer accepted. Takes a few microseconds per channel.
     fn end_refused(&mut self) {
         let Self { keys, incoming, outgoing, asked, half_open, .. } = self;
         incoming.retain(|_, channel| keys.allow(&channel.credential));
@@ -231,15 +228,14 @@ impl Channels {
         self.half_open_gauge.set(self.half_open.len());
     }
 
-    /// How to call the server at this address. `None` until a handshake has told its clock.
+    /// The channel for calls to this address. `None` until a handshake has given the server's clock.
     pub(crate) fn way(&self, to: SocketAddr, now: Instant) -> Option<Way> {
         let outgoing = self.outgoing.get(&to).filter(|outgoing| outgoing.lives(now))?;
         let is_old = now - outgoing.made >= RENEWED_AFTER || outgoing.sent >= RENEWED_AFTER_DATAGRAMS;
         Some(Way { session: outgoing.session, clock: outgoing.clock?, is_old })
     }
 
-    /// A server has told its clock once more. The session shows whether the message came from the present process: one
-    /// before a restart had another clock.
+    /// Refines the estimate of a server's clock. Ignores readings from another session, which had another clock.
     pub(crate) fn told(&mut self, from: SocketAddr, sender: Sender, reading: u64, now: Instant) {
         if let Some(Outgoing { clock: Some(clock), session, .. }) = self.outgoing.get_mut(&from)
             && *session == sender.session
@@ -248,7 +244,7 @@ impl Channels {
         }
     }
 
-    /// The latest channel with this peer has opened at this local address.
+    /// Records the local address on which the latest channel with this peer was opened.
     pub(crate) fn set_local(&mut self, peer: SocketAddr, local: Option<IpAddr>) {
         if let Some(outgoing) = self.outgoing.get_mut(&peer) {
             outgoing.local = local;
@@ -260,7 +256,7 @@ impl Channels {
         self.outgoing.get(&peer)?.local
     }
 
-    /// Seals the next datagrams to this address, of which there are `datagrams`. `None` without a channel.
+    /// Reserves nonces for the next `datagrams` datagrams to this address. `None` without a channel.
     pub(crate) fn sealer(&mut self, to: SocketAddr, datagrams: usize, now: Instant) -> Option<Sealer> {
         let outgoing = self.outgoing.get_mut(&to).filter(|outgoing| outgoing.lives(now))?;
         let counter = outgoing.sent;
@@ -268,7 +264,7 @@ impl Channels {
         Some(outgoing.sealer(counter))
     }
 
-    /// The datagram that begins a handshake with a server. It is the same one again until the server answers.
+    /// The datagram that begins a handshake. Returns the same one until the server answers or `HELLO_LIFE` has passed.
     pub(crate) fn hello(&mut self, to: SocketAddr, now: Instant) -> Vec<u8> {
         self.asked.retain(|_, asked| now - asked.made < HELLO_LIFE);
         if let Some(asked) = self.asked.get(&to) {
@@ -282,7 +278,6 @@ impl Channels {
         datagram
     }
 
-    /// Takes a datagram that has come.
     pub(crate) fn received<'a>(
         &mut self,
         now: Instant,
@@ -293,7 +288,7 @@ impl Channels {
         let header = Header::parse(datagram)?;
         match header.kind {
             DatagramKind::Hello => self.greeted(now, from, datagram).map(Arrival::Hello),
-            // The only field of a handshake that no tag covers.
+            // The only handshake field that is not authenticated.
             DatagramKind::Answer if header.counter != 0 => Err(Junk::Forged),
             DatagramKind::Answer => self.answered(now, from, header.receiver, datagram),
             DatagramKind::Sealed => self.opened(now, from, header, datagram),
@@ -325,7 +320,7 @@ impl Channels {
         Ok(Arrival::Sealed { sender, contents, is_new_way })
     }
 
-    /// Sends on this channel from now on. Returns false if it may belong to an older process than the present
+    /// Makes this the outgoing channel. Returns false instead if it may belong to an older process than the current
     /// one.
     fn open(&mut self, to: SocketAddr, channel: Outgoing) -> bool {
         let present = self.outgoing.get(&to);
@@ -371,7 +366,7 @@ impl Channels {
         Ok(answer)
     }
 
-    /// Reads a hello from the holder of a valid credential.
+    /// Authenticates a hello.
     fn trust(&mut self, hello: &[u8]) -> Result<(TrustedHello, Credential), Junk> {
         if self.clock.is_none() {
             return Err(Junk::Stranger);
@@ -386,13 +381,13 @@ impl Channels {
         Ok((heard, credential))
     }
 
-    /// The hello that opens a stream. No index belongs to its keys.
+    /// The hello for a TCP connection. Its keys belong to the connection, so it needs no index.
     pub(crate) fn hello_by_stream(&mut self) -> Hello {
         let me = Introduction { index: 0, session: self.session, clock: 0 };
         Hello::new(&self.keys.own(), me, self.ephemeral())
     }
 
-    /// Answers the hello that opens a stream.
+    /// Answers the hello on a TCP connection.
     pub(crate) fn greeted_by_stream(&mut self, now: Instant, hello: &[u8]) -> Result<Greeted, Junk> {
         let (heard, credential) = self.trust(hello)?;
         let sender = Sender { session: heard.peer.session, role: credential.role() };
@@ -402,7 +397,7 @@ impl Channels {
         Ok(Greeted { answer, sender, credential, keys })
     }
 
-    /// Takes the answer to a hello of ours.
+    /// Handles the answer to our hello.
     fn answered<'a>(
         &mut self,
         now: Instant,
@@ -426,7 +421,6 @@ impl Channels {
         Ok(Arrival::Answer)
     }
 
-    /// Takes datagrams with this number from now on.
     fn listen(&mut self, index: u32, channel: Incoming) {
         self.incoming.insert(index, Box::new(channel));
         self.channels_gauge.set(self.incoming.len());
@@ -438,7 +432,7 @@ impl Channels {
         Ephemeral { bytes, is_simulated: self.is_simulated }
     }
 
-    /// Draws a number that nobody can guess, and that is free.
+    /// Draws an unused, unpredictable channel index.
     fn introduction(&mut self, now: Instant) -> Introduction {
         let index = loop {
             let index = self.random.next_u32();
@@ -450,14 +444,14 @@ impl Channels {
         Introduction { index, session: self.session, clock }
     }
 
-    /// Drops the keys of old channels, now and then.
+    /// Periodically drops the keys of expired channels.
     fn sweep(&mut self, now: Instant) {
         if now - self.swept < CHANNEL_LIFE / 8 {
             return;
         }
         self.swept = now;
         self.incoming.retain(|_, channel| now - channel.made < CHANNEL_LIFE);
-        // A half-open channel that is older than that is gone. So no older process can take the place.
+        // Half-open channels older than this have expired too, so no older process can take the entry's place.
         self.outgoing.retain(|_, channel| now - channel.opened < CHANNEL_LIFE);
         self.half_open.retain(|answered| self.incoming.contains_key(&answered.index));
         self.channels_gauge.set(self.incoming.len());

@@ -13,13 +13,13 @@ use super::window::Window;
 use crate::rpc::lease::KnownClock;
 use dkvs_auth::{Credential, Role};
 
-/// After this long, no datagram of a channel is taken.
+/// A channel's datagrams are rejected after this long.
 pub(crate) const CHANNEL_LIFE: Duration = Duration::from_secs(60);
 
 /// The sender of a datagram, as its channel knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sender {
-    /// The random number that its process drew when it started.
+    /// The random id that its process drew at startup.
     pub(crate) session: u64,
     pub(crate) role: Role,
 }
@@ -40,7 +40,7 @@ impl Sealer {
         Self { key: Arc::new(key), receiver, counter: 0, local: None }
     }
 
-    /// Seals a datagram in its place. Its header and its tag have room at both ends.
+    /// Seals a datagram in place. The caller leaves space for the header and the tag.
     pub(crate) fn seal(&mut self, datagram: &mut [u8]) {
         let Self { key, receiver, counter, .. } = self;
         let header = Header { kind: DatagramKind::Sealed, receiver: *receiver, counter: *counter }.to_bytes();
@@ -56,7 +56,7 @@ impl Sealer {
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) from: SocketAddr,
-    /// The credential that the caller has shown, this port or the peer.
+    /// The credential of the side that began the handshake.
     pub(super) credential: Arc<Credential>,
     pub(super) key: SealKey,
     pub(super) window: Window,
@@ -74,18 +74,18 @@ pub(super) struct Outgoing {
     pub(super) receiver: u32,
     pub(super) sent: u64,
     pub(super) session: u64,
-    /// Unknown for a peer that takes no requests.
+    /// `None` for a client-only peer.
     pub(super) clock: Option<KnownClock>,
-    /// The peer's process ran after this moment.
+    /// The peer's process was alive at some time after this.
     pub(super) made: Instant,
-    /// The peer's process ran before this moment, when we first heard it on this channel.
+    /// When the peer was first heard on this channel. Its process had started before this.
     pub(super) opened: Instant,
     /// The address under which the peer knows this port, if the port has several.
     pub(super) local: Option<IpAddr>,
 }
 
 impl Outgoing {
-    /// Seals datagrams that count up from this number.
+    /// `counter` is the first nonce to use.
     pub(super) fn sealer(&self, counter: u64) -> Sealer {
         Sealer { key: self.key.clone(), receiver: self.receiver, counter, local: self.local }
     }
@@ -95,7 +95,7 @@ impl Outgoing {
     }
 }
 
-/// The two directions of a channel with a peer whose introduction we heard now.
+/// Builds both directions of a channel from the peer's introduction, which has arrived at `now`.
 pub(super) fn directions(
     from: SocketAddr,
     credential: Credential,

@@ -1,15 +1,15 @@
-//! The two datagrams that make the keys of a channel.
+//! The two-message handshake that establishes a channel's keys.
 //!
 //! ```text
 //!   hello:  header | secret u16 | role u8 | name length u8 | name | Noise message 1
 //!   answer: header | Noise message 2
 //! ```
-//! This is Noise NNpsk0 (Perrin 2018) with the credential as the key that both sides know. Only its holder can
-//! say hello, so a server refuses a stranger before any costly arithmetic. Both sides also add a key that they
-//! throw away afterwards. So a credential that is stolen later does not open what was recorded before.
+//! This is Noise NNpsk0 (Perrin 2018), with the credential as the pre-shared key. Only its holder can make a valid
+//! hello, so a server rejects others before the costly Diffie-Hellman. Ephemeral keys on both sides give forward
+//! secrecy: a stolen credential does not decrypt recorded traffic.
 //!
-//! Both messages carry an [`Introduction`]. The answer is shorter than the hello, so nobody can make a server
-//! flood a third party.
+//! Both messages carry an [`Introduction`]. The answer is shorter than the hello, which rules out amplification
+//! attacks.
 
 use dkvs_proto::datagram::{DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use snow::params::{CipherChoice, DHChoice, HashChoice};
@@ -24,7 +24,6 @@ use dkvs_auth::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
-/// Bytes of an introduction.
 const INTRODUCTION_LEN: usize = 20;
 
 /// Bytes of each of the two Noise messages: a public key, and the sealed introduction.
@@ -45,21 +44,21 @@ pub(crate) const HELLO_LEN_MIN: usize = HEADER_LEN + CLAIM_LEN + MESSAGE_LEN;
 const _: () = assert!(ANSWER_LEN <= HELLO_LEN_MIN, "an answer must not be longer than its hello");
 const _: () = assert!(CLIENT_NAME_LEN_MAX <= u8::MAX as usize, "the length of a name must fit its field");
 
-/// Random bytes for the key that one side throws away after a handshake. They must never be used twice.
+/// Random bytes for one side's ephemeral key. They must never be reused.
 pub(crate) struct Ephemeral {
     pub(crate) bytes: Zeroizing<[u8; KEY_LEN]>,
-    /// Whether the key is for [the exchange of simulations](super::simulated).
+    /// Whether to use [the simulated key exchange](super::simulated).
     pub(crate) is_simulated: bool,
 }
 
-/// Each side tells this about itself.
+/// What each side of a handshake says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Introduction {
-    /// The number under which it will find the keys.
+    /// The index by which it finds the channel's keys.
     pub(crate) index: u32,
-    /// The random number that it drew when it started.
+    /// The random id that it drew at startup.
     pub(crate) session: u64,
-    /// Its clock for expiries; 0 if it takes no requests.
+    /// A reading of its lease clock; 0 if it serves no requests.
     pub(crate) clock: u64,
 }
 
@@ -79,12 +78,9 @@ impl Introduction {
     }
 }
 
-/// The keys of a channel.
 #[derive(Debug)]
 pub(crate) struct ChannelKeys {
-    /// Seals texts to the other side.
     pub(crate) seal: SealKey,
-    /// Opens texts from the other side.
     pub(crate) open: SealKey,
 }
 
@@ -108,12 +104,12 @@ impl Hello {
         Self { noise, datagram }
     }
 
-    /// The bytes to send, and to send again until there is an answer.
+    /// The bytes to send, and to retransmit until there is an answer.
     pub(crate) fn datagram(&self) -> &[u8] {
         &self.datagram
     }
 
-    /// Reads an answer. `None` if it is none to this hello; then another one may still come.
+    /// Reads an answer. `None` if it does not match this hello; the right one may still come.
     pub(crate) fn answered(&mut self, answer: &[u8]) -> Option<(Introduction, ChannelKeys)> {
         let peer = read(&mut self.noise, answer.get(HEADER_LEN..)?)?;
         let (seal, open) = split(&mut self.noise);
@@ -130,12 +126,12 @@ pub(crate) struct Claim<'a> {
 }
 
 impl<'a> Claim<'a> {
-    /// Bytes of a hello after these.
+    /// The length of the rest of a hello that starts with `begin`.
     pub(crate) fn rest_len(begin: &[u8; CLAIM_END]) -> usize {
         usize::from(begin[CLAIM_END - 1]) + MESSAGE_LEN
     }
 
-    /// Reads the part of a hello that is not sealed. `None` if it is malformed.
+    /// Reads the cleartext part of a hello. `None` if it is malformed.
     pub(crate) fn read(hello: &'a [u8]) -> Option<Self> {
         let (&[high, low, role, name_len], rest) = hello.get(HEADER_LEN..)?.split_first_chunk()?;
         let name = std::str::from_utf8(rest.get(..name_len.into())?).ok()?;
@@ -143,7 +139,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-/// A hello from the holder of a credential.
+/// An authenticated hello.
 #[derive(Debug)]
 pub(crate) struct TrustedHello {
     noise: HandshakeState,
@@ -151,7 +147,7 @@ pub(crate) struct TrustedHello {
 }
 
 impl TrustedHello {
-    /// Reads a hello from the holder of `credential`. `None` if somebody else made it.
+    /// `None` unless the holder of `credential` made the hello.
     pub(crate) fn read(hello: &[u8], credential: &Credential, ephemeral: Ephemeral) -> Option<Self> {
         let (claim, message) = hello.split_at_checked(hello.len().checked_sub(MESSAGE_LEN)?)?;
         if claim.len() != HEADER_LEN + CLAIM_LEN + credential.name().len() {
@@ -162,7 +158,7 @@ impl TrustedHello {
         Some(Self { noise, peer })
     }
 
-    /// The answer, and the keys. This is the costly step.
+    /// Returns the answer and the keys. This is the costly step.
     pub(crate) fn answer(mut self, me: Introduction) -> Option<(Vec<u8>, ChannelKeys)> {
         let mut datagram = Header::handshake(DatagramKind::Answer, self.peer.index).to_bytes().to_vec();
         datagram.extend(write(&mut self.noise, me)?);
@@ -191,15 +187,14 @@ fn read(noise: &mut HandshakeState, message: &[u8]) -> Option<Introduction> {
     (is_whole && noise.read_message(message, &mut peer).is_ok()).then(|| Introduction::from_bytes(&peer))
 }
 
-/// The keys of a finished handshake: for texts of the side that began it, and for those of the other side.
+/// The initiator's and the responder's sending key, in that order.
 fn split(noise: &mut HandshakeState) -> (SealKey, SealKey) {
     let (first, second) = noise.dangerously_get_raw_split();
     let (first, second) = (Zeroizing::new(first), Zeroizing::new(second));
     (SealKey::new(&first), SealKey::new(&second))
 }
 
-/// Gives `snow` its random bytes. It would ask the operating system otherwise, and a simulation could not be
-/// repeated.
+/// Supplies `snow`'s random bytes. It would otherwise ask the OS, and simulations would not be reproducible.
 struct Given(Ephemeral);
 
 impl CryptoResolver for Given {
@@ -220,7 +215,7 @@ impl CryptoResolver for Given {
     }
 }
 
-/// Random bytes that are given once.
+/// Yields its random bytes only once.
 struct Once(Option<Zeroizing<[u8; KEY_LEN]>>);
 
 impl Random for Once {

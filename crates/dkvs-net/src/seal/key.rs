@@ -1,4 +1,4 @@
-//! Sealing: secrecy, and proof that the holder of the key wrote a text.
+//! Sealing: authenticated encryption (AEAD).
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use dkvs_auth::KEY_LEN;
 
 /// A key for one direction of one channel. AES-256-GCM, with a counter as nonce as in Noise.
 ///
-/// No counter may be used twice for sealing: whoever sees two texts under one counter can forge others.
+/// Never seal twice with one counter: nonce reuse lets an eavesdropper forge messages.
 pub(crate) struct SealKey(LessSafeKey);
 
 impl fmt::Debug for SealKey {
@@ -24,15 +24,14 @@ impl SealKey {
         Self(LessSafeKey::new(key))
     }
 
-    /// Seals `text` in its place, and returns the tag to send behind it. The tag covers `header`, too.
+    /// Encrypts `text` in place, and returns the tag to append. The tag also covers `header`.
     pub(crate) fn seal(&self, counter: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_LEN] {
         let tag = self.0.seal_in_place_separate_tag(nonce(counter), Aad::from(header), text);
         let tag = tag.expect("a text is far shorter than the 64 GiB that the cipher takes");
         *tag.as_ref().first_chunk().expect("a tag has this length")
     }
 
-    /// Opens a text and its tag in their place. `None` if any bit of them, of the header or of the counter is
-    /// not as it was sealed.
+    /// Decrypts in place. `None` if the ciphertext, the tag, the header or the counter was altered.
     pub(crate) fn open<'a>(&self, counter: u64, header: &[u8], sealed: &'a mut [u8]) -> Option<&'a mut [u8]> {
         self.0.open_in_place(nonce(counter), Aad::from(header), sealed).ok()
     }

@@ -1,21 +1,21 @@
-//! Sealed datagrams: strangers can neither read, change, repeat nor invent them.
+//! Sealed (encrypted and authenticated) traffic: outsiders cannot read, alter, replay or forge it.
 //!
 //! ```text
-//!   caller                                    server
-//!     │ ── hello: credential's name, new key ──> │   a stranger hears nothing
+//!   caller                                     server
+//!     │ ── hello: credential's name, new key ──> │   no reply without a valid credential
 //!     │ <──────── answer: new key, its clock ─── │   the channel is half open
-//!     │ ── sealed: requests ───────────────────> │   the caller is at its address: the channel is open
-//!     │ <────────────────────── sealed: answers ─│
+//!     │ ── sealed: requests ───────────────────> │   the address is proved: the channel is open
+//!     │ <───────────────────── sealed: answers ─ │
 //! ```
-//! A **channel** is what one [`handshake`] makes: two [keys](key), one for each direction. The first datagram
-//! that the server can open proves that the caller has received the answer, and so the caller's address. The
-//! hello also tells the caller's session, and both sides their clocks ([`crate::rpc::lease`]).
+//! One [`handshake`] makes a **channel**: two [keys](key), one for each direction. The first sealed datagram proves
+//! that the caller received the answer, and so owns its address. The handshake also exchanges both sides' sessions and
+//! lease clocks ([`crate::rpc::lease`]).
 //!
-//! Channels live for a minute at most. A caller replaces a channel after half of that, and the old one works on
-//! meanwhile. So a datagram that the network held back for longer is never taken.
+//! A channel lives for a minute at most, so a datagram delayed for longer is never accepted. A caller rekeys after half
+//! that time, and the old channel keeps working meanwhile.
 //!
-//! Nothing here has a socket, a clock or randomness of its own: time is an argument, and random numbers come
-//! from a generator that the port gives to [`channels::Channels`].
+//! Nothing here owns a socket, a clock or a source of randomness. Time is an argument, and the port gives
+//! [`channels::Channels`] its generator.
 
 pub(crate) mod key;
 

@@ -1,9 +1,8 @@
-//! A key exchange for simulations, which hides nothing.
+//! An insecure key exchange for simulations.
 //!
-//! A simulated run has hundreds of handshakes, and the real curve would take a quarter of its time. All keys of a
-//! simulation follow from its seed, so there is nothing to hide.
-//!
-//! A port with this exchange finds other keys than a real port. So the two can never open a channel.
+//! A simulated run has hundreds of handshakes, and X25519 would take a quarter of its time. All its keys are derived
+//! from the seed, so there is nothing to hide. A simulated and a real port derive different keys, and can never open a
+//! channel.
 
 use snow::types::{Dh, Random};
 

@@ -1,11 +1,11 @@
-//! Sealed streams.
+//! Sealing for TCP connections.
 //!
 //! ```text
 //!   caller: hello | chunk | chunk ...
 //!   server:       | answer | chunk ...        chunk: length u16 | text | tag
 //! ```
-//! A stream begins with a [handshake](super::handshake) of its own, and its keys live as long as it does. The counter
-//! of a chunk is its place in the stream. So a chunk that is missing, repeated or moved is noticed like a changed one.
+//! Each connection has its own [handshake](super::handshake), and keeps those keys for life. A chunk's nonce is its
+//! sequence number, so a dropped, replayed or reordered chunk fails authentication.
 
 use std::io;
 use std::ops::Range;
@@ -18,13 +18,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use super::handshake::{ANSWER_LEN, CLAIM_END, ChannelKeys, Claim, Hello};
 use crate::tcp::framing::malformed;
 
-/// Bytes of a chunk's length.
+/// Size of a chunk's length prefix.
 const LENGTH_LEN: usize = 2;
 
-/// The longest text in a chunk. With its tag it fits the length.
+/// The longest plaintext in a chunk. The length prefix counts the tag too.
 const TEXT_LEN_MAX: usize = u16::MAX as usize - TAG_LEN;
 
-/// A stream between two holders of its keys.
 #[derive(Debug)]
 pub(crate) struct SealedStream<T> {
     /// The session of the process at the other end.
@@ -38,10 +37,10 @@ pub(crate) struct SealedStream<T> {
 /// The chunk that is being read.
 #[derive(Debug, Default)]
 struct Incoming {
-    /// Length, text and tag, as far as they are there.
+    /// Length, ciphertext and tag, as far as received.
     chunk: Vec<u8>,
     len: usize,
-    /// The part of an opened text that was not read yet.
+    /// The decrypted bytes not yet read.
     text: Range<usize>,
     counter: u64,
 }
@@ -49,9 +48,9 @@ struct Incoming {
 /// The chunk that is being written.
 #[derive(Debug, Default)]
 struct Outgoing {
-    /// Length and text; once it is sealed, the tag, too.
+    /// Length and plaintext; after sealing, length, ciphertext and tag.
     chunk: Vec<u8>,
-    /// Bytes of the sealed chunk that have left. `None` while the text grows.
+    /// Bytes of the sealed chunk already written. `None` while plaintext accumulates.
     sent: Option<usize>,
     counter: u64,
 }
@@ -64,13 +63,13 @@ impl<T> SealedStream<T> {
 
 #[cfg(test)]
 impl<T> SealedStream<T> {
-    /// Goes on with another connection, and returns the one before.
+    /// Swaps the underlying connection, and returns the old one.
     pub(crate) fn replace(&mut self, inner: T) -> T {
         std::mem::replace(&mut self.inner, inner)
     }
 }
 
-/// Opens a stream to a server.
+/// Runs the client's side of the handshake.
 pub(crate) async fn connect<T: AsyncRead + AsyncWrite + Unpin>(
     mut stream: T,
     mut hello: Hello,
@@ -82,7 +81,7 @@ pub(crate) async fn connect<T: AsyncRead + AsyncWrite + Unpin>(
     Ok(SealedStream::new(stream, keys, peer.session))
 }
 
-/// Reads the hello with which a caller opens a stream. Its length is limited by that of a name.
+/// Reads a caller's hello. The one-byte name length bounds its size.
 pub(crate) async fn read_hello<T: AsyncRead + Unpin>(stream: &mut T) -> io::Result<Vec<u8>> {
     let mut begin = [0; CLAIM_END];
     stream.read_exact(&mut begin).await?;
@@ -93,7 +92,7 @@ pub(crate) async fn read_hello<T: AsyncRead + Unpin>(stream: &mut T) -> io::Resu
 }
 
 impl<T: AsyncRead + Unpin> SealedStream<T> {
-    /// Waits for the next text. An empty one is the end of the stream.
+    /// Reads and decrypts the next chunk. Leaves `text` empty at the end of the stream.
     fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { inner, keys, incoming: Incoming { chunk, len, text, counter }, .. } = self;
         while text.start == text.end {
@@ -132,7 +131,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for SealedStream<T> {
         into.put_slice(&chunk[text.start..text.start + read]);
         text.start += read;
         if text.start == text.end {
-            // Most streams only wait for the next request, and there may be many.
+            // Free the buffer: there may be many connections, and most are idle.
             (*chunk, *text) = (Vec::new(), 0..0);
         }
         Poll::Ready(Ok(()))
@@ -150,7 +149,7 @@ impl<T: AsyncWrite + Unpin> SealedStream<T> {
         (*sent, *counter) = (Some(0), *counter + 1);
     }
 
-    /// Waits until a sealed chunk has left.
+    /// Writes out the sealed chunk, if there is one.
     fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Outgoing { chunk, sent, .. } = &mut self.outgoing;
         while let Some(done) = sent {

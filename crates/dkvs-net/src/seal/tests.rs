@@ -1,4 +1,4 @@
-//! Two ports without sockets, and the strangers between them.
+//! Handshakes and channels without sockets, under corruption, replay and forgery.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -65,7 +65,7 @@ impl Port {
         datagram
     }
 
-    /// Takes a datagram: the session of its sender, and the text.
+    /// Returns the sender's session and the plaintext.
     fn open(&mut self, from: &Self, datagram: &[u8]) -> Result<(u64, Vec<u8>), Junk> {
         match self.channels.received(Instant::now(), from.address, &mut datagram.to_vec())? {
             Arrival::Sealed { sender, contents, .. } => Ok((sender.session, contents.to_vec())),
@@ -77,7 +77,6 @@ impl Port {
         self.channels.hello(to.address, Instant::now())
     }
 
-    /// Answers a hello.
     fn answer(&mut self, from: SocketAddr, hello: &[u8]) -> Result<Vec<u8>, Junk> {
         match self.channels.received(Instant::now(), from, &mut hello.to_vec())? {
             Arrival::Hello(answer) => Ok(answer),
@@ -191,7 +190,7 @@ async fn no_damaged_datagram_is_taken_and_none_twice() {
     assert_eq!(restarted.open(&client, &datagram), Err(Junk::NoChannel));
 }
 
-/// Two texts under one counter would tell a listener enough to forge others.
+/// Nonce reuse would let an eavesdropper forge messages.
 #[tokio::test(start_paused = true)]
 async fn no_counter_seals_two_datagrams() {
     let (mut client, server) = connected();
@@ -313,7 +312,7 @@ fn no_answer_is_longer_than_its_hello() {
     }
 }
 
-/// Somebody has recorded hellos, and sends them again from the addresses of others.
+/// An attacker replays a recorded hello from spoofed addresses.
 #[tokio::test(start_paused = true)]
 async fn repeated_hellos_cost_little_and_push_out_no_open_channel() {
     let (mut client, mut server) = connected();
@@ -331,7 +330,7 @@ async fn repeated_hellos_cost_little_and_push_out_no_open_channel() {
     let request = client.seal(&server, b"request");
     assert!(server.open(&client, &request).is_ok());
 
-    // An address with a channel has a part of the time for itself.
+    // Part of the handshake rate is reserved for addresses with a channel.
     let mut next = Port::client(1, 10);
     let hello = next.hello(&server);
     assert!(server.answer(client.address, &hello).is_ok());
@@ -371,7 +370,7 @@ async fn a_channel_is_replaced_in_time_and_works_a_little_longer() {
     assert_eq!(is_old(&client, &server), Some(true), "it has sealed many datagrams");
 }
 
-/// The network holds a datagram of an old process back until the new one has been heard.
+/// The network delays a datagram of the old process until the new one has been heard.
 #[tokio::test(start_paused = true)]
 async fn an_old_process_does_not_take_the_place_of_a_new_one() {
     let mut me = Port::server(1, 7);
@@ -425,7 +424,7 @@ async fn a_sealed_stream_carries_texts_of_any_length_both_ways() {
     assert_eq!(far.read(&mut [0; 10]).await.unwrap(), 0, "the end of the stream");
 }
 
-/// The bytes of a stream are changed, cut, repeated or left out on the way.
+/// Bytes are flipped, truncated, replayed or dropped in transit.
 #[tokio::test]
 async fn a_damaged_stream_ends_with_an_error() {
     const CHUNK_LEN: usize = 2 + 4 + TAG_LEN;

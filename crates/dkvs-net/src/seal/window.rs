@@ -1,21 +1,20 @@
-//! The counters of the datagrams that have come, so that none is taken twice.
+//! The anti-replay window: no datagram is accepted twice.
 //!
 //! ```text
 //!   ... too old │ 2,048 counters: taken or not │ new ...
 //!                                              ^ next
 //! ```
-//! The network reorders datagrams, so one bit remembers each of the latest counters. Older ones count as taken.
-//! IPsec and WireGuard do the same (RFC 6479).
+//! The network reorders datagrams, so a bitmap tracks the latest counters. Older ones count as seen. IPsec and
+//! WireGuard do the same (RFC 6479).
 
-/// Counters that are remembered one by one. A datagram that comes later than so many others is lost.
+/// A datagram that is overtaken by this many others is dropped.
 const WINDOW_LEN: u64 = 2_048;
 
-/// The counters that were taken.
 #[derive(Debug)]
 pub(crate) struct Window {
     /// One more than the highest counter taken.
     next: u64,
-    /// A bit for each counter of the window, at its remainder.
+    /// One bit per counter, indexed modulo `WINDOW_LEN`.
     taken: [u64; (WINDOW_LEN / 64) as usize],
 }
 
@@ -24,7 +23,6 @@ impl Window {
         Self { next: 0, taken: [0; (WINDOW_LEN / 64) as usize] }
     }
 
-    /// Whether a datagram with this counter may be taken.
     pub(crate) fn is_new(&self, counter: u64) -> bool {
         if counter >= self.next {
             // The last counter is never used, so that `next` does not overflow.
@@ -37,7 +35,7 @@ impl Window {
     /// Remembers a counter that [is new](Self::is_new).
     pub(crate) fn take(&mut self, counter: u64) {
         if counter >= self.next {
-            // The places of the counters between were those of counters that are too old now.
+            // Clear the bits that the window slides over: they belonged to counters that are now too old.
             let first = self.next.max(counter.saturating_sub(WINDOW_LEN - 1));
             for passed in first..=counter {
                 let (word, bit) = place(passed);
@@ -50,7 +48,7 @@ impl Window {
     }
 }
 
-/// The word of a counter, and its bit there.
+/// The word index and bit mask of a counter.
 fn place(counter: u64) -> (usize, u64) {
     let at = counter % WINDOW_LEN;
     (usize::try_from(at / 64).unwrap_or_default(), 1 << (at % 64))

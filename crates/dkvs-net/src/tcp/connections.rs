@@ -1,8 +1,8 @@
-//! Places for the connections that a server serves, most of which only wait.
+//! Slots for inbound TCP connections, most of which are idle.
 //!
-//! Callers keep connections for their next request, and a stranger can open any number and say nothing. So
-//! when all places are taken, a new connection gets the place of the one that has been silent longest: its
-//! caller opens another when it needs one. Only a connection whose request is being executed keeps its place.
+//! Callers pool their connections, and an attacker can open any number and send nothing. So when all slots are taken, a
+//! new connection evicts the one that has been silent longest, whose caller reconnects when it needs to. Only a
+//! connection whose request is being executed is safe from eviction.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,11 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use dkvs_metrics::Gauge;
 
-/// How long a connection may be silent within a request before it gives way to other requests that need
-/// memory.
+/// A connection that stalls this long within a request or an answer is closed if others need its memory.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// All places for connections. The gauge counts how often there was none free.
+/// All slots. The gauge counts how often none was free.
 pub(crate) struct StreamPlaces {
     pub(crate) gauge: Gauge,
     idle_max: Duration,
@@ -34,21 +33,20 @@ struct Served {
 }
 
 struct Connection {
-    /// Since when the server waits for the caller, and for which part.
+    /// Since when the server has been waiting for the caller, and for what.
     silent: Option<(Instant, Awaited)>,
     closed: CancellationToken,
 }
 
-/// The part of a conversation that a server waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Awaited {
     /// The next request.
     Request,
-    /// The rest of a request, or that an answer is read.
+    /// The rest of a request, or the caller reading an answer.
     Rest,
 }
 
-/// One connection's right to be served, given back when dropped.
+/// One connection's slot, released on drop.
 pub(crate) struct StreamPlace {
     places: Rc<StreamPlaces>,
     number: u64,
@@ -56,12 +54,12 @@ pub(crate) struct StreamPlace {
 }
 
 impl StreamPlaces {
-    /// Places for `max` connections, each of which may be silent for `idle_max`.
+    /// `max` slots, with an idle timeout of `idle_max`.
     pub(crate) fn new(max: usize, idle_max: Duration) -> Rc<Self> {
         Rc::new(Self { gauge: Gauge::new(max), idle_max, served: RefCell::default() })
     }
 
-    /// A place that is free, or else that of the connection that has been silent longest.
+    /// Takes a free slot, or evicts the connection that has been silent longest. `None` if all are executing requests.
     pub(crate) fn take(self: &Rc<Self>) -> Option<StreamPlace> {
         let max = usize::try_from(self.gauge.limit()).unwrap_or(usize::MAX);
         if self.served.borrow().connections.len() >= max {
@@ -77,8 +75,7 @@ impl StreamPlaces {
         Some(StreamPlace { places: self.clone(), number, closed })
     }
 
-    /// Closes connections that have stopped in the middle of a request or an answer, as others need the
-    /// memory that they hold.
+    /// Closes connections that have stalled within a request or an answer, to reclaim their memory.
     pub(crate) fn close_stalled(&self) {
         let stalled = |&(_, since, awaited): &(u64, Instant, Awaited)| {
             awaited == Awaited::Rest && since.elapsed() > PAUSE_MAX
@@ -89,7 +86,7 @@ impl StreamPlaces {
         self.gauge.set(self.served.borrow().connections.len());
     }
 
-    /// Closes a connection. Wakes its task only when the table is free again.
+    /// Wakes the connection's task only after the borrow has ended.
     fn close(&self, number: u64) {
         let connection = self.served.borrow_mut().connections.remove(&number);
         if let Some(connection) = connection {
@@ -108,10 +105,10 @@ impl Served {
 }
 
 impl StreamPlace {
-    /// Waits for the caller: for bytes from it, or until it has taken some.
+    /// Awaits a read or a write, during which the connection counts as silent.
     ///
     /// # Errors
-    /// Also when it was silent for too long, or had to give way to another connection.
+    /// Also on the idle timeout, and on eviction.
     pub(crate) async fn wait<T>(
         &self,
         awaited: Awaited,
@@ -140,7 +137,7 @@ impl Drop for StreamPlace {
     }
 }
 
-/// A connection's silence. It ends when this is dropped, also with the future that waits.
+/// Marks a connection as silent until dropped, so that cancellation is safe.
 struct Silence<'a>(&'a StreamPlace);
 
 impl<'a> Silence<'a> {

@@ -1,11 +1,11 @@
-//! Frames on a stream, for those that do not fit a datagram.
+//! Framing on a TCP connection.
 //!
 //! ```text
 //!   caller: request | request ...
 //!   server:         | answer | answer ...        one for each request, in order
 //! ```
-//! A connection carries one request at a time and is then kept for the next; requests that run side by side use
-//! several. The bytes are sealed ([`crate::seal::stream`]).
+//! A connection carries one request at a time, so concurrent requests use several. The bytes are sealed
+//! ([`crate::seal::stream`]).
 
 use std::io;
 
@@ -13,16 +13,14 @@ use bytes::Bytes;
 use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, OLDEST_LEN};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Bytes of a long body that are read, and given room, at one time.
+/// Caps preallocation for untrusted lengths: a long body is read and budgeted in steps of this size.
 pub(crate) const STEP_LEN: usize = 256 * 1024;
 
-/// The error for a stream with the wrong bytes.
 pub(crate) fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Writes a frame; a request with the oldest id that its session still waits for. Its end leaves with the next
-/// flush.
+/// Writes a frame without flushing. A request also carries `oldest`, the lowest id that its session still waits for.
 pub(crate) async fn write_frame<W: AsyncWrite + Unpin>(
     to: &mut W,
     frame: &Frame<'_>,
@@ -57,7 +55,7 @@ pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<
     Ok(Head { frame, expires: number(rest), oldest: number(&rest[EXPIRY_LEN..]) })
 }
 
-/// Reads an answer's body, making room only as its bytes arrive.
+/// Reads an answer's body, allocating only as its bytes arrive.
 pub(crate) async fn read_answer_body<R: AsyncRead + Unpin>(from: &mut R, len: usize) -> io::Result<Bytes> {
     let mut body = Vec::with_capacity(len.min(STEP_LEN));
     from.take(len as u64).read_to_end(&mut body).await?;

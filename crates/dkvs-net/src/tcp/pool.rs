@@ -1,4 +1,4 @@
-//! Limits of calls by stream: connections in use, connections that wait for their next request, and room for answers.
+//! The pool of outbound TCP connections: limits on those in use, and the idle ones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::config::EndpointConfig;
 use crate::lock;
 use crate::rpc::client::in_flight::PEERS_MAX;
 
-/// Connections kept for all servers. One more is closed instead.
+/// Idle connections to all servers together. One more is closed instead.
 const IDLE_MAX: usize = 8 * PEERS_MAX;
 
 /// Calls of different purposes do not wait for each other's connections.
@@ -27,7 +27,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Connections to one server that are in use at one time. A server has room for dozens of such callers.
+    /// Connections in use to one server. A server has slots for dozens of such callers.
     fn streams_max(self, config: &EndpointConfig) -> usize {
         let of_client = (config.streams_max / 128).max(8);
         let wanted = if self == Self::Other { 4 * of_client } else { of_client };
@@ -39,7 +39,7 @@ impl Purpose {
 /// Limits the connections in use. Further calls wait for one, because a new connection costs as much as several calls.
 pub(crate) struct StreamPermits {
     by_peer: Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Budget>>>,
-    /// For all servers and purposes together. A call takes one after that of its server.
+    /// Over all servers and purposes. A call takes this permit after its per-server one.
     pub(crate) total: Budget,
 }
 
@@ -49,7 +49,7 @@ impl StreamPermits {
         Self { by_peer: Mutex::default(), total }
     }
 
-    /// The permits for one server and purpose. They exist while calls use them.
+    /// The budget for one server and purpose. It exists only while calls use it.
     pub(crate) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Budget> {
         let mut all = lock(&self.by_peer);
         all.get(&(to, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -61,14 +61,13 @@ impl StreamPermits {
     }
 }
 
-/// Connections that wait for their next request.
 pub(crate) struct IdleStreams<T> {
     kept: Mutex<Kept<T>>,
     pub(crate) gauge: Gauge,
 }
 
 struct Kept<T> {
-    /// No server stands here without a connection.
+    /// No list is empty.
     by_peer: BTreeMap<SocketAddr, Vec<T>>,
     count: usize,
 }
@@ -81,11 +80,11 @@ impl<T> Default for IdleStreams<T> {
 }
 
 impl<T: AsyncRead + Unpin> IdleStreams<T> {
-    /// A connection that the server has not closed, as far as is known here: nothing is sent to find out.
+    /// Takes an idle connection, skipping those known to be closed. Sends nothing to find out.
     pub(crate) fn take(&self, to: SocketAddr) -> Option<T> {
         loop {
             let mut stream = self.take_any(to)?;
-            // Nothing is to be read on a kept connection but its end.
+            // An idle connection is readable only if it was closed.
             if stream.read_u8().now_or_never().is_none() {
                 return Some(stream);
             }
@@ -104,7 +103,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         stream
     }
 
-    /// Closes connections until at most so many are left, first those to the server that has the most.
+    /// Closes idle connections until at most `count_max` are left, starting with the server that has the most.
     pub(crate) fn trim(&self, count_max: usize) {
         let fullest = || {
             let kept = lock(&self.kept);

@@ -18,13 +18,13 @@ use crate::rpc::client::in_flight::Peers;
 use crate::seal::channels::{Arrival, Channels, Junk, Sealer, Sender};
 use crate::udp::outbox::{Outbox, Run};
 
-/// The datagrams of one port: channels, calls in flight, and messages that wait for the end of the turn.
+/// A port's UDP state: channels, calls in flight, and the messages to send at the end of the tick.
 #[derive(Debug)]
 pub(crate) struct Datagrams {
     pub(crate) channels: Channels,
     pub(crate) peers: Peers,
     pub(crate) outbox: Outbox,
-    /// Wakes the task that takes the turns, while it waits.
+    /// Wakes the event loop while it waits.
     pub(crate) idle: Option<Waker>,
 }
 
@@ -38,16 +38,16 @@ pub(crate) struct Requests<'a> {
     pub(crate) frames: Vec<Frame<'a>>,
 }
 
-/// Something that leaves at the end of a turn.
+/// What the event loop sends at the end of a tick.
 pub(crate) enum Leaving {
-    /// With the local address of the channel that it renews. The peer may call us there on the next channel too.
+    /// Sent from the local address of the channel that it renews, so that the peer can keep calling us there.
     Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
-    /// `None` if there is no channel.
+    /// The sealer is `None` if there is no channel. The number is `oldest`.
     Messages(SocketAddr, Run, Option<Sealer>, u64),
 }
 
 impl Datagrams {
-    /// Takes a datagram. Returns its requests, or the answer to a hello.
+    /// Handles a datagram. Returns its requests, or the answer to a hello.
     pub(crate) fn received<'a>(
         &mut self,
         now: Instant,
@@ -59,7 +59,7 @@ impl Datagrams {
         let (sender, contents) = match self.channels.received(now, from, datagram)? {
             Arrival::Hello(answer) => return Ok(Taken::Hello(answer)),
             Arrival::Answer => {
-                // The server knows our address only when it hears us on the new channel.
+                // The channel stays half open until the server gets a datagram on it.
                 self.outbox.show_up(from);
                 self.joined(now, from, local);
                 return Ok(Taken::Requests(None));
@@ -89,7 +89,7 @@ impl Datagrams {
         Ok(Taken::Requests(Some(requests).filter(|requests| !requests.frames.is_empty())))
     }
 
-    /// There is a new channel with the process at this address.
+    /// Handles a new channel with the process at this address.
     fn joined(&mut self, now: Instant, to: SocketAddr, local: Option<IpAddr>) {
         self.channels.set_local(to, local);
         if let Some(way) = self.channels.way(to, now) {
@@ -97,7 +97,7 @@ impl Datagrams {
         }
     }
 
-    /// The next datagrams that leave.
+    /// The next hello or run of datagrams to send.
     pub(crate) fn next(&mut self, now: Instant) -> Option<Leaving> {
         let Self { channels, peers, outbox, .. } = self;
         if let Some(to) = outbox.next_greeted() {
@@ -109,9 +109,8 @@ impl Datagrams {
     }
 }
 
-/// The outcome of a datagram.
 pub(crate) enum Taken<'a> {
-    /// This answer goes back.
+    /// The answer to send back.
     Hello(Vec<u8>),
     Requests(Option<Requests<'a>>),
 }

@@ -1,15 +1,14 @@
-//! Datagrams under construction, one run of them for each destination.
+//! The outbox: coalesces a tick's messages into one run of datagrams for each destination.
 //!
-//! A datagram costs the kernel microseconds, and its content next to nothing. So all messages of a turn share
-//! datagrams, and all datagrams to one destination share a system call (segmentation offload). No message
-//! waits for company: a turn's messages leave when the turn ends.
+//! A datagram costs the kernel microseconds, almost regardless of its length. So a tick's messages share datagrams, and
+//! all datagrams to one destination share a system call (segmentation offload). There is no Nagle-style delay:
+//! everything is sent when the tick ends.
 //!
 //! ```text
 //!   frames to A, B, A, A ──> A: [f1 f3 ..padding][f4]   one send, cut into segments of equal length
 //!                            B: [f2]                    one send
 //! ```
-//! Frames are written straight into the run that the kernel gets, and sealed there: nothing is copied in
-//! between.
+//! Frames are encoded straight into the buffer that the kernel gets, and sealed in place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,29 +23,28 @@ use dkvs_metrics::Gauge;
 /// Bytes of a datagram before its frames.
 const HEAD_LEN: usize = HEADER_LEN + OLDEST_LEN;
 
-/// Longest run of datagrams that the kernel takes at once: it cuts at most 64 segments, 65,535 bytes in all.
+/// The kernel's limits for one send: 64 segments, and 65,535 bytes in all.
 const RUN_SEGMENTS_MAX: usize = 64;
 const RUN_LEN_MAX: usize = 65_000;
 
-/// Bytes that may wait for the end of a turn. One more message is lost, as the network might lose it.
+/// Bytes queued within one tick. Further messages are dropped, which callers treat as packet loss.
 const OUTBOX_BYTES_MAX: usize = 64 << 20;
 
-/// Buffers kept for the next turn, and the longest that is kept.
+/// Buffers kept for reuse, and the largest that is kept.
 const SPARE_MAX: usize = 64;
 const SPARE_LEN_MAX: usize = 256 << 10;
 
-/// Whether a message will leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// It leaves when the turn ends.
+    /// It will be sent when the tick ends.
     Queued,
     /// It does not fit a datagram.
     TooLong,
-    /// It is lost: there is no room, or the port is closed.
+    /// Dropped: the outbox is full, or the port is closed.
     Lost,
 }
 
-/// The datagrams to one destination. They are sealed when they leave.
+/// The datagrams to one destination. They are sealed when sent.
 #[derive(Debug)]
 pub(crate) struct Run {
     bytes: Vec<u8>,
@@ -62,8 +60,7 @@ impl Run {
         self.bytes.resize(self.last + HEAD_LEN, 0);
     }
 
-    /// Moves the frame that begins at `start` from the last datagram, which it made too long, into one of its
-    /// own.
+    /// Moves the frame at `start`, which overflowed the last datagram, into a new one.
     fn begin_datagram_with(&mut self, start: usize) {
         let end = self.bytes.len();
         self.last += self.datagram_len;
@@ -73,12 +70,11 @@ impl Run {
         self.bytes[start..moved_to].fill(Kind::PADDING);
     }
 
-    /// The number of datagrams.
     pub(crate) fn datagrams(&self) -> usize {
         self.bytes.len().div_ceil(self.datagram_len)
     }
 
-    /// Seals all datagrams. Calls `send` with runs that the kernel takes at once.
+    /// Seals all datagrams, and calls `send` with slices that fit one system call.
     pub(crate) fn send(&mut self, mut sealer: Sealer, oldest: u64, mut send: impl FnMut(&[u8], usize)) {
         let datagram_len = self.datagram_len;
         self.bytes.resize(self.bytes.len() + TAG_LEN, 0);
@@ -91,11 +87,11 @@ impl Run {
     }
 }
 
-/// The messages of one turn.
+/// The messages of one tick.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     runs: BTreeMap<SocketAddr, Run>,
-    /// Servers to which a hello leaves, before everything else.
+    /// Servers that get a hello, before anything else is sent.
     greeted: BTreeSet<SocketAddr>,
     len: usize,
     pub(crate) paths: PathMtus,
@@ -111,7 +107,7 @@ impl Outbox {
         Self { runs, greeted, len: 0, paths: PathMtus::new(datagram_len_max), spare, is_closed: false, gauge }
     }
 
-    /// Loses the messages that wait, and those to come.
+    /// Drops all queued and future messages.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
         self.greeted.clear();
@@ -126,19 +122,18 @@ impl Outbox {
         self.runs.is_empty() && self.greeted.is_empty()
     }
 
-    /// Has a hello leave when the turn ends.
+    /// Queues a hello.
     pub(crate) fn greet(&mut self, to: SocketAddr) {
         if !self.is_closed {
             self.greeted.insert(to);
         }
     }
 
-    /// The next server to which a hello must leave.
     pub(crate) fn next_greeted(&mut self) -> Option<SocketAddr> {
         self.greeted.pop_first()
     }
 
-    /// Has a datagram leave when the turn ends, even if it has no frames.
+    /// Makes sure that a datagram goes to `to` in this tick, even one without frames.
     pub(crate) fn show_up(&mut self, to: SocketAddr) {
         if !self.is_closed {
             self.run(to);
@@ -150,7 +145,6 @@ impl Outbox {
         ENVELOPE_LEN + frame.len() <= self.paths.datagram_len_max(to.ip())
     }
 
-    /// Queues a frame.
     pub(crate) fn push(&mut self, to: SocketAddr, frame: &Frame<'_>) -> Pushed {
         if !self.fits(to, frame) {
             return Pushed::TooLong;
@@ -219,7 +213,7 @@ impl Outbox {
         next
     }
 
-    /// Takes back a buffer whose datagrams have left.
+    /// Keeps the buffer of a sent run for reuse.
     pub(crate) fn recycle(&mut self, mut run: Run) {
         if self.spare.len() < SPARE_MAX && run.bytes.capacity() <= SPARE_LEN_MAX {
             run.bytes.clear();
@@ -242,8 +236,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    /// The ids of all frames to one destination, in the order in which they leave, and how many datagrams
-    /// there were.
+    /// The frame ids to one destination, in sending order, and the number of datagrams.
     fn sent(outbox: &mut Outbox) -> (Vec<u64>, usize) {
         let (_, mut run) = outbox.pop().unwrap();
         let (mut ids, mut datagrams, expected) = (Vec::new(), 0, run.datagrams());

@@ -1,10 +1,10 @@
-//! The longest datagram to each host.
+//! Path MTU discovery: the longest datagram to each host.
 //!
-//! Datagrams are never fragmented. The kernel refuses one that exceeds the MTU of the interface, or the one that a
-//! router has reported (RFC 1191, RFC 8201). Then datagrams to that host fall back to the default length, and after
-//! another refusal to the least. Longer messages take the stream lane.
+//! Datagrams are never fragmented. The kernel refuses one that exceeds the interface's MTU, or the MTU that a router
+//! has reported (RFC 1191, RFC 8201). Datagrams to that host then fall back to the default length, and after another
+//! refusal to the minimum. Longer messages go by TCP.
 //!
-//! It leaves out probes: a length never grows again, and a path that drops datagrams without a report looks like loss.
+//! There is no probing: a length never grows again, and an MTU black hole looks like packet loss.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MIN};
 use rustix::io::Errno;
 
-/// Hosts with a lowered length. One more takes the place of another, which costs that host one more lost datagram.
+/// Hosts with a lowered length. One more evicts another, which costs that host one more lost datagram.
 const HOSTS_MAX: usize = 16_384;
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl PathMtus {
         self.lowered.get(&to).copied().unwrap_or(self.configured)
     }
 
-    /// The kernel has refused a datagram of this length as too long. Only the first time is worth a warning.
+    /// Lowers the length after the kernel has refused `refused_len`. Warns only the first time.
     pub(crate) fn lower(&mut self, to: IpAddr, refused_len: usize) {
         let len_max =
             if refused_len > DATAGRAM_LEN_DEFAULT { DATAGRAM_LEN_DEFAULT } else { DATAGRAM_LEN_MIN };

@@ -1,7 +1,7 @@
-//! A UDP socket whose thread is woken only when datagrams have come.
+//! A UDP socket that is registered for read readiness only.
 //!
-//! Tokio's own `UdpSocket` also waits for room to send. The kernel reports such room whenever a datagram has left. This
-//! would wake the sender once more for each message, and nobody waits for room here.
+//! Tokio's `UdpSocket` also registers for write readiness, which the kernel signals after every datagram sent. That
+//! would cost a wakeup per message, and sends never wait here.
 
 use std::io;
 
@@ -11,14 +11,14 @@ use tokio::io::Interest;
 #[cfg(unix)]
 type Watch = tokio::io::unix::AsyncFd<std::net::UdpSocket>;
 
-/// Other systems have no such choice.
+/// Other platforms cannot register for reads only.
 #[cfg(not(unix))]
 type Watch = tokio::net::UdpSocket;
 
 pub(crate) struct Watched(Watch);
 
 impl Watched {
-    /// Watches a socket that does not block, from the current runtime.
+    /// Registers a non-blocking socket with the current runtime.
     #[cfg_attr(
         unix,
         expect(
@@ -45,7 +45,7 @@ impl Watched {
         self.0.readable().await.map(drop)
     }
 
-    /// Takes datagrams if there may be some. `take` returns `WouldBlock` if it has left none.
+    /// Runs `take` if the socket may be readable. `take` returns `WouldBlock` once it has drained the socket.
     pub(crate) fn try_take(&self, take: impl FnOnce(UdpSockRef<'_>) -> io::Result<()>) -> io::Result<()> {
         #[cfg(unix)]
         return self.0.try_io(Interest::READABLE, |socket| take(socket.into()));

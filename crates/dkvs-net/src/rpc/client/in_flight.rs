@@ -1,14 +1,13 @@
-//! Calls in flight, and the servers that they went to.
+//! Calls in flight, grouped by server.
 //!
-//! A call is a small state machine. It repeats its request with growing pauses, and ends when an answer
-//! comes, when the server is silent for longer than the caller's patience, at its deadline, or when the
-//! server turns out to have been restarted. Nothing here reads a clock or sends: [`Peers::heard`] takes a
-//! frame that has come, [`Peers::tick`] takes the time, and both write their messages to the [`Outbox`].
+//! A call is a small state machine. It retransmits with exponential backoff. It ends on an answer, at its deadline,
+//! when the server is silent for longer than [`CallOptions::silence`], or when the server turns out to have restarted.
+//! Nothing here does I/O: [`Peers::heard`] takes frames, [`Peers::tick`] takes the time, and messages go to the
+//! [`Outbox`].
 //!
-//! A request can leave when the server's clock is known, by which it expires. Until then the call waits for the
-//! answer to a hello ([`crate::seal`]).
+//! A request's lease is stated on the server's clock, so a call first waits for the handshake ([`crate::seal`]).
 //!
-//! A server is added when it is first called, and forgotten only when there are too many.
+//! A server is added on its first call, and evicted only when there are too many.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -32,14 +31,14 @@ use dkvs_metrics::Gauge;
 /// Servers remembered: more than any ring has.
 pub(crate) const PEERS_MAX: usize = 1_024;
 
-/// If a server is silent for so many of the shortest pauses, the caller says hello again: a restarted server does
-/// not know the channel.
+/// After this many times `retransmit_min` of silence, the caller sends a new hello, in case the server has restarted
+/// and lost the channel.
 const PAUSES_UNHEARD_MAX: u32 = 2;
 
 /// The same for a busy server. Its answers are late, and hellos would add to its work.
 const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
 
-/// A server counts as busy for this long after it has said so.
+/// A server counts as busy for this long after its last `Busy`.
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
 /// An answer or a notice that ends a call.
@@ -50,23 +49,21 @@ pub(crate) enum Heard {
     Overloaded,
 }
 
-/// How a call ended.
 #[derive(Debug)]
 pub(crate) enum End {
     Heard(Heard),
-    /// The server was restarted, and the request had gone to the process before.
+    /// The server has restarted, and the request had gone to its previous process.
     Restarted,
-    /// The request does not fit a datagram any more: the path MTU has turned out to be smaller.
+    /// The path MTU has dropped, and the request no longer fits a datagram.
     TooLong,
     /// No sign of life for this long.
     Silent(Duration),
-    /// No answer by the deadline, after so long.
+    /// No answer by the deadline. Holds the call's duration.
     TimedOut(Duration),
-    /// This side closes.
+    /// The local endpoint is closed.
     Closed,
 }
 
-/// A request that waits for its answer.
 #[derive(Debug)]
 pub(crate) struct Call {
     kind: Kind,
@@ -77,17 +74,16 @@ pub(crate) struct Call {
     deadline: Instant,
     /// When the caller gives up if the server shows no sign of life.
     silent_at: Instant,
-    /// The silence of the server that ends the call after a sign of life.
+    /// After a sign of life, this much silence still ends the call.
     failover_after: Option<Duration>,
-    /// The request on whose behalf the call is made.
+    /// The lease of the request on whose behalf the call is made.
     within: Option<Lease>,
     repeat_at: Instant,
     pause: Duration,
-    /// How often the request was sent.
     times_sent: u32,
-    /// Whether the server has shown that it got the request.
+    /// Whether the server has acknowledged the request.
     sign_of_life: bool,
-    /// Whether the server has said that it is busy.
+    /// Whether some transmission was answered with `Busy`.
     is_busy: bool,
     state: State,
 }
@@ -96,28 +92,25 @@ pub(crate) struct Call {
 enum State {
     Waiting(Option<Waker>),
     Ended(End),
-    /// The caller has been told.
+    /// The caller has taken the result.
     Over,
 }
 
-/// One server, as far as its calls need to know it.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The session of the process that has got the requests; 0 before any.
+    /// The session of the server process that got the requests; 0 before the first handshake.
     session: u64,
-    /// When the first request left to which the server has said nothing. Any word counts.
+    /// When the first request was sent since the server was last heard. Any frame resets it.
     unheard: Option<Instant>,
-    /// How long ago that was at the last tick.
+    /// The age of `unheard` at the last [`Peers::tick`].
     silence: Duration,
-    /// When the last probe left.
     probed: Option<Instant>,
-    /// Until this time, requests without an answer wait in the server's socket. They are probably not lost.
+    /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
     busy_until: Option<Instant>,
     /// Boxed, as a map moves its values often.
     calls: BTreeMap<u64, Box<Call>>,
 }
 
-/// The end of a call, for its caller.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) end: End,
@@ -125,28 +118,26 @@ pub(crate) struct Ended {
     pub(crate) is_busy: bool,
 }
 
-/// All servers that were called, and the calls in flight.
 #[derive(Debug)]
 pub(crate) struct Peers {
     peers: BTreeMap<SocketAddr, Peer>,
     next_id: u64,
     in_flight: usize,
-    /// The longest silence of any server at the last tick.
+    /// The longest silence of any server at the last [`Peers::tick`].
     longest_silence: Duration,
-    /// No answers are heard any more.
     is_closed: bool,
     calls_max: usize,
     pause_min: Duration,
     pause_max: Duration,
     jitter: StdRng,
-    /// Callers whose calls have ended. They are woken once the table is free again.
+    /// Callers whose calls have ended. They are woken after the lock is released.
     woken: Vec<Waker>,
     pub(crate) calls_gauge: Gauge,
     pub(crate) peers_gauge: Gauge,
 }
 
 impl Peers {
-    /// Ids count up from `first_id`. `seed` is where the jitter of pauses comes from.
+    /// Ids count up from `first_id`. `seed` drives the jitter of retransmissions.
     pub(crate) fn new(first_id: u64, config: &EndpointConfig, seed: u64) -> Self {
         Self {
             peers: BTreeMap::new(),
@@ -164,13 +155,11 @@ impl Peers {
         }
     }
 
-    /// The callers to wake.
     pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
         std::mem::take(&mut self.woken)
     }
 
-    /// Sends a request, and returns its id. `None` when there are too many calls already. `waker` is woken
-    /// when the call has ended.
+    /// Sends a request and returns its id, or `None` if too many calls are in flight. Wakes `waker` when the call ends.
     pub(super) fn begin(
         &mut self,
         to: SocketAddr,
@@ -215,7 +204,7 @@ impl Peers {
         Some(id)
     }
 
-    /// Whether one more call to `to` would be too many. Makes room among the servers if need be.
+    /// Whether a call to `to` would exceed a limit. Evicts an idle server if necessary.
     fn is_full(&mut self, to: SocketAddr) -> bool {
         if self.in_flight >= self.calls_max {
             self.calls_gauge.was_full();
@@ -229,12 +218,12 @@ impl Peers {
         false
     }
 
-    /// Between three and five quarters of `pause`, so that callers that started together drift apart.
+    /// `pause` ± 25%, so that callers that started together drift apart.
     fn jittered(&mut self, pause: Duration) -> Duration {
         pause / 256 * self.jitter.random_range(192..320)
     }
 
-    /// How a call ended, once it has. Forgets a call that has its answer.
+    /// Polls for the end of a call. Removes a call that got its answer.
     pub(crate) fn poll(&mut self, to: SocketAddr, id: u64, cx: &Context<'_>) -> Poll<Ended> {
         let peer = self.peers.get_mut(&to).expect("a server with calls is not forgotten");
         let Entry::Occupied(mut place) = peer.calls.entry(id) else {
@@ -257,8 +246,8 @@ impl Peers {
             }
             State::Waiting(before) => {
                 call.state = State::Waiting(Some(cx.waker().clone()));
-                // The earlier waker is woken, not dropped. With its last waker a task may end, and that task
-                // may have to forget calls in this table, which is locked now.
+                // Wake the old waker instead of dropping it. Dropping a task's last waker may drop the task, whose
+                // calls would then need the lock that is held here.
                 self.woken.extend(before);
                 Poll::Pending
             }
@@ -266,8 +255,7 @@ impl Peers {
         }
     }
 
-    /// Forgets a call. The caller drops it when the table is no longer locked, for the same
-    /// reason as in [`Peers::poll`].
+    /// Removes a call. The caller must drop it outside the lock, for the reason given in [`Peers::poll`].
     pub(crate) fn forget(&mut self, to: SocketAddr, id: u64) -> Option<Box<Call>> {
         let forgotten = self.peers.get_mut(&to)?.calls.remove(&id)?;
         self.in_flight -= 1;
@@ -275,15 +263,15 @@ impl Peers {
         Some(forgotten)
     }
 
-    /// When a call's request expires, on the receiver's clock, if its caller waits until it gives up at last.
+    /// The expiry of a call's request on the server's clock, given that the caller waits until its deadline.
     pub(crate) fn expires(&self, to: SocketAddr, id: u64, clock: KnownClock, now: Instant) -> u64 {
         let call = self.peers.get(&to).and_then(|peer| peer.calls.get(&id));
         let until = call.map_or(now, |call| call.until(true));
         expires(clock, until, now)
     }
 
-    /// Asks for a sign of life on behalf of a call that is on a stream, and returns for how long the server has given
-    /// none. The probe is the call's announcement, which a server answers at once. Calls share one in each `interval`.
+    /// Probes the server for a call that is on TCP, and returns how long the server has been silent. The probe is the
+    /// call's announcement, which a server answers at once. All calls to a server share one probe per `interval`.
     pub(crate) fn probe(
         &mut self,
         to: SocketAddr,
@@ -310,7 +298,7 @@ impl Peers {
         oldest.unwrap_or(self.next_id)
     }
 
-    /// Takes a frame that is not a request. Returns whether it was expected.
+    /// Handles a frame that is not a request. Returns whether it matched a call.
     pub(crate) fn heard(&mut self, now: Instant, from: SocketAddr, frame: &Frame<'_>) -> bool {
         let woken = &mut self.woken;
         let Some(peer) = self.peers.get_mut(&from) else { return false };
@@ -334,26 +322,25 @@ impl Peers {
         true
     }
 
-    /// A server can be called, or is called on another channel from now on. Sends the requests that wait for
-    /// that.
+    /// Handles a new channel to a server: sends the requests that waited for one, and detects a restart.
     pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, way: Way, outbox: &mut Outbox) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let is_another_process = peer.session != 0 && peer.session != way.session;
         (peer.session, peer.unheard, peer.silence) = (way.session, None, Duration::ZERO);
         for (&id, call) in &mut peer.calls {
             if call.times_sent == 0 && matches!(call.state, State::Waiting(_)) {
-                // The server is there. Its time to show that it has got the request begins now.
+                // The silence timeout starts again with the first transmission.
                 call.silent_at = call.deadline.min(now + (call.silent_at - call.began));
                 call.send(now, to, id, Some(way), outbox);
             } else if is_another_process {
-                // The process before may have executed the request, and its answer may be under way. Under
-                // the old id, that answer would end the call while the new process executes the request again.
+                // The previous process may have executed the request, and its answer may be in flight. Under the old
+                // id, that answer would end the call while the new process executes the request again.
                 call.end(End::Restarted, &mut self.woken);
             }
         }
     }
 
-    /// The servers that calls wait for, and that have said nothing for this long.
+    /// The servers that have calls in flight and have been silent for this long.
     pub(crate) fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
         if self.longest_silence < silence {
             return Vec::new();
@@ -366,8 +353,7 @@ impl Peers {
         self.in_flight > 0
     }
 
-    /// Repeats requests that have waited long enough, and ends calls whose time is up. Returns how many
-    /// requests were repeated.
+    /// Retransmits the requests that are due, and times out calls. Returns the number of retransmissions.
     pub(crate) fn tick(&mut self, now: Instant, channels: &Channels, outbox: &mut Outbox) -> u64 {
         let Self { peers, jitter, pause_min, pause_max, woken, longest_silence, .. } = self;
         let mut repeated = 0;
@@ -377,7 +363,8 @@ impl Peers {
             *longest_silence = peer.silence.max(*longest_silence);
             let before = repeated;
             let way = channels.way(to, now);
-            // Repetitions would make a busy server's line longer. But after a sign of life they extend the expiry.
+            // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
+            // extend the lease.
             let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };
             for (&id, call) in &mut peer.calls {
                 if !matches!(call.state, State::Waiting(_)) {
@@ -405,7 +392,7 @@ impl Peers {
         repeated
     }
 
-    /// Ends all calls, and those to come.
+    /// Ends all current and future calls.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
         let Self { peers, woken, .. } = self;
@@ -419,7 +406,7 @@ impl Peer {
         self.busy_until.is_some_and(|until| now < until)
     }
 
-    /// A request has left.
+    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long.
     fn wait(&mut self, now: Instant, to: SocketAddr, pause_min: Duration, outbox: &mut Outbox) {
         let since = *self.unheard.get_or_insert(now);
         let pauses = if self.is_busy(now) { BUSY_PAUSES_UNHEARD_MAX } else { PAUSES_UNHEARD_MAX };
@@ -430,14 +417,14 @@ impl Peer {
 }
 
 impl Call {
-    /// When the request expires. After a sign of life the caller waits to the end.
+    /// When the request's lease ends. After a sign of life, the caller waits until the deadline.
     fn until(&self, sign_of_life: bool) -> Instant {
         let own = if sign_of_life { self.deadline } else { self.silent_at };
         let within = self.within.as_ref().and_then(Lease::until);
         within.map_or(own, |within| within.min(own))
     }
 
-    /// Sends the request, or has a hello find the way to the server first.
+    /// Queues the request if there is a channel, and a hello if the channel is missing or old.
     fn send(
         &mut self,
         now: Instant,

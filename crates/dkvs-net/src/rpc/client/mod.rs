@@ -1,14 +1,14 @@
-//! Calls: a request is sent, by datagram or by stream, until something ends the call.
+//! The calling side: sends a request by UDP or TCP, and retries until the call ends.
 //!
-//! A request that does not fit a datagram is announced by one without its body. The answer shows that the
-//! server is there, tells its clock, and says whether it has room. So a long request goes only to a server
-//! that can take it, and expires there.
+//! A request that does not fit a datagram is first announced by a frame without a body. The reply shows that the server
+//! is up and has capacity, and the handshake before it gives the server's clock. So a long request goes only to a
+//! server that can take it, and carries a lease like any other.
 //!
-//! After a sign of life, a call waits until its deadline. One [with failover](Calling::with_failover) also ends if the
-//! server falls silent later, as far as that is safe.
+//! After a sign of life, a call waits until its deadline. A call [with failover](Calling::with_failover) also ends if
+//! the server falls silent later, where that is safe.
 //!
-//! [`Endpoint::call`] waits for nothing but `peers`, the table of calls in flight. The task that takes the
-//! port's turns keeps that table, and the exchange on a stream is a task of the same runtime.
+//! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each exchange by TCP is a task
+//! on the same runtime.
 
 pub(crate) mod in_flight;
 pub(crate) mod tcp;
@@ -42,73 +42,69 @@ use crate::udp::datagrams::Datagrams;
 pub struct Answered {
     /// The answer.
     pub answer: Answer,
-    /// Whether the request may have been executed, or may still be, under an id that it had before: by a
-    /// process of the server that has ended since, it seems.
+    /// Whether a previous process of the server may have executed the request, or may still, under an earlier id.
     pub maybe_done_before: bool,
-    /// Whether the server asks for fewer requests at a time.
+    /// Backpressure: the server asks for fewer concurrent requests.
     pub is_busy: bool,
 }
 
 /// Why a call has no answer. The variants differ in the effects that the request may have had.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
-    /// This endpoint has no room for another call. Nothing was sent.
+    /// This endpoint has too many calls in flight. Nothing was sent.
     #[error("too many requests are under way already")]
     Full,
-    /// The server has too much to do, or the request came too late to be begun. Nothing was done, unless
-    /// the request had been sent more than once: then an earlier copy may have been executed, by a server
-    /// that has restarted since.
+    /// The server is overloaded, or the request's lease had expired. Nothing was done, unless `repeated`: then an
+    /// earlier transmission may have been executed, for example before the server restarted.
     #[error("overloaded")]
     Overloaded {
-        /// Whether it had been sent more than once, or only its long answer was missing.
+        /// Whether the request was sent more than once, or was executed and only its long answer is missing.
         repeated: bool,
-        /// Whether the server asks for fewer requests at a time.
+        /// Backpressure: the server asks for fewer concurrent requests.
         is_busy: bool,
     },
     /// The request is longer than any message may be. Nothing was sent.
     #[error("the request has {len} bytes; at most {BODY_LEN_MAX} can be sent")]
     TooLong {
-        /// Bytes of the request.
+        /// The request's length in bytes.
         len: usize,
     },
-    /// The request was executed, and the caller does not want an answer that needs a stream.
+    /// The request was executed, but its answer needs TCP, and [`CallOptions::is_short_only`] is set.
     #[error("the answer does not fit a datagram")]
     LongAnswer,
     /// The server's name has no address yet. Nothing was done.
     #[error("{0}")]
     NoAddress(Arc<io::Error>),
-    /// The server answers by datagram, but no connection to it could be opened. Nothing was done, unless the
-    /// request had been sent by datagram, and only its answer needs a connection.
+    /// The server answers by UDP, but no TCP connection could be opened. Nothing was done, unless the request had been
+    /// sent by UDP and only its answer needed TCP.
     #[error("answers by UDP but not by TCP port {port}: is a firewall in between?")]
     NoStream {
-        /// Where it should listen.
+        /// The port that was tried.
         port: u16,
         /// Whether the request had been sent.
         was_sent: bool,
     },
-    /// No sign of life from the server, which has not got the whole request. Nothing was done.
+    /// The server was silent, and the whole request was never sent. Nothing was done.
     #[error("it was silent for {} ms", .0.as_millis())]
     Absent(Duration),
     /// The endpoint was closed. The request may have been executed.
     #[error("the endpoint is closed")]
     Closed,
-    /// No sign of life from the server within the caller's patience. The request may have been begun, and
-    /// a request that was begun may take effect even later; it will not be begun any more, unless it is
-    /// idempotent and the call had [failover](Calling::with_failover).
+    /// The server was silent for [`CallOptions::silence`]. The request may have started, and may then still take
+    /// effect. It will not start from now on, unless it is idempotent and the call had
+    /// [failover](Calling::with_failover).
     #[error("it was silent for {} ms", .0.as_millis())]
     Silent(Duration),
-    /// The server was restarted, and may have passed the request on before. Another server may still begin
-    /// it.
+    /// The server has restarted, and may have forwarded the request before. Another server may still start it.
     #[error("the server was restarted")]
     Restarted,
-    /// No answer by the deadline. The request may have been begun, or may still be.
+    /// No answer by the deadline. The request may have started, or may still start.
     #[error("timed out")]
     TimedOut,
-    /// The connection broke. The request may have been begun, or may still be.
+    /// The connection broke. The request may have started, or may still start.
     #[error("closed the connection ({0})")]
     Broken(Arc<io::Error>),
-    /// The connection broke, and no process listens there any more. The request may have
-    /// been begun; it will not be from now on.
+    /// The connection broke, and no process listens there now. The request may have started, but will not from now on.
     #[error("closed the connection, and has ended")]
     Ended,
     /// The answer could not be read. The request may have been executed.
@@ -140,8 +136,8 @@ impl CallError {
         }
     }
 
-    /// Whether the request may be begun from now on. If so, giving it to another server may have it executed
-    /// twice, and the second time after other writes.
+    /// Whether the request may still start. If so, a retry on another server may execute it twice, the second time
+    /// after other writes.
     #[must_use]
     pub fn may_begin_later(&self) -> bool {
         match self {
@@ -160,42 +156,42 @@ impl CallError {
     }
 }
 
-/// How long a caller waits. A server does not begin a request after its caller gave it up.
+/// The timeouts and options of one call. A server does not start a request after its caller has given up.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
-    /// The answer must be here by then.
+    /// When the call times out.
     pub deadline: Instant,
-    /// Give up earlier if the server shows no sign of having got the request for this long.
+    /// Gives up earlier if the server has not acknowledged the request within this time.
     pub silence: Option<Duration>,
-    /// The request on whose behalf the call is made: the call's is not to be begun after that has expired.
+    /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,
-    /// Whether the server may pass the request on. Then its restart ends the call, as a restart does not end
-    /// a request that was passed on.
+    /// Whether the server may forward the request. If so, its restart ends the call without a retry, because the
+    /// forwarded request survives the restart.
     pub passed_on: bool,
-    /// Whether the call ends with [`CallError::LongAnswer`] instead of fetching an answer by stream.
+    /// Fails with [`CallError::LongAnswer`] instead of fetching a long answer by TCP.
     pub is_short_only: bool,
 }
 
 impl CallOptions {
-    /// Waits until `deadline`, also for a silent server.
+    /// Waits until `deadline`, even for a silent server.
     #[must_use]
     pub fn until(deadline: Instant) -> Self {
         Self { deadline, silence: None, within: None, passed_on: false, is_short_only: false }
     }
 }
 
-/// The copies of one request that have left. The caller may not know whether they were executed.
+/// The transmissions of one request so far. They decide what an error can promise about its effects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
-    /// Sent by datagram so often.
+    /// Transmissions by UDP.
     by_datagram: u32,
-    /// Sent whole on a connection that has brought no answer.
+    /// One was sent in full on a TCP connection, and got no answer.
     pub(crate) unanswered_on_stream: bool,
     /// An earlier process of the server may have executed one.
     elsewhere: bool,
     /// The server has executed one, and its answer did not fit a datagram.
     was_executed: bool,
-    /// The server has said to one that it is busy, or all connections to it were in use for long.
+    /// Some transmission was answered with `Busy`, or the call waited long for a connection.
     is_busy: bool,
 }
 
@@ -204,7 +200,7 @@ impl Copies {
         self.by_datagram > 0 || self.unanswered_on_stream
     }
 
-    /// The server had no room for the request. That speaks for its present process.
+    /// The error for a refusal by the server. The refusal holds only for its current process.
     pub(crate) fn refused(&self) -> CallError {
         CallError::Overloaded {
             repeated: self.by_datagram > 1 || self.unanswered_on_stream || self.was_executed,
@@ -220,7 +216,7 @@ impl Copies {
         }
     }
 
-    /// No connection to a server that answers by datagram.
+    /// The error for a failed TCP connect to a server that answers by UDP.
     pub(crate) fn not_connected(&self, to: SocketAddr, error: io::Error) -> CallError {
         if !self.unanswered_on_stream {
             CallError::NoStream { port: to.port(), was_sent: self.any() }
@@ -233,7 +229,7 @@ impl Copies {
 }
 
 impl<S: Socket> Endpoint<S> {
-    /// Asks `to`, by datagram if the request fits one and by stream otherwise, and waits for the answer.
+    /// Sends a request by UDP if it fits a datagram and by TCP otherwise, and waits for the answer.
     ///
     /// # Errors
     /// [`CallError`] says whether the request may have been executed. Dropping the future abandons the call.
@@ -246,19 +242,19 @@ impl<S: Socket> Endpoint<S> {
         self.ask(to, request, options).await.map(|answered| answered.answer)
     }
 
-    /// As [`Endpoint::call`], for a request that is not idempotent and may be refused.
+    /// As [`Endpoint::call`], but also reports backpressure and whether the request may have been executed before.
     pub fn ask(&self, to: SocketAddr, request: &Request, options: CallOptions) -> Calling<S> {
         let (kind, body) = request.encode();
         let is_idempotent = request.is_idempotent();
         self.begin(to, Question { is_idempotent, ..Question::new(kind, body.into(), options) })
     }
 
-    /// As [`Endpoint::ask`], for a request in its bytes: several servers can be sent the same.
+    /// As [`Endpoint::ask`], for an encoded request, so that several servers can share one encoding.
     pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, options: CallOptions) -> Calling<S> {
         self.begin(to, Question::new(kind, body, options))
     }
 
-    /// Asks `to` by stream: for a request whose answer is known to be long.
+    /// Calls `to` by TCP, for a request whose answer is known to be long.
     ///
     /// # Errors
     /// As [`Endpoint::call`].
@@ -279,15 +275,15 @@ impl<S: Socket> Endpoint<S> {
     }
 }
 
-/// A request, and how long its caller waits.
+/// An encoded request and its options.
 #[derive(Clone, Debug)]
 struct Question {
     kind: Kind,
     body: Bytes,
     options: CallOptions,
-    /// Whether a datagram without the body asks for a stream first. It is set when a request does not fit.
+    /// Whether a frame without a body announces the request, which then goes by TCP.
     is_announced: bool,
-    /// Whether the request is known to do no harm if it is executed twice, or late.
+    /// Whether the request is known to be harmless if executed twice, or late.
     is_idempotent: bool,
     /// The silence that ends the call even after a sign of life.
     failover_after: Option<Duration>,
@@ -301,8 +297,7 @@ impl Question {
 
 /// A call, as a future. The call begins when the future is first polled, and is abandoned when it is dropped.
 ///
-/// Most calls take one datagram each way, so this future has room for no more. The rest of a longer call is a
-/// future of its own.
+/// Most calls take one datagram each way, so this future holds only that state. The slow path is boxed.
 #[must_use = "a call begins when it is awaited"]
 pub struct Calling<S: Socket> {
     question: Question,
@@ -315,9 +310,9 @@ enum Stage<S: Socket> {
 }
 
 impl<S: Socket> Calling<S> {
-    /// Says whether the caller could ask another server. If so, [`CallOptions::silence`] also holds after a sign of life,
-    /// and while the call is on a stream. For a put it holds only until the whole request has left, because the server
-    /// may then begin it up to the deadline.
+    /// Says whether the caller could ask another server. If so, [`CallOptions::silence`] also applies after a sign of
+    /// life, and while the call is on TCP. For a put it applies only until the whole request is sent, because the
+    /// server may then start it at any time up to the deadline.
     pub fn with_failover(mut self, has_alternative: bool) -> Self {
         self.question.failover_after = self.question.options.silence.filter(|_| has_alternative);
         self
@@ -358,11 +353,11 @@ impl<S: Socket> Future for Calling<S> {
     }
 }
 
-/// A place in the table of calls, until dropped. As a future, it ends when the call does.
+/// A handle to a call in flight, which is removed on drop. As a future, it completes when the call ends.
 pub(crate) struct InFlight<S: Socket> {
     pub(crate) shared: Arc<Shared<S>>,
     pub(crate) to: SocketAddr,
-    /// `None` while the table does not have the call: before it begins, and after its answer.
+    /// `None` before the call begins, and after its answer.
     pub(crate) id: Option<u64>,
 }
 
@@ -386,7 +381,7 @@ impl<S: Socket> Drop for InFlight<S> {
 }
 
 impl<S: Socket> InFlight<S> {
-    /// Sends a question, or announces it. Returns false if the table has no room.
+    /// Sends the request or its announcement. Returns false if too many calls are in flight.
     fn begin(&mut self, question: &mut Question, waker: Option<&Waker>) -> bool {
         let begin = |Datagrams { peers, channels, outbox, .. }: &mut _| {
             let whole = Frame { kind: question.kind, id: 0, expires: 0, body: &question.body };
@@ -403,8 +398,7 @@ impl<S: Socket> InFlight<S> {
         }
     }
 
-    /// Goes on with a call that has ended once without an answer. Asks until there is an answer, or a reason
-    /// to give up.
+    /// The slow path, for a call whose first attempt ended without an answer: switches to TCP, retries, or fails.
     async fn go_on(mut self, mut ended: Ended, mut question: Question) -> Result<Answered, CallError> {
         let mut copies = Copies::default();
         let mut has_expired = false;
@@ -426,7 +420,7 @@ impl<S: Socket> InFlight<S> {
                     copies.was_executed |= !question.is_announced;
                     match self.ask_by_stream(question.clone(), &mut copies).await? {
                         OnStream::Answered(answered) => return Ok(answered),
-                        // The server was restarted just now. The next hello tells its clock.
+                        // The server has just restarted. The next handshake gives its new clock.
                         OnStream::Expired if !has_expired => has_expired = true,
                         OnStream::Expired => return Err(copies.refused()),
                     }
@@ -437,7 +431,7 @@ impl<S: Socket> InFlight<S> {
                 End::Silent(waited) => return Err(CallError::Silent(waited)),
                 End::TimedOut(waited) if !copies.any() => return Err(CallError::Absent(waited)),
                 End::TimedOut(_) => return Err(CallError::TimedOut),
-                // The server has to be asked under another id.
+                // Retry under a new id.
                 End::Restarted if question.is_announced => {}
                 End::Restarted if question.options.passed_on => return Err(CallError::Restarted),
                 End::Restarted => copies.elsewhere = true,
@@ -450,8 +444,8 @@ impl<S: Socket> InFlight<S> {
         }
     }
 
-    /// Goes on by stream with a request that has left by datagram. It keeps its id, so it is executed once. But a
-    /// datagram may still arrive, so no error can promise that the request will not be begun.
+    /// Moves a request that was already sent by UDP to TCP. It keeps its id, so it is executed once. A datagram may
+    /// still arrive, so no error can promise that the request will not start.
     async fn change_lanes(&self, question: Question, mut copies: Copies) -> Result<Answered, CallError> {
         let reason = match self.ask_by_stream(question, &mut copies).await {
             Ok(OnStream::Answered(answered)) => return Ok(answered),

@@ -1,12 +1,10 @@
-//! Calls by stream: connections are kept for the next request, and a request is sent again when its
-//! connection breaks.
+//! Calls by TCP. Connections are pooled, and a request is resent if its connection breaks.
 //!
-//! A request keeps its session and id on every connection, so a server knows a retry over a new connection as
-//! one. It expires, as by datagram: TCP delivers a put that its caller gave up minutes ago, once an outage is
-//! over.
+//! A request keeps its session and id on every connection, so the server deduplicates retries. It carries a lease, as
+//! by UDP: after an outage, TCP may deliver a put that its caller gave up on minutes ago.
 //!
-//! A connection does not tell a slow server from a frozen one, whose kernel still accepts connections and bytes. So a
-//! call with failover probes the server by datagram.
+//! TCP cannot tell a slow server from a frozen one, whose kernel still accepts connections and bytes. So a call with
+//! failover probes the server by UDP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,17 +27,16 @@ use crate::tcp::framing::{Head, malformed, read_answer_body, read_head, write_fr
 use crate::tcp::pool::Purpose;
 use crate::udp::datagrams::Datagrams;
 
-/// Pause before asking again about a request that is being executed.
+/// Delay before asking again after `Working`.
 pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server counts as busy if a request has waited this long for a connection.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 
-/// Probes within the silence that ends a call. So a few lost ones do not end it.
+/// Probes per silence timeout, so that a few lost ones do not end the call.
 const PROBES_PER_SILENCE: u32 = 8;
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// The outcome of a call by stream.
 pub(crate) enum OnStream {
     Answered(Answered),
     /// The request had expired by the server's clock, or the server was restarted.
@@ -54,7 +51,7 @@ enum Exchanged {
 }
 
 impl<S: Socket> InFlight<S> {
-    /// Asks by stream, in a task of the port's runtime.
+    /// Runs the exchange in a task on the port's runtime.
     pub(super) async fn ask_by_stream(
         &self,
         question: Question,
@@ -84,7 +81,7 @@ impl<S: Socket> InFlight<S> {
             };
             (asked, left)
         });
-        // The task ends early only with its runtime.
+        // The task is cancelled only if its runtime shuts down.
         let Ok((asked, left)) = AbortOnDropHandle::new(asking).await else { return Err(CallError::Closed) };
         *copies = left;
         asked
@@ -106,8 +103,8 @@ impl<S: Socket> Shared<S> {
         }
     }
 
-    /// Sends the request again on a new connection when one breaks: its id makes that safe. Sets `was_sent` before the
-    /// end of the request leaves.
+    /// Retries on a new connection if one breaks, which the request's id makes safe. Sets `was_sent` before the last
+    /// bytes of the request are flushed.
     async fn ask_by_stream(
         self: &Arc<Self>,
         to: SocketAddr,
@@ -126,7 +123,7 @@ impl<S: Socket> Shared<S> {
         let _permit = permit.map_err(|_| copies.refused())?;
         let mut has_new_one_broken = false;
         loop {
-            // The server has just answered by datagram.
+            // The server has just answered by UDP, so there should be a channel.
             let way = self.with(|Datagrams { channels, .. }| channels.way(to, Instant::now()));
             let Some(way) = way else { return Ok(OnStream::Expired) };
             let kept = self.idle_streams.take(to);
@@ -134,7 +131,7 @@ impl<S: Socket> Shared<S> {
             let stream = match kept {
                 Some(stream) => Ok(stream),
                 None => {
-                    // Idle connections may only use the descriptors of permits that nobody holds.
+                    // Idle connections count against the limit too, so they must fit in the unused permits.
                     self.idle_streams.trim(total.limit() - total.taken());
                     let connected = self.connect(to, options.deadline).await;
                     let connected = connected.map_err(|error| copies.not_connected(to, error))?;
@@ -144,7 +141,7 @@ impl<S: Socket> Shared<S> {
             };
             let exchanged = match stream {
                 Ok(stream) if stream.session != way.session && is_new => {
-                    // Another process answers there by now. It has to be asked by datagram first.
+                    // The server has restarted. A handshake by UDP must come first.
                     self.with(|Datagrams { outbox, .. }| outbox.greet(to));
                     return Ok(OnStream::Expired);
                 }
@@ -166,12 +163,12 @@ impl<S: Socket> Shared<S> {
                         Exchanged::Overloaded => Err(copies.refused()),
                     };
                 }
-                // The server may have passed it on before it was restarted.
+                // The server may have forwarded the request, and then restarted.
                 Err(_) if options.passed_on && copies.unanswered_on_stream => {
                     return Err(CallError::Restarted);
                 }
                 Err(error) if is_new && has_new_one_broken => {
-                    // It never took the request to its end: others needed its memory.
+                    // If it was never sent in full, the server closed the connection to reclaim its memory.
                     let is_refused = !copies.any();
                     return Err(if is_refused {
                         copies.refused()
@@ -185,13 +182,12 @@ impl<S: Socket> Shared<S> {
     }
 
     async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {
-        // The server has just answered by datagram. If TCP takes long, a firewall drops it, and another
-        // server can still be asked.
+        // The server has just answered by UDP, so a slow connect means a firewall. Leave time for another server.
         let connected = timeout_at(halfway(deadline), self.socket.connect(to)).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// One request and its answer. The error is the connection's.
+    /// Sends one request and reads its answer. An error means that the connection is unusable.
     async fn exchange(
         &self,
         to: SocketAddr,
@@ -205,13 +201,12 @@ impl<S: Socket> Shared<S> {
             let (expires, oldest) = self.with(|Datagrams { peers, .. }| {
                 (peers.expires(to, frame.id, way.clock, Instant::now()), peers.oldest(to))
             });
-            // An error here means that the end of the request was not sent, and no server executes a part.
+            // After an error here the request is incomplete, and no server executes a partial request.
             write_frame(stream, &Frame { expires, ..*frame }, oldest).await?;
             let before = std::mem::replace(&mut copies.unanswered_on_stream, true);
             was_sent.store(true, Ordering::Relaxed);
             stream.flush().await?;
             let Head { frame: header, .. } = read_head(stream).await?;
-            // Held until the answer is read: all answers that are being read have a limit, too.
             let _permit = self.answer_bytes.take(header.body_len).await;
             let body = read_answer_body(stream, header.body_len).await?;
             if header.id != frame.id {
@@ -235,7 +230,7 @@ impl<S: Socket> Shared<S> {
     }
 }
 
-/// The time at which half of the rest is over.
+/// The midpoint between now and `deadline`.
 fn halfway(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now) / 2

@@ -1,13 +1,14 @@
-//! Requests that arrive: puts run at most once, and the service answers now or later.
+//! The serving side: deduplicates and admits requests, and hands them to a [`Service`].
 //!
 //! ```text
-//!   datagram ─┬─> expired? repeated? room? ──> line ──> Service ──> Reply ──> outbox, or the stream
-//!   stream ───┘
+//!   UDP ─┬─> expired? duplicate? over budget? ──> admission queue ──> Service ──> Responder ──> outbox or TCP
+//!   TCP ─┘
 //! ```
-//! A server is one thread. [`Server::run`] takes its turns; the service handles a request within the turn, or
-//! keeps the [`Responder`] for later. Clients' requests and servers' requests have separate budgets: a client's
-//! request waits for requests to other servers. If the two kinds shared their room, servers full of clients'
-//! requests would refuse each other the requests that these wait for, and none would end.
+//! A server is one thread, on which [`Server::run`] runs the event loop. The service answers within the tick, or keeps
+//! the [`Responder`] for later. Only slow client requests that came by UDP wait in the admission queue.
+//!
+//! Client requests and server requests have separate budgets, because the former wait for the latter. With a shared
+//! budget, servers full of client requests would refuse each other's requests, and none would complete.
 
 mod sessions;
 mod tcp;
@@ -40,34 +41,34 @@ use crate::udp::outbox::Pushed;
 use dkvs_auth::Role;
 use dkvs_metrics::{Budget, Level, Permit};
 
-/// Clients' long requests may take this part of the room for long requests: for each of them the server asks
-/// others, and holds copies.
+/// Clients get an eighth as much as `stream_bytes_max`, because the coordinator holds copies of each long request while
+/// it calls the replicas.
 const CLIENTS_PART: usize = 8;
 
-/// A server is busy if clients' requests take this part of their places. Servers' requests do not count: they pile up at
-/// one slow disk, which a quorum does not need.
+/// A server is busy if client requests use more than a third of their budget. Server requests do not count: they pile
+/// up behind one slow disk, which a quorum does not need.
 const BUSY_PART: usize = 3;
 
-/// With more requests on streams, a server is busy for long requests. Its own requests then wait for connections.
+/// With more TCP requests in progress, a server is busy for long requests: its own calls then queue for connections.
 const BUSY_STREAMS: usize = 64;
 
 /// A request as it arrived.
 #[derive(Debug)]
 pub struct Arrived {
-    /// The address that it came from, and to which the answer goes.
+    /// The sender's address, to which the answer goes.
     pub from: SocketAddr,
     /// The rights of the sender. The service checks them.
     pub role: Role,
     /// The request.
     pub request: Request,
-    /// Until when it may be begun. It held when the request arrived: check it again before changing data.
+    /// It held when the request arrived. Check it again before changing data.
     pub lease: Lease,
 }
 
 /// Answers requests.
 pub trait Service: 'static {
-    /// Takes one request. The answer goes through `reply`, within the turn or later. Dropping `reply` forgets
-    /// the request: a repetition is then taken as a new one.
+    /// Handles one request, and answers through `reply`, within the tick or later. Dropping `reply` forgets the
+    /// request, so that a retransmission counts as a new one.
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder);
 }
 
@@ -85,7 +86,7 @@ impl Budgets {
     }
 }
 
-/// The caller that waits for an answer, and its lane.
+/// Where an answer goes.
 enum Caller {
     Datagram(SocketAddr),
     Stream(oneshot::Sender<(Kind, Bytes)>),
@@ -95,7 +96,7 @@ enum Caller {
 trait Answering {
     fn send(&self, to: SocketAddr, id: u64, answer: &Answer);
     fn send_encoded(&self, to: SocketAddr, kind: Kind, id: u64, body: &[u8]);
-    /// A request has ended. Without an answer to remember, a repetition is executed.
+    /// Ends a request. Without an answer to remember, a retransmission is executed again.
     fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>);
     fn served(&self);
 }
@@ -106,7 +107,7 @@ pub struct Responder {
     caller: Option<Caller>,
     session: u64,
     id: u64,
-    /// Whether repetitions are told that the request is being worked on.
+    /// Whether [`Sessions`] tracks the request, so that retransmissions get `Working`.
     is_known: bool,
     is_put: bool,
     _permit: Permit,
@@ -119,7 +120,7 @@ impl std::fmt::Debug for Responder {
 }
 
 impl Responder {
-    /// Answers. From now on, a repetition of a put gets the same answer.
+    /// Sends the answer. Retransmissions of a put get the same answer from now on.
     pub fn send(mut self, answer: &Answer) {
         let Some(caller) = self.caller.take() else { return };
         if let (Caller::Datagram(to), false) = (&caller, self.is_put) {
@@ -164,11 +165,10 @@ struct Serving<S: Socket> {
     clients: Budgets,
     servers: Budgets,
     streams: Rc<StreamPlaces>,
-    /// Requests that have no answer yet, and answers that are being written to a stream.
+    /// Unanswered requests, and answers that are being written to a TCP connection.
     open: Cell<usize>,
-    /// Streams whose requests have no answer yet.
+    /// TCP connections with an unanswered request.
     on_streams: Cell<usize>,
-    /// Takes no new requests.
     is_closing: Cell<bool>,
     all_served: Notify,
 }
@@ -186,9 +186,8 @@ impl<S: Socket, V> std::fmt::Debug for Server<S, V> {
 }
 
 impl<S: Socket, V: Service> Server<S, V> {
-    /// A server that does nothing until [`Server::run`]. `service` gets the endpoint from which it may call
-    /// others. `seed` is where its session, its clock and its jitter come from: it must not be guessable by
-    /// strangers.
+    /// A server that is idle until [`Server::run`]. `service` gets the endpoint for calls to other servers. `seed`
+    /// determines the session, the lease clock and the jitter, and must be unpredictable.
     pub fn new(
         socket: S,
         config: EndpointConfig,
@@ -215,8 +214,8 @@ impl<S: Socket, V: Service> Server<S, V> {
         Self { service: service(endpoint.clone()), serving: Rc::new(serving), endpoint }
     }
 
-    /// Takes one turn after the other until the port is closed, and serves streams beside. Closes the port if
-    /// dropped earlier. Must be called within a `LocalSet`.
+    /// Runs the event loop and serves TCP connections until the port is closed. Closes the port if dropped earlier.
+    /// Must be called within a `LocalSet`.
     pub async fn run(&self) {
         let Self { serving, service, .. } = self;
         tokio::task::spawn_local(tcp::accept(serving.clone(), service.clone()));
@@ -240,7 +239,7 @@ impl<S: Socket, V: Service> Server<S, V> {
         &self.service
     }
 
-    /// How full everything here is that has a limit, and was at most.
+    /// Snapshots of the gauges of the server and its endpoint.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         let Serving { clients, servers, streams, sessions, .. } = &*self.serving;
@@ -260,8 +259,8 @@ impl<S: Socket, V: Service> Server<S, V> {
         levels
     }
 
-    /// Takes no new requests, and waits until those that it has are answered, or until `deadline`. The turns
-    /// must go on meanwhile.
+    /// Drains the server: refuses new requests, and waits until the open ones are answered, or until `deadline`. The
+    /// event loop must keep running meanwhile.
     pub async fn finish(&self, deadline: Instant) {
         self.serving.is_closing.set(true);
         let all_served = async {
@@ -273,19 +272,19 @@ impl<S: Socket, V: Service> Server<S, V> {
         let _ = timeout_at(deadline, all_served).await;
     }
 
-    /// Sends the messages that wait, and closes the port.
+    /// Flushes the outbox, and closes the port.
     pub fn close(&self) {
         self.endpoint.shared.flush();
         self.close_now();
     }
 
-    /// Closes the port. Messages that wait to be sent are lost.
+    /// Closes the port, and drops the messages in the outbox.
     pub fn close_now(&self) {
         self.endpoint.abort();
     }
 }
 
-/// Clears the line when the turns end. Its requests would keep the server's state and its port alive.
+/// Clears the admission queue when the event loop ends. Its requests would keep the server's state and port alive.
 struct Clearing<'a, S: Socket>(&'a Serving<S>);
 
 impl<S: Socket> Drop for Clearing<'_, S> {
@@ -307,7 +306,7 @@ impl<S: Socket> Serving<S> {
         }
     }
 
-    /// Begins this turn's part of the line. Returns whether requests are left.
+    /// Starts this tick's share of the admission queue. Returns whether requests are left.
     fn begin_waiting<V: Service>(&self, now: Instant, is_emptied: bool, service: &Rc<V>) -> bool {
         self.queue.borrow_mut().tick(now, is_emptied);
         for (arrived, reply) in std::iter::from_fn(|| self.queue.borrow_mut().next()) {
@@ -316,7 +315,7 @@ impl<S: Socket> Serving<S> {
         !self.queue.borrow().is_empty()
     }
 
-    /// A caller announces a long request.
+    /// Answers the announcement of a long request.
     fn announced(&self, now: Instant, from: SocketAddr, frame: &Frame<'_>) {
         if !self.clock.lease(frame.expires, now).holds_at(now) {
             return self.expired(now, frame.id, Caller::Datagram(from));
@@ -329,7 +328,7 @@ impl<S: Socket> Serving<S> {
         self.send_encoded(from, kind, frame.id, &[]);
     }
 
-    /// Hands a request to the service, or answers it without one.
+    /// Hands a request to the service, unless it is expired, a duplicate or over budget.
     fn take<V: Service>(
         self: &Rc<Self>,
         now: Instant,
@@ -353,9 +352,8 @@ impl<S: Socket> Serving<S> {
                 Admission::Working => return self.notice(frame.id, Kind::Working, &Bytes::new(), caller),
                 Admission::Answered(kind, body) => return self.notice(frame.id, kind, &body, caller),
                 Admission::Over => return,
-                // "Overloaded" promises that a put will never be begun. The server cannot promise that of a
-                // put that is not remembered: when there is room again, a copy that is still under way will
-                // be begun.
+                // Stay silent: `Overloaded` promises that a put will never start. The server cannot remember this one,
+                // so a duplicate still in flight may start once there is capacity.
                 Admission::Full => return Counters::count(&self.shared.counters.overloaded),
             }
             lease
@@ -366,7 +364,7 @@ impl<S: Socket> Serving<S> {
             }
             lease
         };
-        // Streams have limits of their own.
+        // TCP has its own limits, and bypasses the admission queue.
         let waits = is_known && frame.kind == Kind::ClientRequest && matches!(caller, Caller::Datagram(_));
         let is_refused = self.is_closing.get() || waits && !self.queue.borrow().has_capacity();
         let permit = if is_refused { None } else { self.budgets(frame.kind).requests.try_take(1) };
@@ -397,8 +395,7 @@ impl<S: Socket> Serving<S> {
         }
     }
 
-    /// A request came too late to be begun, by this server's clock. Its sender may not know that clock well
-    /// enough, so the answer tells it.
+    /// Refuses an expired request. The answer carries the server's clock, in case the caller's estimate is poor.
     fn expired(&self, now: Instant, id: u64, caller: Caller) {
         Counters::count(&self.shared.counters.expired);
         let clock = self.clock.reading(now).to_be_bytes();

@@ -1,15 +1,13 @@
-//! At most once: the puts that were executed, and their answers.
+//! At-most-once execution: deduplicates puts, and remembers their answers.
 //!
-//! A caller names each request by its session and an id, and repeats both in every retransmission. A request
-//! that is being executed is not started again. The answer to a put is kept until the caller says that it no
-//! longer waits for it (`oldest` in its datagrams), or until no datagram of that time can be accepted any more
-//! (the life of a channel). Lee et al. 2015, *Implementing Linearizability at Large Scale and
-//! Low Latency*, without its durable part: a restart forgets, and refuses requests sent before it instead.
+//! A session and an id identify a request in all its transmissions. A request in progress is not started again. A put's
+//! answer is kept until the caller acknowledges it (`oldest` in its datagrams), or until no duplicate can arrive (the
+//! lifetime of a channel). This is RIFL (Lee et al. 2015, *Implementing Linearizability at Large Scale and Low
+//! Latency*) without durability: a restarted server forgets everything, and refuses requests sent before the restart.
 //!
-//! Only puts need a place in the table of sessions; everything else may be executed twice. The table is
-//! limited, and a session number costs a stranger nothing. So when it is full, the machine that has the most
-//! sessions loses those that have been silent longest. A repetition of one of their puts would be executed
-//! again.
+//! Only puts need a session entry, because everything else is idempotent. Entries are bounded, and a caller can invent
+//! sessions for free. So at the limit, the host with the most sessions loses its least recently used ones. A
+//! retransmission of one of their puts would be executed again.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,30 +20,28 @@ use crate::rpc::lease::Lease;
 use crate::seal::channels::CHANNEL_LIFE;
 use dkvs_metrics::Gauge;
 
-/// Answers remembered for one session. A caller with more calls in flight to one server is told to slow down.
+/// Answers remembered for one session. Further puts of that session are dropped until it acknowledges some.
 const ANSWERS_PER_SESSION_MAX: usize = 32_768;
 
 /// Answers remembered for all sessions.
 const ANSWERS_MAX: usize = 8 * ANSWERS_PER_SESSION_MAX;
 
-/// A full table gives back this part of the largest holder's sessions at once, as looking through it takes
-/// time.
+/// An eviction removes an eighth of one host's idle sessions, to amortize its scan.
 const SHARE_FORGOTTEN: usize = 8;
 
-/// The decision on a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// Execute it, then call [`Sessions::ended`].
     Execute,
-    /// It is too late to begin it.
+    /// Its lease has expired.
     Expired,
     /// It is being executed.
     Working,
     /// It was executed; this was the answer.
     Answered(Kind, Bytes),
-    /// The caller has had the answer: a late duplicate.
+    /// A late duplicate: the caller has acknowledged the answer.
     Over,
-    /// There is no room to remember it.
+    /// There is no capacity to remember it.
     Full,
 }
 
@@ -59,26 +55,24 @@ struct Session {
     last_seen: Instant,
 }
 
-/// A request that is being executed.
 #[derive(Debug)]
 struct Underway {
     lease: Lease,
     is_put: bool,
 }
 
-/// All callers of one server.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    /// By session and id. The places for requests limit their number.
+    /// By session and id. The request budgets bound its size.
     underway: BTreeMap<(u64, u64), Underway>,
     sessions: BTreeMap<u64, Session>,
     sessions_max: usize,
-    /// Answers kept, and puts under way, of all sessions.
+    /// Remembered answers plus puts in progress, over all sessions.
     answers: usize,
     swept: Instant,
     pub(crate) sessions_gauge: Gauge,
     pub(crate) answers_gauge: Gauge,
-    /// The answers of one session, at most.
+    /// Its peak is the most answers that any one session has held.
     pub(crate) answers_of_one_gauge: Gauge,
 }
 
@@ -102,7 +96,7 @@ impl Sessions {
         }
     }
 
-    /// A datagram of `session` came: it waits for no answer below `oldest`.
+    /// Notes a message from `session`, which acknowledges all answers below `oldest`.
     pub(crate) fn seen(&mut self, session: u64, oldest: u64, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&session) {
             session.last_seen = now;
@@ -117,8 +111,8 @@ impl Sessions {
         }
     }
 
-    /// A request came from a machine, and expires at `expires` by this server's clock: `lease`. The
-    /// repetition of a request that is being executed extends the validity of that request.
+    /// Decides on a request. `lease` is the lease made from `expires`. A retransmission of a request in progress
+    /// extends that request's lease.
     pub(crate) fn admit(
         &mut self,
         (machine, session, id): (IpAddr, u64, u64),
@@ -150,7 +144,7 @@ impl Sessions {
         Admission::Execute
     }
 
-    /// Makes sure that a put's answer can be kept.
+    /// Reserves an entry for a put's answer. Returns false if there is none.
     fn reserve(&mut self, machine: IpAddr, name: u64, now: Instant) -> bool {
         if self.answers >= ANSWERS_MAX {
             self.answers_gauge.was_full();
@@ -183,7 +177,7 @@ impl Sessions {
         true
     }
 
-    /// Has the machine with the most sessions lose those that have been silent longest.
+    /// Evicts the least recently used sessions of the host with the most idle sessions.
     fn forget_some(&mut self) {
         let mut silent_by_machine: BTreeMap<IpAddr, Vec<(Instant, u64)>> = BTreeMap::new();
         for (&name, session) in self.sessions.iter().filter(|(_, session)| session.underway == 0) {
@@ -197,8 +191,7 @@ impl Sessions {
         }
     }
 
-    /// A request is not being executed any more. A repetition of a put gets the `answer`, if there is one;
-    /// without, it is executed.
+    /// Ends a request. A retransmission of a put gets `answer`, or is executed again if there is none.
     pub(crate) fn ended(&mut self, name: u64, id: u64, answer: Option<(Kind, Bytes)>) {
         let was_put = self.underway.remove(&(name, id)).is_some_and(|underway| underway.is_put);
         let Some(session) = self.sessions.get_mut(&name).filter(|_| was_put) else { return };
@@ -215,7 +208,7 @@ impl Sessions {
         self.sessions_gauge.set(self.sessions.len());
     }
 
-    /// Drops sessions from which nothing acceptable can come any more, now and then.
+    /// Periodically drops sessions whose channels have all expired.
     fn sweep(&mut self, now: Instant) {
         if now - self.swept < CHANNEL_LIFE / 8 {
             return;

@@ -1,8 +1,7 @@
-//! Requests by stream.
+//! Serves requests by TCP.
 //!
-//! A server takes memory for the bytes of a request as they arrive, not for the length that a stranger
-//! announces. If its callers together send more than it has room for, it drops the rest of a request and
-//! answers *overloaded*.
+//! Memory for a request is allocated as its bytes arrive, because the announced length is untrusted. If the budget runs
+//! out, the server discards the rest of the request and answers *overloaded*.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,8 +25,8 @@ use crate::tcp::framing::{Head, STEP_LEN, malformed, read_head, write_frame};
 use crate::udp::datagrams::Datagrams;
 use dkvs_metrics::Permit;
 
-/// Answers up to this length are always sent. Those to puts are much shorter: a put that was executed is
-/// never called refused.
+/// Answers up to this length bypass the budget. Those to puts are far shorter, so an executed put is never reported as
+/// refused.
 const SHORT_ANSWER_LEN: usize = 1 << 20;
 
 /// Serves connections until the port is closed.
@@ -43,7 +42,7 @@ pub(super) async fn accept<S: Socket, V: Service>(serving: Rc<Serving<S>>, servi
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a TCP connection; trying again");
-                // The process has run out of descriptors, usually: give others time to close theirs.
+                // Usually the process is out of file descriptors. Give other tasks time to close some.
                 sleep(WORKING_PAUSE).await;
                 continue;
             }
@@ -63,12 +62,12 @@ pub(super) async fn accept<S: Socket, V: Service>(serving: Rc<Serving<S>>, servi
                 tracing::debug!(%from, %error, "a TCP connection failed");
             }
         });
-        // A connection that has given way keeps its descriptor until its task has run.
+        // An evicted connection keeps its descriptor until its task has run.
         others_first().await;
     }
 }
 
-/// A request whose answer is not yet written. A server that stops waits for it.
+/// A request whose answer is not yet written. A graceful shutdown waits for it.
 struct Unanswered<'a, S: Socket>(&'a Serving<S>);
 
 impl<'a, S: Socket> Unanswered<'a, S> {
@@ -120,7 +119,7 @@ impl<S: Socket> Serving<S> {
         loop {
             let head = place.wait(Awaited::Request, read_head(&mut stream)).await?;
             let id = head.frame.id;
-            // Held until the caller has taken the answer.
+            // Held until the answer is written.
             let mut permit = self.budgets(head.frame.kind).stream_bytes.empty_permit();
             let body = self.read_body(&mut stream, place, &head, &mut permit).await?;
             let _unanswered = Unanswered::begin(self);
@@ -142,8 +141,7 @@ impl<S: Socket> Serving<S> {
         }
     }
 
-    /// Takes room for so many bytes more. If there is none, callers that have stopped in the middle lose
-    /// theirs.
+    /// Grows the permit by `len` bytes. If the budget is exhausted, closes stalled connections to free theirs.
     fn take_capacity(&self, permit: &mut Permit, len: usize) -> bool {
         let has_capacity = permit.try_grow_capped(len);
         if !has_capacity {
@@ -153,8 +151,7 @@ impl<S: Socket> Serving<S> {
         has_capacity
     }
 
-    /// Reads a request's body. `None` if there was no room for all of it; then the rest was dropped as it
-    /// came.
+    /// Reads a request's body. If the budget runs out, reads and discards the rest, and returns `None`.
     async fn read_body(
         &self,
         stream: &mut SealedStream<S::Stream>,
