@@ -2,8 +2,8 @@
 //!
 //! The ring comes from the first of these sources that exists: an option (`--servers` or `--connect`), an
 //! environment variable (`DKVS_SERVERS` or `DKVS_CONNECT`), `servers.txt` in the working directory, the
-//! server at [`CONNECT_DEFAULT`]. If that source is wrong, the client reports an error. It never goes on to
-//! the next source, because that may describe another cluster.
+//! server at [`CONNECT_DEFAULT`]. If that source is wrong, the client reports an error. It never falls back to the next
+//! source, because that may describe another cluster.
 
 use std::fmt;
 use std::fs::File;
@@ -31,7 +31,7 @@ const CONNECT_DEFAULT: &str = "127.0.0.1:1234";
 /// Longest servers file. The largest ring fits, with a comment on every line.
 const SERVERS_LEN_MAX: u64 = 1 << 20;
 
-/// A cluster. The client has the quorums of each request.
+/// A client, with the options of the command line applied.
 pub(crate) struct Cluster {
     pub(crate) client: Client,
     durability: Durability,
@@ -61,12 +61,10 @@ impl Cluster {
         self.client.get(key.clone())
     }
 
-    /// Longest time of each request.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Longest value that the client sends.
     pub(crate) fn value_len_max(&self) -> usize {
         self.value_len_max
     }
@@ -85,7 +83,6 @@ pub(crate) fn with_context(put: Put, context: Option<&Context>) -> Put {
     }
 }
 
-/// The library's configuration.
 pub(crate) fn config(common: &Common) -> ClientConfig {
     let Common { n, r, w, timeout, .. } = *common;
     ClientConfig { n, r, w, timeout, sloppy: common.sloppy(), ..ClientConfig::default() }
@@ -94,8 +91,8 @@ pub(crate) fn config(common: &Common) -> ClientConfig {
 /// The environment variable with the credential of this client.
 const CREDENTIAL: &str = "DKVS_CREDENTIAL";
 
-/// The library's configuration with the credential from the environment. No option has it, because other users can
-/// see the options of a process.
+/// The library's configuration, with the credential from the environment. There is no option for it, because other
+/// users can see a process's arguments.
 fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
     let mut config = config(common);
     if let Some(line) = std::env::var_os(CREDENTIAL).filter(|line| !line.is_empty()) {
@@ -106,7 +103,7 @@ fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
     Ok(config)
 }
 
-/// Fails unless the credential may ask servers about themselves. Each would refuse, and seem to be down.
+/// Fails unless the credential has the role `admin`. Otherwise every server would refuse, and appear to be down.
 pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
     let role = config_with_credential(common)?.endpoint.keys.own().role();
     if role >= dkvs::Role::Admin { Ok(()) } else { Err(Failure::NeedsAdmin(role)) }

@@ -28,14 +28,13 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// The reason of a failure. It has a line for people, a word for programs, and an exit status.
+/// Why an operation failed: a message for people, a kind for programs, and an exit status.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The command is wrong. No operation was sent.
     #[error("{0}")]
     Usage(String),
-    /// The key has no value, or its deletion is the latest of several siblings. The answer is kept because it
-    /// has the context for a put that follows.
+    /// The key has no value, or its latest sibling is a deletion. The result is kept for its context.
     #[error("not found")]
     NotFound(Box<Got>),
     /// A key that the operation has to read has no value. Nothing was written.
@@ -74,16 +73,16 @@ pub(crate) enum Failure {
     /// The library failed. Only after [`dkvs::Error::Unknown`] may something have been written.
     #[error("{}", with_advice(_0))]
     Client(dkvs::Error),
-    /// The servers stay as they are.
+    /// A membership change was refused. Nothing has changed.
     #[error("{0}")]
     NotChanged(String),
-    /// A change of the servers may have begun.
+    /// A membership change may have begun.
     #[error("{0}. The change may have begun: 'dkvs-client cluster status' will tell")]
     UnknownChange(QuorumReport),
     /// `dump-ring` could not use its temporary file.
     #[error("cannot use a temporary file: {0}")]
     Spool(io::Error),
-    /// The operation is done, but stdout does not take the answer.
+    /// The operation succeeded, but writing its result to stdout failed.
     #[error("cannot write to stdout: {0}")]
     Stdout(io::Error),
     /// The user pressed Ctrl-C.
@@ -98,7 +97,7 @@ pub(crate) enum Failure {
     /// A file to import is malformed. The lines before it were imported, and none after it.
     #[error("{file}, line {number}: {reason}. {}", imported_before(*keys))]
     BadLine { file: String, number: u64, reason: String, keys: u64 },
-    /// A file to import has no line, as after an export into a pipe that has failed.
+    /// A file to import is empty, as after a failed export into a pipe.
     #[error(
         "{0} is empty, and even an export without keys has two lines: the command that wrote it may have failed. \
          Nothing was imported"
@@ -113,7 +112,7 @@ pub(crate) enum Failure {
     /// Servers refused some keys of an import.
     #[error("{0} keys were not imported")]
     NotAllImported(u64),
-    /// An import has lost the cluster half way.
+    /// An import lost contact with the cluster partway.
     #[error("{error}; {keys} keys were imported. Run the same command again to go on")]
     Stopped { error: Box<dkvs::Error>, keys: u64 },
     /// The Redis server to import from does not answer as it should.
@@ -134,7 +133,7 @@ fn no_ring(named_by: Option<&str>, report: &QuorumReport) -> String {
     }
 }
 
-/// A server with a key gives strangers no answer, not even a refusal.
+/// A server with a cluster key does not answer unauthenticated callers, not even with a refusal.
 const IS_SILENT: &str = "A cluster with a key answers only if DKVS_CREDENTIAL has a valid credential";
 
 fn wrong_ring(error: &dkvs::Error, from: &str) -> String {

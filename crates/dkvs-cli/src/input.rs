@@ -37,7 +37,6 @@ impl ValueArg {
     }
 }
 
-/// Reads the value.
 pub(crate) fn load(value: &ValueArg, len_max: usize) -> Result<Bytes, Failure> {
     match value {
         ValueArg::Text(text) => Ok(text.clone()),
@@ -51,7 +50,7 @@ pub(crate) fn load(value: &ValueArg, len_max: usize) -> Result<Bytes, Failure> {
     }
 }
 
-/// Refuses a path that was meant for a shell. No shell sees `~` at the prompt, or expands it in `@~/FILE`.
+/// Refuses a path with syntax that no shell has expanded, such as `~` at the prompt or in `@~/FILE`.
 pub(crate) fn check_path(path: &Path) -> Result<(), String> {
     match dkvs_core::text::unexpanded(path) {
         Some(error) if !Path::new(&error.start).exists() => Err(format!("{}: {error}", path.display())),

@@ -1,12 +1,12 @@
-//! The command line client: runs one operation, prints its answer, and reports the outcome as an exit status.
+//! The body of `dkvs-client`: runs one operation, prints its result, and reports the outcome as an exit status.
 //!
 //! ```text
 //!   args ──> connect ──> ops | bulk | inspect | cluster | bench ──> output
 //!   input    a ring      the cluster                         OK, FAIL, tables; the exit status
 //! ```
 //!
-//! A mistake in the command itself is found before an operation is sent. It is a usage error: a message on
-//! stderr, status 2, nothing on stdout. Any other failure is a [`Failure`] with a status of its own.
+//! A mistake in the command is found before anything is sent. It is a usage error: a message on stderr, status 2, and
+//! nothing on stdout. Every other kind of failure has its own exit status, listed by `--help`.
 
 mod args;
 
@@ -97,7 +97,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on: false }),
         }
     });
-    // A lookup of a host name may still be running. It cannot be interrupted, so do not wait for it.
+    // A DNS lookup may still be running. It cannot be interrupted, so do not wait for it.
     runtime.shutdown_background();
     ended.map_err(|failure| connect::with_source(failure, &args.common))
 }

@@ -1,9 +1,8 @@
 //! Operations on keys. `put`, `get` and `delete` are the cluster's own; `cat`, `substr` and `find` are built
 //! from them.
 //!
-//! Those three read first, work locally, and end with a put (`find` without one). They are not transactions:
-//! the client does not notice if a source changes after it was read. Each read and the put use the same
-//! quorums as a single get or put.
+//! Those three read, compute locally, and (except `find`) put the result. They are not transactions: the client does
+//! not notice if a source changes after it was read. Each step uses the quorum of a single get or put.
 
 use std::io::Write;
 

@@ -181,8 +181,8 @@ impl<W: Write> Output<W> {
         exit
     }
 
-    /// Prints FAIL on stdout, then the reason on stderr; in JSON both are one object. If stdout takes
-    /// nothing, the reason goes to stderr all the same.
+    /// Prints FAIL on stdout, then the reason on stderr; in JSON both are one object. If stdout fails, the reason still
+    /// goes to stderr.
     fn fail(&mut self, failure: &Failure, kind: &str, got: Option<&Got>) {
         let error = failure.to_string();
         if self.is_list {
@@ -207,7 +207,7 @@ impl<W: Write> Output<W> {
         }
     }
 
-    /// Writes the buffer to stdout. Earlier writes may not have reached it yet.
+    /// Flushes stdout.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         self.stdout.flush().map_err(Failure::Stdout)
     }

@@ -13,7 +13,7 @@ pub(crate) fn for_terminal(bytes: &[u8]) -> String {
     escape(bytes, |c| c.is_control() && !matches!(c, '\n' | '\t'))
 }
 
-/// Makes a message safe that quotes a file or another program. It stays one line, so it cannot pose as another.
+/// Escapes a message that quotes a file or another program. It stays on one line, so it cannot forge a second one.
 pub(crate) fn one_line(text: &str) -> String {
     escape(text.as_bytes(), char::is_control)
 }

@@ -10,7 +10,7 @@ use crate::output::note;
 /// Shorter operations show no bar.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 
-/// Redraws in a second.
+/// Redraws per second.
 const REDRAWS: u8 = 10;
 
 /// A bar if the size of the work is known, and otherwise a line of text.
@@ -22,7 +22,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Begins some work of this size, in any unit. `None` if nobody knows the size.
+    /// Starts work of this size, in any unit; `None` if the size is unknown.
     pub(crate) fn new(size: Option<u64>) -> Self {
         let bar = ProgressBar::with_draw_target(size, ProgressDrawTarget::hidden());
         let template = match size {

@@ -1,4 +1,4 @@
-//! A client: it knows the cluster, and chooses the servers for each request.
+//! The client: its shared state, and the routing of each request to a coordinator, with failover.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -26,13 +26,13 @@ use crate::read::Batching;
 use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
 use crate::window::Window;
 
-/// The part of an operation's time that a silent server has. Then the client asks the next one.
+/// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
 pub(crate) const SILENCE_SHARE: u32 = 4;
 
-/// After this part of the longest silence, new reads go to other owners.
+/// New reads avoid a server whose answer has been pending for `silence_max / OVERDUE_SHARE`.
 const OVERDUE_SHARE: u32 = 16;
 
-/// The message about a server whose answer does not fit the question.
+/// The error text for an answer of the wrong type.
 pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
 
 /// An operation for a coordinator.
@@ -47,12 +47,12 @@ pub(crate) struct Task<'a> {
     pub(crate) is_short_only: bool,
 }
 
-/// An operation that a coordinator has done.
+/// The result of a coordinated operation.
 pub(crate) struct Done<A> {
     pub(crate) answer: A,
-    /// Whether an earlier server may have done it too, or an earlier process of this one.
+    /// Whether an earlier attempt may also have been applied, by another server or before this one restarted.
     pub(crate) is_repeated: bool,
-    /// The servers that are named in the answer count in this ring.
+    /// The snapshot to which the server indices in `answer` refer.
     pub(crate) snapshot: Arc<Snapshot>,
 }
 
@@ -60,11 +60,11 @@ pub(crate) struct Done<A> {
 struct Attempts {
     start: Instant,
     maybe_done: bool,
-    /// The servers that were asked in vain.
+    /// The servers that failed, each with its last report.
     in_vain: Vec<(ServerName, OwnerReport)>,
 }
 
-/// A client of a cluster. It is cheap to clone. Clones share one port, and can be used at the same time.
+/// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
 pub struct Client<S: Socket = Port> {
     inner: Arc<Inner<S>>,
 }
@@ -82,18 +82,18 @@ impl<S: Socket> std::fmt::Debug for Client<S> {
 }
 
 struct Inner<S: Socket> {
-    /// The latest. It changes only in `follow`.
+    /// The latest snapshot. Only the module `follow` replaces it.
     snapshot: RwLock<Arc<Snapshot>>,
-    /// Held while a server is asked for the ring, so that operations which fail at the same time ask once.
+    /// Held during a fetch of the ring, so that concurrent failures share one fetch.
     asked: tokio::sync::Mutex<Option<Asked>>,
     endpoint: Endpoint<S>,
     config: ClientConfig,
-    /// Reads do not wait behind writes.
+    /// Separate windows, so that reads do not queue behind writes.
     read_window: Arc<Window>,
     write_window: Arc<Window>,
     client_id: u64,
     operations: AtomicU64,
-    /// Number of gets so far. It decides which owners a get asks, so that they take turns.
+    /// Counts gets, to spread them over a key's owners round-robin.
     reads: AtomicUsize,
     batching: Batching,
     waiting_gets: WaitingGets,
@@ -107,9 +107,9 @@ pub(crate) fn endpoint<S: Socket>(socket: S, config: &ClientConfig) -> Result<(E
 }
 
 impl<S: Socket> Client<S> {
-    /// Creates a client with its own kind of socket, for simulations, or if servers have other addresses than
-    /// their names say. `addresses` are in the ring's order: a vector of fixed ones, or [`Addresses`] that
-    /// may change.
+    /// Creates a client on a custom socket, for simulations or for servers whose addresses differ from their names.
+    /// `addresses` follows the order of the ring's servers: a vector of fixed addresses, or [`Addresses`] that may
+    /// change.
     ///
     /// # Errors
     /// [`Error::Usage`] if the numbers of addresses and servers differ, or a setting is out of range.
@@ -146,20 +146,20 @@ impl<S: Socket> Client<S> {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The number of this client in the records that it writes. Each record also has the number of the write:
-    /// 0 for this client's first put or delete, then 1, and so on.
+    /// This client's id in the records that it writes. Each record also carries a sequence number, which starts at 0
+    /// with the client's first put or delete.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.client_id
     }
 
-    /// The longest time of an operation that does not set its own.
+    /// The default timeout of an operation.
     #[must_use]
     pub fn timeout(&self) -> std::time::Duration {
         self.inner.config.timeout
     }
 
-    /// The present and highest fill levels of all limited queues and tables.
+    /// The current level and the high-water mark of each bounded resource.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         let mut levels = self.inner.endpoint.levels();
@@ -169,21 +169,21 @@ impl<S: Socket> Client<S> {
         levels
     }
 
-    /// The present ring. It changes when servers come or go. A [`ServerIndex`] counts in one ring only.
+    /// The current ring. A membership change replaces it, and a [`ServerIndex`] is valid in one ring only.
     #[must_use]
     pub fn ring(&self) -> Arc<Ring> {
         self.snapshot().ring.clone()
     }
 
-    /// The address of a server of the ring; `None` while its name has no address.
+    /// The address of a server of the ring; `None` while its name does not resolve.
     #[must_use]
     pub fn address(&self, server: ServerIndex) -> Option<SocketAddr> {
         let snapshot = self.snapshot();
         if snapshot.knows(server) { snapshot.address_of(server).ok() } else { None }
     }
 
-    /// The quorum of a request with these numbers. Missing numbers get their defaults. While servers come and
-    /// go, this is the quorum in the new layout, and requests also need one in the old layout.
+    /// The quorum of a request with this N, R and W; `None` takes the default. During a membership change this is the
+    /// quorum in the new layout, and requests also need one in the old layout.
     ///
     /// # Errors
     /// [`Error::Usage`] if the numbers are impossible on this ring.
@@ -191,19 +191,18 @@ impl<S: Socket> Client<S> {
         Ok(self.snapshot().quorum(self.chosen(n, r, w))?)
     }
 
-    /// The numbers of a request, with those of the configuration.
+    /// Fills in a request's missing N, R and W from the client's configuration.
     pub(crate) fn chosen(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Chosen {
         let config = &self.inner.config;
         Chosen { n: n.or(config.n), r: r.or(config.r), w: w.or(config.w) }
     }
 
-    /// Whether a request is sloppy. The request decides, then the client's configuration, then the cluster's.
-    /// The default is strict.
+    /// The request's choice wins, then the client's configuration, then the cluster's. The default is strict.
     pub(crate) fn is_sloppy(&self, asked: Option<bool>, snapshot: &Snapshot) -> bool {
         asked.or(self.inner.config.sloppy).unwrap_or(snapshot.is_sloppy)
     }
 
-    /// The latest. An operation takes one for each attempt.
+    /// The latest snapshot. An operation takes a fresh one for each attempt.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -251,8 +250,8 @@ impl<S: Socket> Client<S> {
         OpId { client: self.inner.client_id, sequence }
     }
 
-    /// Has a server coordinate an operation. `request` makes the message of an attempt, and `read` takes the result
-    /// from the answer.
+    /// Runs an operation through a coordinator, and retries it if the ring has changed. `request` builds the message of
+    /// each attempt, and `read` extracts the result from the answer.
     pub(crate) async fn coordinate<A>(
         &self,
         task: Task<'_>,
@@ -271,26 +270,27 @@ impl<S: Socket> Client<S> {
                 Err(refused @ (Error::WrongRing { .. } | Error::Usage(_))) => refused,
                 Err(error) => return Err(error),
             };
-            // Boxed, so that the usual operation needs no room for it.
+            // Boxed, so that this rare path does not enlarge every operation's future.
             if let Err(refused) = Box::pin(self.follow(&snapshot, refused, task.deadline)).await {
-                // This server has refused. But a server that was asked before may have done the operation.
+                // This server refused, but an earlier one may have applied the operation.
                 let is_unknown = attempts.maybe_done;
                 return Err(if is_unknown { Error::Unknown(attempts.report()) } else { refused });
             }
         }
     }
 
-    /// The servers that a new operation avoids, because earlier ones still wait for them. Reads give way early, as any
-    /// owner will do. Writes stay with their coordinator for longer: writes through two coordinators may become siblings.
+    /// The servers that a new operation avoids because earlier ones still wait for them. Reads switch early, as any
+    /// owner will do. Writes keep their coordinator longer, because writes through two coordinators may become
+    /// siblings.
     pub(crate) fn overdue(&self, kind: QuorumKind) -> Vec<SocketAddr> {
         let share = if kind == QuorumKind::Write { 1 } else { OVERDUE_SHARE };
         self.inner.endpoint.overdue(self.inner.config.silence_max / share)
     }
 
-    /// Sends an operation to the owners of its key, one after the other, until one coordinates it. Then tries
-    /// the other servers, which pass it on. [`Route`] decides when a write may go to the next server.
+    /// Tries the key's owners in order until one coordinates the operation, then the other servers, which forward it.
+    /// [`Route`] decides when a write may fail over.
     ///
-    /// [`Error::WrongRing`] says that a server is in another view, and that the operation may be repeated.
+    /// [`Error::WrongRing`] means that a server has another view, and that the operation may be retried.
     async fn attempt<A>(
         &self,
         snapshot: &Snapshot,
@@ -301,7 +301,7 @@ impl<S: Socket> Client<S> {
     ) -> Result<A, Error> {
         let start = Instant::now();
         let n = snapshot.copies(chosen);
-        // All owners may be silent, and then another server needs time to stand in for them.
+        // If all owners are silent, a stand-in still needs its share of the time.
         let is_sloppy = self.is_sloppy(sloppy, snapshot);
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { SILENCE_SHARE };
         let share = deadline.saturating_duration_since(start) / shares.max(SILENCE_SHARE);
@@ -334,8 +334,8 @@ impl<S: Socket> Client<S> {
                 Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
                     let (reply, error) = snapshot.failed(server, kind, failure);
                     let is_in_other_view = matches!(error, Error::WrongRing { .. });
-                    // An earlier process of the server may have done a write. It has passed none on, or the call would
-                    // have failed. So it is like a silent server, and others may be asked.
+                    // The server may have applied the write before it restarted. It forwarded nothing, or the call
+                    // would have failed. So treat it as a silent server, which allows failover.
                     if maybe_done_before {
                         route.heard(RouteReply::Unanswered { maybe_done: true, may_begin: false }, false);
                     }
@@ -367,7 +367,7 @@ impl<S: Socket> Client<S> {
                 }
                 Err(CallError::LongAnswer) => return Err(long_answer(snapshot.name(server))),
                 Err(error) => {
-                    // A busy server keeps its keys. Writes of one key through two coordinators make more work.
+                    // A busy server is not suspected: writing one key through two coordinators adds work.
                     if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
                         snapshot.suspect(server);
                     }
@@ -384,7 +384,7 @@ impl<S: Socket> Client<S> {
         })
     }
 
-    /// Asks one server about its status or its data.
+    /// Sends an admin request to one server, over TCP if `by_stream` is set.
     pub(crate) async fn ask_admin(
         &self,
         snapshot: &Snapshot,
@@ -420,7 +420,7 @@ impl<S: Socket> Client<S> {
 }
 
 impl Attempts {
-    /// Remembers the last report of each server.
+    /// Records a failure, and replaces the server's earlier report.
     fn in_vain(&mut self, server: ServerName, report: OwnerReport) {
         self.in_vain.retain(|(other, _)| *other != server);
         self.in_vain.push((server, report));
@@ -431,8 +431,8 @@ impl Attempts {
     }
 }
 
-/// Checks the length of a key. Every operation does this before it sends anything. A program with several
-/// operations can check all its keys first.
+/// Checks the length of a key. Every operation does so before it sends anything; call this to validate several keys up
+/// front.
 ///
 /// # Errors
 /// [`Error::Usage`] if the key is empty or too long.

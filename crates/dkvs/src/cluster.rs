@@ -1,7 +1,7 @@
-//! The servers of a cluster, and commands that change them while clients read and write.
+//! Cluster membership: its status, and the commands that change it while clients read and write.
 //!
-//! A command makes a new [`Layout`] from the latest one, and asks the servers to go there. They copy keys to their
-//! new owners, and then the old layout ends:
+//! A command derives a new [`Layout`] from the latest one and submits it as the goal. The servers copy keys to their
+//! new owners, and then retire the old layout:
 //!
 //! ```no_run
 //! # use std::collections::BTreeSet;
@@ -15,8 +15,7 @@
 //! # Ok(())
 //! # }
 //! ```
-//! The functions here only compute layouts. Another command may come while a change is under way: it changes the
-//! goal.
+//! The free functions here only compute layouts. A command given during a change replaces that change's goal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,18 +37,18 @@ use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::follow::first_answer;
 use crate::snapshot::Snapshot;
 
-/// Nodes of a server, unless its cluster has another custom.
+/// The default number of virtual nodes per server.
 pub const NODES_DEFAULT: u32 = 64;
 
-/// A command waits at least so long: the servers ask each other first, and vote.
+/// Minimum timeout of a command: the servers first poll each other, then vote.
 const COMMAND_TIME_MIN: Duration = Duration::from_secs(30);
 
-/// The same for the state of the cluster. A server waits a second for those that are down.
+/// Minimum timeout of a status request: the server waits a second for members that are down.
 const STATUS_TIME_MIN: Duration = Duration::from_secs(5);
 
 const FOREIGN: &str = "it is on another ring";
 
-/// The servers of a cluster, and how far a change of them is.
+/// The members of a cluster, and the progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStatus {
     /// The layouts in force.
@@ -58,17 +57,17 @@ pub struct ClusterStatus {
     pub members: Vec<Member>,
 }
 
-/// One server's part in a change.
+/// One server's progress in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The server.
     pub server: ServerName,
-    /// Its part.
+    /// Its progress.
     pub state: MemberState,
 }
 
 impl ClusterStatus {
-    /// Partitions that old servers have to compare with new owners, as far as is known.
+    /// The partitions that old owners still have to sync with new owners, summed over the servers that report.
     #[must_use]
     pub fn left(&self) -> u64 {
         let left = |member: &Member| match member.state {
@@ -88,7 +87,7 @@ impl ClusterStatus {
         names(&self.view.old).filter(|name| self.view.goal().servers.position(name).is_none())
     }
 
-    /// Servers that do not answer, and without which the change cannot end.
+    /// Unavailable servers that block the change.
     pub fn waits_for(&self) -> impl Iterator<Item = &ServerName> {
         let is_away = |member: &&Member| match member.state {
             MemberState::Silent { .. } | MemberState::OtherDisk => true,
@@ -117,7 +116,7 @@ impl ClusterStatus {
     }
 }
 
-/// Whether a view has the client's epoch, and other servers.
+/// Whether `view` has the client's epoch but different servers, which means another cluster.
 fn is_foreign(snapshot: &Snapshot, view: &View) -> bool {
     let has_others = || view.servers().is_ok_and(|servers| servers != *snapshot.ring.servers());
     view.epoch == snapshot.epoch && has_others()
@@ -128,7 +127,7 @@ fn names(layout: &Layout) -> impl Iterator<Item = &ServerName> {
 }
 
 impl<S: Socket> Client<S> {
-    /// Asks a server which servers there are, and how far a change of them is.
+    /// Fetches the cluster's members and the progress of any membership change.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
@@ -166,16 +165,16 @@ impl<S: Socket> Client<S> {
         })
     }
 
-    /// Changes the servers to `goal`. `None` gives up the change that is under way. `epoch` is that of the view that
-    /// the command was made for. If the servers have changed since, they refuse. `lost` names servers whose disks
-    /// are lost. Writes that only these had are lost too.
+    /// Starts a membership change to `goal`; `None` aborts the change in progress. `epoch` is that of the view from
+    /// which `goal` was derived: the servers refuse if the view has changed since. `lost` names servers whose disks are
+    /// lost. Writes that only those servers had are lost too.
     ///
-    /// Returns the new epoch. The change has begun then, and [`Client::cluster`] tells how far it is. If the servers
-    /// have replaced the lost disks by themselves, and nothing else is asked for, the epoch stays.
+    /// Returns the new epoch once the change has begun; [`Client::cluster`] reports its progress. The epoch stays the
+    /// same if the servers have already replaced the lost disks and the command asks for nothing else.
     ///
     /// # Errors
     /// [`Error::Refused`] and [`Error::Unavailable`] if nothing has changed. After [`Error::Unknown`] the change may
-    /// have begun, or may still begin: look at [`Client::cluster`].
+    /// have begun, or may still begin: check [`Client::cluster`].
     pub async fn change(
         &self,
         epoch: u64,
@@ -189,8 +188,8 @@ impl<S: Socket> Client<S> {
         self.command(AdminRequest::Change(change), epoch, is_done).await
     }
 
-    /// Has the servers that are left go on alone, when too few are left to decide on a change. `lost` names the others.
-    /// Writes that only these had are lost too. If one of them runs after all, there are two clusters.
+    /// Forces the surviving servers to continue alone, when too few remain to agree on a change. `lost` names the
+    /// others. Writes that only those had are lost too. If one of them is in fact running, the cluster splits in two.
     ///
     /// # Errors
     /// As [`Client::change`].
@@ -199,7 +198,7 @@ impl<S: Socket> Client<S> {
         self.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
     }
 
-    /// Gives a command that was made for `epoch`. `is_done` tells by a later view whether a server has done it.
+    /// Submits a command made for `epoch`. `is_done` tells from a later view whether the command took effect.
     async fn command(
         &self,
         command: AdminRequest,
@@ -210,10 +209,9 @@ impl<S: Socket> Client<S> {
             Err(error @ (Error::Refused { .. } | Error::Unknown(_))) => error,
             ended => return ended,
         };
-        // A server may have done it, and its answer was lost. Then a repetition was refused, as it was for an older
-        // epoch.
+        // The command may have succeeded with its answer lost, and the retry then refused for its stale epoch.
         match self.cluster().await {
-            // The view that names the first disks came first. Servers take the command in that view too.
+            // The view that records the first disks was decided first. Servers accept the command in it too.
             Ok(ClusterStatus { view, .. }) if view.epoch > epoch && view.is_first_layout() => {
                 self.give(command).await
             }
@@ -222,7 +220,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Asks one server after the other until one has taken the command.
+    /// Tries one server after another until one accepts the command.
     async fn give(&self, command: AdminRequest) -> Result<u64, Error> {
         let (start, snapshot) = (Instant::now(), self.snapshot());
         let deadline = start + self.config().timeout.max(COMMAND_TIME_MIN);
@@ -278,10 +276,9 @@ impl<S: Socket> Client<S> {
         };
         let silence_max = self.config().silence_max;
         let answer = if let AdminRequest::Change(_) | AdminRequest::Recover { .. } = request {
-            // Nobody knows whether a server that falls silent has begun a command. So it must show first that it is
-            // there.
+            // If a server does not answer a command, the outcome is unknown. So first check that it is up.
             match ask(AdminRequest::Ring, silence_max).await {
-                // A member that has lost its disk may take itself for a cluster of its own.
+                // A member that has lost its disk may consider itself a cluster of its own.
                 Ok(Answer::Admin(AdminAnswer::Ring(report)))
                     if View::try_from(&report.view).is_ok_and(|view| is_foreign(snapshot, &view)) =>
                 {
@@ -304,7 +301,7 @@ fn reports(names: &BTreeSet<ServerName>) -> Vec<NameReport> {
     names.iter().map(|name| NameReport(name.to_string())).collect()
 }
 
-/// The servers to ask, those first that stay.
+/// The servers to ask, in order: those that stay before those that leave, and suspects last.
 fn members(snapshot: &Snapshot) -> Vec<ServerIndex> {
     let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
     servers.sort_by_key(|server| !snapshot.ring.stays(*server));
@@ -314,10 +311,10 @@ fn members(snapshot: &Snapshot) -> Vec<ServerIndex> {
 
 // --------------------------------------------------------------------------------------------------- layouts
 
-/// Adds a server. Without `nodes` it gets as many as most others have.
+/// Adds a server. `nodes` is its number of virtual nodes; the default is the median of the other servers.
 ///
 /// # Errors
-/// [`Error::Usage`] if it is there already, or there are too many servers.
+/// [`Error::Usage`] if it is already a member, or there would be too many servers.
 pub fn add(
     layout: &Layout,
     server: ServerName,
@@ -331,7 +328,7 @@ pub fn add(
     let mut usual: Vec<u32> = entries.iter().map(|entry| entry.nodes).collect();
     usual.sort_unstable();
     let mut usual = usual[usual.len() / 2];
-    // The count of a server that is alone has had no effect yet.
+    // A lone server owns every key, so its number of virtual nodes can still be raised for free.
     if let ([alone], None) = (&mut entries[..], nodes) {
         alone.nodes = alone.nodes.max(NODES_DEFAULT);
         usual = alone.nodes;
@@ -343,7 +340,7 @@ pub fn add(
 /// Removes a server.
 ///
 /// # Errors
-/// [`Error::Usage`] if it is not there, or is the last one.
+/// [`Error::Usage`] if it is not a member, or is the last one.
 pub fn remove(layout: &Layout, server: &ServerName) -> Result<Layout, Error> {
     find(layout, server)?;
     let mut entries = entries(layout);
@@ -354,10 +351,10 @@ pub fn remove(layout: &Layout, server: &ServerName) -> Result<Layout, Error> {
     with_entries(layout, entries)
 }
 
-/// Puts the server `with` in the place of another one. Both may have one name: then the server has a new disk.
+/// Replaces `server` by `with`. Passing the same name twice stands for a server with a new disk.
 ///
 /// # Errors
-/// [`Error::Usage`] if `server` is not there, or `with` is.
+/// [`Error::Usage`] if `server` is not a member, or `with` is another member.
 pub fn replace(layout: &Layout, server: &ServerName, with: ServerName) -> Result<Layout, Error> {
     if *server != with && layout.servers.position(&with).is_some() {
         return Err(Error::Usage(format!("{} is in the cluster already", with.ring_text())));
@@ -365,10 +362,10 @@ pub fn replace(layout: &Layout, server: &ServerName, with: ServerName) -> Result
     edit(layout, server, |entry| entry.name = with)
 }
 
-/// Changes a server's number of nodes, and so its part of the keys.
+/// Changes a server's number of virtual nodes, and thus its share of the keys.
 ///
 /// # Errors
-/// [`Error::Usage`] if the server is not there, or the number is not allowed.
+/// [`Error::Usage`] if the server is not a member, or the number is out of range.
 pub fn weight(layout: &Layout, server: &ServerName, nodes: u32) -> Result<Layout, Error> {
     edit(layout, server, |entry| entry.nodes = nodes)
 }
@@ -376,12 +373,12 @@ pub fn weight(layout: &Layout, server: &ServerName, nodes: u32) -> Result<Layout
 /// Changes the zone of a server.
 ///
 /// # Errors
-/// [`Error::Usage`] if the server is not there.
+/// [`Error::Usage`] if the server is not a member.
 pub fn zone(layout: &Layout, server: &ServerName, zone: Option<Zone>) -> Result<Layout, Error> {
     edit(layout, server, |entry| entry.zone = zone)
 }
 
-/// Changes the number of copies of each key.
+/// Changes N, the number of replicas of each key.
 #[must_use]
 pub fn copies(layout: &Layout, copies: usize) -> Layout {
     Layout { copies, servers: layout.servers.clone() }
@@ -409,19 +406,19 @@ fn with_entries(layout: &Layout, entries: Vec<ServerEntry>) -> Result<Layout, Er
 
 // ------------------------------------------------------------------------------------------------------ work
 
-/// The copies that a change makes.
+/// How much data a membership change moves.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Moving {
-    /// The part of all keys that get another owner, from 0 to 1.
+    /// The fraction of all keys that get a new owner, from 0 to 1.
     pub keys: f64,
-    /// New copies for each key, on average.
+    /// New replicas per key, on average.
     pub copies: f64,
 }
 
-/// The copies that the change to this view makes.
+/// Estimates how much data the change in `view` moves.
 ///
 /// # Errors
-/// [`Error::Usage`] if the old and the new servers together are too many.
+/// [`Error::Usage`] if the two layouts together have too many servers.
 pub fn moving(view: &View) -> Result<Moving, Error> {
     let ring = Ring::of(view)?;
     let [old, .., new] = ring.layouts() else { return Ok(Moving { keys: 0.0, copies: 0.0 }) };

@@ -1,7 +1,6 @@
-//! Creates clients, and asks servers for the ring.
+//! Creates clients and fetches the first ring.
 //!
-//! One answer is enough. So the client does not wait for a silent server to the end: after a short silence it
-//! asks the next one too, and takes the first answer.
+//! One answer is enough, so the request is hedged: after a short silence the client also asks the next server.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -21,12 +20,12 @@ use crate::follow::{first_answer, ring_in};
 use crate::snapshot::Snapshot;
 
 impl Client {
-    /// Creates a client of the cluster to which the server at `HOST:PORT` belongs. The text may have several
-    /// servers, separated by commas. Then one of them must answer, and the others may be down.
+    /// Connects to the cluster of the server at `HOST:PORT`. Given several servers, separated by commas, it needs an
+    /// answer from only one of them.
     ///
     /// # Errors
-    /// [`Error::Usage`] if the text is not an address, and [`Error::Unavailable`] if no server answers. The
-    /// latter has a reason for each server.
+    /// [`Error::Usage`] if an address is malformed. [`Error::Unavailable`], with a reason for each server, if none
+    /// answers.
     pub async fn connect(servers: &str) -> Result<Self, Error> {
         Self::connect_with(servers, ClientConfig::default()).await
     }
@@ -46,28 +45,27 @@ impl Client {
         Self::of(port, Snapshot::told(ring, addresses, &report), config)
     }
 
-    /// Creates a client of the cluster with this `servers.txt`, without sending anything. A server whose name
-    /// has no address counts as down. The client looks its name up again later.
+    /// Creates a client from the list in a `servers.txt`, without contacting any server. A server whose name does not
+    /// resolve counts as down, and the client resolves it again later.
     ///
     /// # Errors
-    /// [`Error::Connect`] if the system gives no port.
+    /// [`Error::Connect`] if no local port can be bound.
     pub async fn with_servers(servers: ServerList, config: ClientConfig) -> Result<Self, Error> {
         let (addresses, port) = reach(&servers).await?;
         Self::with_socket(port, Ring::new(servers), addresses, None, config)
     }
 }
 
-/// The addresses of these servers, and a port that reaches them.
+/// Resolves the servers' names, and binds a port that can reach them.
 async fn reach(servers: &ServerList) -> Result<(Addresses, Port), Error> {
     let addresses = Addresses::look_up(servers).await;
-    // A name without an address may get an IPv4 or IPv6 address later.
+    // An unresolved name may later resolve to IPv4 or IPv6.
     let unknown = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
     let peers = servers.indices().map(|server| addresses.current(server).unwrap_or(unknown));
     let port = Port::for_calls(&peers.collect::<Vec<_>>())?;
     Ok((addresses, port))
 }
 
-/// Asks these servers for the ring until one has answered.
 async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<RingReport, Error> {
     // A wrong setting is the caller's mistake, not a server's.
     config.endpoint.clone().validated()?;
@@ -83,7 +81,7 @@ async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<R
     if servers.len() == 1 || report.view.epoch > 0 || report.view.old.servers.len() > 1 {
         return Ok(report);
     }
-    // A member that has lost its disk may not have heard of its cluster yet. Then the others know more.
+    // A member that has lost its disk may not have heard from its cluster yet. Prefer the view of another server.
     let ask_member = |server| async move {
         let report = ask(server).await?;
         if report.view.epoch > 0 { Ok(report) } else { Err(OwnerReport::Failed("it knows no view".into())) }

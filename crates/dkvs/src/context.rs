@@ -1,4 +1,4 @@
-//! Contexts: the knowledge that a client has of a key.
+//! Causal contexts: which versions of a key a client has seen.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use crate::into_bytes::IntoBytes;
 
-/// The values of a key that a client has seen. Pass it to a put or delete that replaces these values. It
-/// belongs to one key. You can store it as bytes, or as text in hexadecimal.
+/// The versions of one key that a client has seen. Pass it to a put or delete to replace those versions. You can store
+/// it as bytes or as hexadecimal text.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Context(pub(crate) Bytes);
 
 impl Context {
-    /// The context with these [bytes](Context::as_bytes). Servers refuse it if they are damaged, or of another key.
+    /// Restores a context from its [bytes](Context::as_bytes). Servers refuse it if it is corrupt or for another key.
     #[must_use]
     pub fn from_bytes<B>(bytes: impl IntoBytes<B>) -> Self {
         Self(bytes.into_bytes())
@@ -25,8 +25,7 @@ impl Context {
         self.0.is_empty()
     }
 
-    /// The bytes as the server made them. They are empty if the key had
-    /// never been written.
+    /// The opaque bytes from the server. Empty if the key had never been written.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 
-/// The reason why an operation did not succeed.
+/// Why an operation did not succeed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The call is wrong, and has to be changed. Nothing was sent.
+    /// The call is invalid and must be fixed. Nothing was sent.
     #[error("{0}")]
     Usage(String),
     /// A server cannot be reached or does not exist. Nothing was written.
@@ -50,13 +50,11 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
-    /// A get found several values where the caller asked for one ([`Got::value`](crate::Got::value)). Nothing
-    /// was written.
+    /// A get found siblings where the caller wanted [one value](crate::Got::value). Nothing was written.
     #[error(transparent)]
     Siblings(#[from] Siblings),
-    /// The key has so many siblings that a put may not leave one more. Nothing was written. Get the key,
-    /// merge its siblings, and put the result with the context of that get. To replace them unread, put with
-    /// the `context` here.
+    /// The put would exceed the limit on siblings. Nothing was written. Get the key, merge its siblings, and put the
+    /// result with the context of that get. To replace them unread, put with this error's `context`.
     #[error(
         "{server} refused: the key has {siblings} siblings, and a put may leave at most {siblings_max}; \
          get the key, merge its siblings, and put the result with the context of that get"
@@ -74,8 +72,7 @@ pub enum Error {
     /// The write may take effect now, later or never. Write again, or read to find out.
     #[error("{0}: the write may take effect now, later or never")]
     Unknown(QuorumReport),
-    /// Too few servers answered a read, or no server could be reached. Nothing was written. Try again, or
-    /// wait for fewer servers.
+    /// Too few servers answered a read, or none could be reached. Nothing was written. Retry, or use a smaller quorum.
     #[error("{0}")]
     Unavailable(QuorumReport),
 }
@@ -84,7 +81,7 @@ pub enum Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The servers or this client have too much to do. Nothing was written. Back off, and try again.
+    /// The servers or this client are overloaded. Nothing was written. Back off and retry.
     Overloaded,
     /// A server's disk is full. Nothing was written.
     DiskFull,
@@ -94,12 +91,12 @@ pub enum ErrorKind {
     Unknown,
     /// The key's siblings have to be merged first. Nothing was written.
     Siblings,
-    /// The request or the client's configuration is wrong, so a repetition would fail too. Nothing was written.
+    /// The request or the client's configuration is wrong, so a retry would fail too. Nothing was written.
     Invalid,
 }
 
 impl Error {
-    /// Its kind.
+    /// Classifies the error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -157,7 +154,7 @@ impl From<io::Error> for Error {
     }
 }
 
-/// Several values of one key: clients wrote them at the same time, so none has replaced another.
+/// Several values of one key that were written concurrently, so that none replaces another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the key has {} siblings, values that were written at the same time: merge them and put the result \
@@ -190,7 +187,7 @@ pub struct QuorumReport {
     pub owners: Vec<(ServerName, OwnerReport)>,
     /// The servers that stood in for owners.
     pub stand_ins: Vec<StandIn>,
-    /// The time that the servers had for their answers.
+    /// How long the request waited for answers.
     pub waited: Duration,
 }
 
@@ -203,14 +200,14 @@ pub enum QuorumKind {
     Read,
     /// No server could be found to coordinate.
     Coordinator,
-    /// The operation never left the client, because earlier ones took too long.
+    /// The client shed the operation without sending it, because earlier ones took too long.
     NotSent,
 }
 
 /// The answer of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnerReport {
-    /// The server did its part.
+    /// It answered successfully.
     Ok,
     /// It did not answer in time.
     TimedOut,
@@ -226,14 +223,14 @@ pub enum OwnerReport {
 }
 
 impl QuorumReport {
-    /// Number of servers that did their part, with those that stood in for owners.
+    /// The number of servers that answered successfully, stand-ins included.
     #[must_use]
     pub fn acked(&self) -> usize {
         let owners = self.owners.iter().filter(|(_, report)| *report == OwnerReport::Ok).count();
         owners + self.stand_ins.len()
     }
 
-    /// Whether the request never left a busy client, or a server refused it as too much.
+    /// Whether the client or a server shed the request because of overload.
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
         let is_busy =
@@ -301,7 +298,7 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// The start of the reason of a server whose disk is full.
+/// The prefix of the reason that a full disk is reported with.
 const DISK_FULL: &str = "disk full";
 
 /// The reason of a server that sheds load.
@@ -312,7 +309,7 @@ fn is_overload(reason: &str) -> bool {
     reason == OVERLOADED || reason == CallError::Full.to_string()
 }
 
-/// The reason with which a short get ends early. Callers never see it.
+/// The reason that aborts a get whose answer exceeds a datagram. Callers never see it.
 pub(crate) const LONG_ANSWER: &str = "the answer does not fit a datagram";
 
 pub(crate) fn long_answer(server: ServerName) -> Error {

@@ -1,16 +1,16 @@
-//! Follows the cluster while its servers change.
+//! Keeps the client's ring current across membership changes.
 //!
-//! A server refuses a request that was made for another ring, and does nothing. Then the client asks it for its
-//! view of the cluster ([`dkvs_core::membership::view`]):
+//! A server refuses, without any effect, a request that was made for another ring. The client then fetches that
+//! server's view ([`dkvs_core::membership::view`]):
 //!
 //! ```text
-//!   the server's view is newer   the client takes it, and repeats the operation
-//!   the client's view is newer   the server hears of it soon: the client waits a moment, and repeats
-//!   both have one epoch          these are two clusters: the operation fails
+//!   the server's view is newer   the client adopts it and retries
+//!   the client's view is newer   the server will catch up: the client pauses and retries
+//!   same epoch, different rings  these are two clusters: the operation fails
 //! ```
-//! It also asks when a request wants more copies than it knows servers, and for the W of a first put.
+//! The client also fetches the view if N exceeds the servers that it knows, and to learn W before its first put.
 //!
-//! Many operations fail at the same moment when the servers change. One of them asks, and all use the answer.
+//! A membership change fails many operations at once. Their fetches are coalesced: one asks, and all use the answer.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -32,16 +32,15 @@ use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::snapshot::{Asked, Outcome, Snapshot};
 
-/// The pause before an operation is repeated because a server is behind.
+/// The pause before a retry when a server's view is stale.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// If a server does not tell the ring within this time, the client asks the next one too.
+/// Hedging delay: if a server has not sent the ring by then, the client also asks the next one.
 const SILENCE: Duration = Duration::from_millis(50);
 
 impl<S: Socket> Client<S> {
-    /// Asks the servers for the ring, and takes it if it is newer than the client's. Reads and writes do this by
-    /// themselves when they need it. Call it before you look at [`Client::ring`], if the client was made from a
-    /// list of servers that may be old.
+    /// Fetches the ring, and adopts it if it is newer than the client's. Reads and writes do this when they need to.
+    /// Call it before [`Client::ring`] if the client was created from a server list that may be stale.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
@@ -51,7 +50,7 @@ impl<S: Socket> Client<S> {
         let _asked = self.asked().lock().await;
         loop {
             let (snapshot, has_stranger) = (&self.snapshot(), &AtomicBool::default());
-            // Servers that have left may have begun anew, or know an old ring only.
+            // A server that has left may have started a new cluster, or know only an old ring.
             let ask = |server| async move {
                 let report = self.ask_one_for_ring(snapshot, server, deadline).await?;
                 let outcome = self.take(snapshot, &report);
@@ -64,7 +63,7 @@ impl<S: Socket> Client<S> {
             let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
             snapshot.suspects_last(&mut servers);
             match first_answer(servers, SILENCE, deadline, ask).await {
-                // A server that has left the cluster may have told it. Those that it names know more.
+                // The answer may come from a server that has left. Ask again on the ring that it sent.
                 Ok(Outcome::Newer) => {}
                 Ok(_) => return Ok(()),
                 Err(_) if has_stranger.load(Relaxed) => return Ok(()),
@@ -76,7 +75,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Asks for the cluster's quorum if the client does not know it. Without an answer, majorities count.
+    /// Fetches the cluster's default quorum if it is unknown. Without an answer, the client uses majorities.
     pub(crate) async fn learn_defaults(&self, deadline: Instant) {
         let now = Instant::now();
         let time_max = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
@@ -92,11 +91,11 @@ impl<S: Socket> Client<S> {
         .await;
     }
 
-    /// To be called when an attempt has failed because of the client's view: a server has refused it as made for another
-    /// ring, or its numbers are impossible on this ring. Returns when the operation should be repeated.
+    /// Handles an attempt that may have failed because the client's view is stale: a server refused its ring, or N, R
+    /// and W are impossible on this ring. `Ok` means that the caller should retry.
     ///
     /// # Errors
-    /// `refused`, if the operation is over.
+    /// `refused`, if the failure is final.
     pub(crate) async fn follow(
         &self,
         snapshot: &Arc<Snapshot>,
@@ -104,7 +103,7 @@ impl<S: Socket> Client<S> {
         deadline: Instant,
     ) -> Result<(), Error> {
         if matches!(refused, Error::Usage(_)) {
-            // There may be more servers by now.
+            // The cluster may have grown.
             let deadline = deadline.min(Instant::now() + self.config().silence_max);
             let _ = timeout_at(deadline, self.refresh()).await;
             return if Arc::ptr_eq(snapshot, &self.snapshot()) { Err(refused) } else { Ok(()) };
@@ -114,7 +113,7 @@ impl<S: Socket> Client<S> {
         match timeout_at(deadline, self.outcome(snapshot, index, deadline)).await {
             Ok(Outcome::Newer) => return Ok(()),
             Ok(Outcome::Foreign) | Err(_) => return Err(refused),
-            // A server that knows the view and still refuses has no place in it, or is about to enter it.
+            // A server that has this view and still refuses is not a member of it, or is about to install it.
             Ok(Outcome::Behind | Outcome::Same) => snapshot.is_behind(index),
         }
         if Instant::now() + PAUSE >= deadline {
@@ -124,7 +123,7 @@ impl<S: Socket> Client<S> {
         Ok(())
     }
 
-    /// Asks a server on another ring for its view, and takes it if it is newer.
+    /// Fetches the view of a server on another ring, and adopts it if it is newer.
     pub(crate) async fn outcome(
         &self,
         snapshot: &Arc<Snapshot>,
@@ -155,8 +154,8 @@ impl<S: Socket> Client<S> {
         outcome
     }
 
-    /// Asks the other servers about one that belongs to another cluster. It may have left theirs and begun anew, or
-    /// have a new disk that nobody has been told of. Then the operation goes on without it.
+    /// Asks the other servers for their view when `stranger` reports another cluster. It may have left and started
+    /// over, or have a new disk that the others do not know of. The operation then continues without it.
     async fn ask_the_others(
         &self,
         snapshot: &Arc<Snapshot>,
@@ -189,7 +188,7 @@ impl<S: Socket> Client<S> {
         ring_in(self.endpoint().call(to, &request, CallOptions::until(deadline)).await)
     }
 
-    /// Asks `first` for the ring, and then others, until one has answered.
+    /// Asks `first` for the ring, then the others, until one answers.
     async fn ask_for_ring(
         &self,
         snapshot: &Snapshot,
@@ -203,7 +202,7 @@ impl<S: Socket> Client<S> {
         first_answer(servers, SILENCE, deadline, ask).await
     }
 
-    /// Takes the view in a report if it is newer.
+    /// Adopts the view in `report` if it is newer.
     fn take(&self, known: &Snapshot, report: &RingReport) -> Outcome {
         let ring =
             View::try_from(&report.view).and_then(|view| Ring::of(&view).map_err(|error| error.to_string()));
@@ -223,7 +222,7 @@ impl<S: Socket> Client<S> {
                 Outcome::Same
             }
             Ordering::Equal => Outcome::Foreign,
-            // No command has changed these servers, so the client's list is not an older one of theirs.
+            // That cluster never had a membership change, so the client's list cannot be an earlier layout of it.
             Ordering::Greater if ring.is_first_layout() && ring.servers() != known.ring.servers() => {
                 Outcome::Foreign
             }
@@ -236,7 +235,6 @@ impl<S: Socket> Client<S> {
     }
 }
 
-/// The ring in a server's answer.
 pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<RingReport, OwnerReport> {
     match answer {
         Ok(Answer::Admin(AdminAnswer::Ring(ring))) => Ok(ring),
@@ -248,8 +246,7 @@ pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<Rin
     }
 }
 
-/// Asks one server after the other, and takes the first answer. The next server is asked when one has failed, and
-/// also after a `silence`.
+/// A hedged request: returns the first answer. Asks the next server after each failure, and after each `silence`.
 ///
 /// # Errors
 /// A report for each server, if none has answered by the deadline.

@@ -10,14 +10,14 @@ use crate::context::Context;
 use crate::error::{Siblings, StandIn};
 use crate::snapshot::Snapshot;
 
-/// A sibling with its times.
+/// A sibling with its timestamp and expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     /// The value; `None` if it has expired, or is a deletion.
     pub value: Option<Bytes>,
     /// When it was written, by the clock of the server that coordinated the put.
     pub written: Hlc,
-    /// When it expires or has expired, in milliseconds since 1970.
+    /// When it expires or expired, in milliseconds since the Unix epoch.
     pub expires: Option<WallMs>,
 }
 
@@ -29,8 +29,8 @@ impl Version {
     }
 }
 
-/// The answer to a get: all values of the key that no other value has replaced. Usually there is one, and
-/// [`Got::value`] returns it. Clients that write at the same time leave several, the *siblings*.
+/// The result of a get: all values of the key that no other value has replaced. Usually there is one, and
+/// [`Got::value`] returns it. Concurrent writes leave several, the *siblings*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
     siblings: SmallVec<[Option<Bytes>; 1]>,
@@ -50,7 +50,7 @@ impl Got {
             Version { value, written, expires }
         };
         let mut versions: Vec<Version> = done.values.into_iter().map(version).collect();
-        // Clients that write a value again at the same time, with its old timestamp, leave copies of one write.
+        // Concurrent rewrites of a value with its old timestamp leave duplicates of one write.
         versions.dedup_by(|copy, first| {
             copy.written == first.written && copy.value.is_some() && copy.value == first.value
         });
@@ -64,12 +64,10 @@ impl Got {
         }
     }
 
-    /// The one value of the key; `None` when the key was never written, was deleted, or its value has
-    /// expired.
+    /// The key's only value; `None` if the key was never written, was deleted or has expired.
     ///
     /// # Errors
-    /// [`Siblings`] when there are several values, or values and a deletion. The caller has to merge them, or
-    /// to choose one.
+    /// [`Siblings`] if there are several values, or a value and a deletion. The caller must merge them or pick one.
     pub fn value(&self) -> Result<Option<&Bytes>, Siblings> {
         if self.siblings.len() > 1 && self.siblings.iter().any(Option::is_some) {
             return Err(Siblings { values: self.siblings.to_vec(), context: self.context.clone() });
@@ -77,15 +75,14 @@ impl Got {
         Ok(self.latest())
     }
 
-    /// The sibling that was written last, as far as servers' clocks agree; `None` when that is a deletion, or
-    /// there is no value. A put with the context of this get replaces the other siblings too, so to write
-    /// back a change of the latest alone loses them.
+    /// The last sibling written, by the servers' clocks; `None` if that is a deletion or there is no value. A put with
+    /// this get's context replaces all siblings, so writing back a change to this one loses the others.
     #[must_use]
     pub fn latest(&self) -> Option<&Bytes> {
         self.siblings.first()?.as_ref()
     }
 
-    /// All values that no other has replaced and that have not expired, latest first, `None` for a deletion.
+    /// The siblings that have not expired, latest first. `None` is a deletion.
     #[must_use]
     pub fn siblings(&self) -> &[Option<Bytes>] {
         &self.siblings
@@ -98,8 +95,7 @@ impl Got {
         self.siblings.len()
     }
 
-    /// All siblings with their times, latest first, also those that have expired. The first one is the last
-    /// write.
+    /// All siblings with their timestamps, including expired ones. The first is the last write.
     #[must_use]
     pub fn versions(&self) -> &[Version] {
         &self.versions
@@ -112,13 +108,13 @@ impl Got {
         &self.context
     }
 
-    /// The owners that had answered. Together with stand-ins there are at least `r`.
+    /// The owners that answered. With the stand-ins, there are at least `r`.
     #[must_use]
     pub fn answered(&self) -> &[ServerName] {
         &self.answered
     }
 
-    /// The servers that stood in for owners. There are none unless the request was sloppy.
+    /// The servers that stood in for owners. Empty unless the request was sloppy.
     #[must_use]
     pub fn stand_ins(&self) -> &[StandIn] {
         &self.stand_ins

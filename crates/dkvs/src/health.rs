@@ -1,6 +1,6 @@
-//! Asks servers for their health.
+//! Health checks.
 //!
-//! A server computes its own state. An older release refuses the question, and then its state follows from its status.
+//! Each server computes its own state. An older release refuses the request, so its state is derived from its status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::inspect::Status;
 use crate::snapshot::Snapshot;
 
-/// Within this time all servers that are up enter a new view. Until then it is no fault that their rings differ.
+/// Time for a new view to reach all live servers. Until then, differing rings are not a fault.
 const VIEW_SPREADS: Duration = Duration::from_millis(250);
 
 /// The health of one server, and its status.
@@ -29,12 +29,12 @@ const VIEW_SPREADS: Duration = Duration::from_millis(250);
 pub struct ServerHealth {
     /// An error if the server does not answer, or the client's credential lacks the role `admin`.
     pub health: Result<Health, Error>,
-    /// It can be missing although the health is known: a long status needs TCP.
+    /// May fail even if `health` is known, because a long status needs TCP.
     pub status: Result<Status, Error>,
 }
 
 impl<S: Socket> Client<S> {
-    /// As [`Client::statuses`], with the health of each server.
+    /// Like [`Client::statuses`], but adds the health of each server.
     pub async fn health(&self, timeout: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
@@ -79,7 +79,7 @@ impl<S: Socket> Client<S> {
     }
 }
 
-/// The health of a server for a client on this ring.
+/// A server's health as seen from the client's ring.
 fn judge(
     ring: &Ring,
     answer: Result<Result<Health, Refusal>, Error>,
@@ -101,7 +101,7 @@ fn judge(
     })
 }
 
-/// The health of a server that has refused to tell it. It knows nothing of hanging disks and certificates.
+/// Derives the health of a server that refused the request. Cannot detect hung disks or certificate problems.
 fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
     let firewall = status.peers.iter().find_map(|peer| {
         let other = &ring.servers().get(peer.server)?.name;
@@ -111,7 +111,7 @@ fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
     if let Some(failure) = &status.poisoned {
         Health::new(HealthState::StoreFailed, failure)
     } else if let Refusal::Storage(reason) = refusal {
-        // It refuses like this before it looks at the key, and only on an older copy.
+        // Only a server that has detected a rollback refuses like this before it looks at the key.
         Health::new(HealthState::OlderCopy, reason)
     } else if let Some(free) = status.disk_free.filter(|_| status.is_full()) {
         Health::disk_full(&status.data_dir, free, status.disk_free_min)

@@ -21,14 +21,14 @@ use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::snapshot::Snapshot;
 
-/// The most bytes of keys and values in one page.
+/// The maximum bytes of keys and values in one page.
 const PAGE_LEN: u32 = 256 * 1024;
 
-/// A server that is asked about itself: its name, or its place on the present [ring](Client::ring). The place may
-/// change when servers come or go.
+/// The server to inspect, by name or by index in the current [ring](Client::ring). A membership change may change the
+/// index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerRef {
-    /// The place on the present ring.
+    /// The index in the current ring.
     Index(ServerIndex),
     /// The name.
     Name(ServerName),
@@ -51,50 +51,48 @@ impl From<&ServerName> for ServerRef {
 pub struct Status {
     /// Its version of DKVS.
     pub version: String,
-    /// The fingerprint of its ring, 16 hexadecimal digits.
+    /// The id of its ring: a digest of 16 hexadecimal digits.
     pub ring: String,
     /// Time since its start.
     pub uptime: Duration,
     /// Keys with a value. An expired value counts until its bytes are dropped.
     pub keys: u64,
-    /// Deleted and expired keys that the server still remembers.
+    /// Tombstones of deleted and expired keys.
     pub tombstones: u64,
     /// Bytes of keys and values stored.
     pub bytes: u64,
     /// Its data directory; empty if the data is in memory.
     pub data_dir: String,
-    /// The most that the clock of another server was ahead, if this server ignored it.
+    /// The largest lead of another server's clock that this server has ignored.
     pub clock_skew: Duration,
-    /// Datagrams that it dropped because they were foreign, damaged or malformed.
+    /// Datagrams that it dropped as foreign, corrupt or malformed.
     pub junk_datagrams: u64,
-    /// The reason why it takes no writes, unless its disk is merely [full](Status::is_full). [`Client::health`] tells
-    /// more.
+    /// Why it refuses writes, unless its disk is merely [full](Status::is_full). See also [`Client::health`].
     pub poisoned: Option<String>,
-    /// Free bytes on its disk; `None` if the data is in memory, or the system does not know.
+    /// Free bytes on its disk; `None` if the data is in memory, or the kernel does not report them.
     pub disk_free: Option<u64>,
     /// Free bytes that it needs to accept puts.
     pub disk_free_min: u64,
-    /// Damaged records that it has found since its start.
+    /// Corrupt records found since its start.
     pub damaged_found: u64,
-    /// Damaged records that are not repaired yet.
+    /// Corrupt records that await repair.
     pub damaged_waiting: u64,
-    /// Completed searches for damage through all its records since its start.
+    /// Scrubs (full scans for corruption) completed since its start.
     pub scrubs: u64,
     /// Puts since its start that left a key with many siblings (`siblings_warn`).
     pub siblings_warned: u64,
-    /// Partitions that it must read before it can compare them with other servers.
+    /// Partitions that it must still read into its Merkle tree before anti-entropy can cover them.
     pub partitions_unread: u64,
-    /// Deleted keys that it has removed from its disk since its start.
+    /// Tombstones that it has garbage-collected since its start.
     pub reaped: u64,
-    /// The longest time since its start for which all requests had to wait for the server's own work.
+    /// The longest tick of its event loop since its start. All requests wait during a tick.
     pub longest_turn: Duration,
-    /// The longest time after the end of all faults until all servers hold the same records. It follows from
-    /// the configuration and the amount of data, and assumes that requests leave time for comparisons. `None`
-    /// if servers do not compare their records.
+    /// An upper bound on the time from the last fault until all replicas agree. It is computed from the configuration
+    /// and the amount of data, and assumes that requests leave time for anti-entropy. `None` if anti-entropy is off.
     pub converges: Option<Duration>,
-    /// The number of the cluster's secret that it uses. `None` without secrets, and 0 if it has some and uses none.
+    /// The number of the cluster secret in use. `None` if it has no secrets, and 0 if it has some but uses none.
     pub secret: Option<u16>,
-    /// The numbers of the secrets from which its callers have shown credentials in the last minute.
+    /// The numbers of the secrets behind the credentials that callers presented in the last minute.
     pub secrets_shown: Vec<u16>,
     /// Clients' requests since its start, by operation.
     pub requests: Vec<RequestsReport>,
@@ -120,11 +118,11 @@ pub struct Peer {
     /// Always 0. Anti-entropy finds the writes for which no hint was kept.
     #[deprecated(note = "use `differing_partitions`")]
     pub dirty_partitions: u64,
-    /// Time since a comparison found the two equal; `None` if none did since the start.
+    /// Time since anti-entropy last found the two in sync; `None` if it has not since the start.
     pub agreed: Option<Duration>,
     /// Partitions that differ, and wait for repair.
     pub differing_partitions: u64,
-    /// Records that comparisons have copied between the two since the start.
+    /// Records that anti-entropy has copied between the two since the start.
     pub records_moved: u64,
 }
 
@@ -143,11 +141,11 @@ pub struct Entry {
     pub key: Bytes,
     /// The value that a get would show.
     pub value: Bytes,
-    /// Number of values that no other value has replaced.
+    /// The number of siblings.
     pub siblings: u32,
 }
 
-/// A part of a server's keys, and the place of the next part.
+/// One page of a server's keys, with the cursor of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     /// In the order of partitions, then keys.
@@ -157,7 +155,8 @@ pub struct Page {
 }
 
 impl<S: Socket> Client<S> {
-    /// Asks a server for its status. If it is on a newer ring, the client takes that ring, in which its peers count.
+    /// Fetches a server's status. If the server has a newer ring, the client adopts it, as the peers' indices refer to
+    /// it.
     ///
     /// # Errors
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
@@ -171,9 +170,8 @@ impl<S: Socket> Client<S> {
         Ok(status)
     }
 
-    /// Asks all servers for their status at the same time. The answers are in the order of the ring that is
-    /// returned with them. A server that takes longer than `time_max` counts as down. If a server is on a newer
-    /// ring, the client takes that ring, and asks again.
+    /// Fetches the status of all servers concurrently, in the order of the returned ring. A server that takes longer
+    /// than `time_max` counts as down. If a server has a newer ring, the client adopts it and asks again.
     pub async fn statuses(&self, time_max: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
         let snapshot = self.snapshot();
         let statuses = self.statuses_on(&snapshot, time_max).await;
@@ -187,7 +185,7 @@ impl<S: Socket> Client<S> {
         (snapshot.ring.clone(), statuses)
     }
 
-    /// The latest ring, if the servers tell one in time that differs from this one.
+    /// Refreshes the ring within `time_max`, and returns the new snapshot if the ring has changed.
     pub(crate) async fn newer_than(&self, snapshot: &Snapshot, time_max: Duration) -> Option<Arc<Snapshot>> {
         timeout(time_max, self.refresh()).await.ok()?.ok()?;
         Some(self.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
@@ -221,8 +219,8 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Reads a page of all keys on a server, with those that it does not own. Start with `None`, and go on
-    /// with the page's `next`.
+    /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and
+    /// continue with the page's `next`.
     ///
     /// # Errors
     /// [`Error::Connect`] when it does not answer.
@@ -242,8 +240,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Describes a server's own copy of a key, without the values. Ask all owners of the key to compare their
-    /// copies.
+    /// Describes one server's replica of a key, without the values. Ask every owner to compare the replicas.
     ///
     /// # Errors
     /// [`Error::Usage`] when the key's length is not allowed, [`Error::Connect`] when the server does not
@@ -277,7 +274,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// The server's place on the latest ring.
+    /// Looks up a server's index in the latest ring.
     async fn find(&self, server: ServerRef) -> Result<(Arc<Snapshot>, ServerIndex), Error> {
         let name = match server {
             ServerRef::Index(server) => return Ok((self.snapshot(), server)),

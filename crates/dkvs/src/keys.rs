@@ -1,12 +1,11 @@
 //! Lists all keys of the cluster.
 //!
-//! The client asks R owners for the keys of the same partitions. A key that all of them have, with equal
-//! fingerprints, is in the list. The client gets each other key, and the get decides. So a list has every key
-//! that a get would find.
+//! The client asks R owners to list the same partitions. A key is listed if all of them have it with the same digest.
+//! For any other key a quorum get decides. So a listing has every key that a get would find.
 //!
-//! While servers come and go, the client asks the owners in the old layout, because they have all keys.
+//! During a membership change the client asks the owners in the old layout, because they have all keys.
 //!
-//! A key's partition follows from the key alone. So a list can go on at any time, with any client.
+//! A key's partition depends only on the key, so any client can resume a listing at any time.
 
 use std::collections::BTreeMap;
 
@@ -27,35 +26,34 @@ use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport};
 use crate::got::Got;
 use crate::snapshot::Snapshot;
 
-/// Keys on which owners differ, and which are read at the same time.
+/// The maximum of concurrent gets for keys on which the owners differ.
 const GETS_MAX: usize = 32;
 
-/// Records that servers look at for a page of [`Client::key_stream`].
+/// Records that servers scan for a page of [`Client::key_stream`].
 const PAGE_RECORDS: usize = 1_000;
 
-/// Some keys, and the place of the next ones.
+/// One page of keys, with the cursor of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage {
-    /// All keys of some partitions, in the order of partitions and bytes. There may be none.
+    /// All keys of a range of partitions, sorted by partition and then by key. May be empty.
     pub keys: Vec<Bytes>,
     /// The argument `from` of the next call; `None` at the end.
     pub next: Option<Partition>,
 }
 
-/// The place of a key in a list.
 type ListCursor = (Partition, Bytes);
 
 /// The owners' lists of a range of partitions, merged.
 struct Merged {
-    /// The fingerprints of each key, one for each owner that has it.
+    /// The digests of each key, one per owner that has it.
     keys: BTreeMap<ListCursor, Vec<EntryHash>>,
-    /// Up to where all lists go; `None` if they have the whole range.
+    /// The last position that every list covers; `None` if they all cover the whole range.
     reached: Option<ListCursor>,
 }
 
 impl<S: Socket> Client<S> {
-    /// All keys, in no useful order, fetched a page at a time. A key that exists the whole time appears exactly once.
-    /// The stream ends after its first error; [`Client::keys`] can resume a list.
+    /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once. The
+    /// stream ends after its first error; use [`Client::keys`] for a listing that can be resumed.
     pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
         let next_page = async |(client, from): (Self, Option<Partition>)| {
             let Some(from) = from else { return Ok::<_, Error>(None) };
@@ -65,12 +63,11 @@ impl<S: Socket> Client<S> {
         stream::try_unfold((self.clone(), Some(Partition::new(0))), next_page).try_flatten().boxed()
     }
 
-    /// Lists the keys of the partition `from` and some that follow. Begin with partition 0, and go on with the
-    /// page's `next`. A key that exists the whole time is in exactly one page. `records` says how many records
-    /// servers look at for a page, about; they hold deleted keys too.
+    /// Lists the keys of partition `from` and of some that follow. Start with partition 0, and continue with the page's
+    /// `next`. A key that exists throughout is in exactly one page. `records` is roughly how many records each server
+    /// scans per page, tombstones included.
     ///
-    /// Keys that were written with `--sloppy` while their owners were down may be missing until the owners
-    /// have them.
+    /// A key from a sloppy write may be missing until hinted handoff has delivered it to its owners.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if too few owners answer.
@@ -78,8 +75,8 @@ impl<S: Socket> Client<S> {
         self.key_page(from, records, |got| got.siblings().iter().any(Option::is_some)).await
     }
 
-    /// The same for programs that see only the last write of a key. If that is a deletion, the key is not in the
-    /// list, even if an older sibling is left.
+    /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
+    /// deletion, even if an older sibling remains.
     ///
     /// # Errors
     /// As [`Client::keys`].
@@ -88,7 +85,7 @@ impl<S: Socket> Client<S> {
             .await
     }
 
-    /// Lists keys. `exists` decides about those that have to be read.
+    /// Lists one page. `exists` decides about the keys that need a get.
     async fn key_page(
         &self,
         from: Partition,
@@ -139,7 +136,7 @@ impl<S: Socket> Client<S> {
             };
             let is_whole = next != Some(from);
             if let (true, Some((partition, _))) = (is_whole, &reached) {
-                // The next page has this partition from its start.
+                // The next page lists this partition from its start.
                 found.split_off(&(*partition, Bytes::new()));
             }
             keys.extend(self.existing(found, r, exists).await?);
@@ -191,7 +188,7 @@ impl<S: Socket> Client<S> {
         Ok(merged)
     }
 
-    /// Asks one owner. The outer error says that the owner is in another view.
+    /// Asks one owner. The outer error means that the owner has another view.
     async fn list(
         &self,
         snapshot: &Snapshot,
@@ -247,7 +244,7 @@ impl<S: Socket> Client<S> {
     }
 }
 
-/// The last partition of those after `from` that have the same owners.
+/// The end of the run of partitions that starts at `from` and has the same owners.
 fn last_with_owners_of(ring: &Ring, from: Partition, n: usize) -> Partition {
     if n == ring.layouts()[0].servers() {
         return Partition::new(u16::MAX);
@@ -274,7 +271,7 @@ impl Merged {
         }
     }
 
-    /// Removes the keys that not all lists have come to.
+    /// Drops the keys beyond the end of the shortest list.
     fn cut(&mut self) {
         if let Some(reached) = &self.reached {
             let mut beyond = self.keys.split_off(reached);

@@ -1,7 +1,7 @@
-//! The client of DKVS, a leaderless, replicated, durable key-value store.
+//! The client library of DKVS, a leaderless, replicated, durable key-value store after Dynamo (DeCandia et al. 2007).
 //!
-//! Every request can choose how many servers keep the key (`n`), and how many of them a read (`r`) or a write
-//! (`w`) waits for. By default there are three copies, and requests wait for a majority.
+//! Each request can choose how many servers store the key (`n`), and how many of them a read (`r`) or a write (`w`)
+//! waits for. By default there are three replicas, and requests wait for a majority.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), dkvs::Error> {
@@ -19,15 +19,15 @@
 //! # }
 //! ```
 //!
-//! # Read, change, write back
-//! There are no locks. Two clients may read a key, change the value, and write it back at the same time. Then
-//! the key keeps both values as *siblings*, and the next get returns them both. Merge them before you change
-//! anything, and put the result with the *context* of that get: the put replaces the values that the get
-//! returned, and no others. So no change is lost. For a set, the merge is the union:
+//! # Read-modify-write
+//! There are no locks. If two clients read a key, change the value and write it back concurrently, the key keeps both
+//! values as *siblings*, and the next get returns both. Merge them, apply your change, and put the result with the
+//! *context* of that get. The put replaces only the values that the get returned, so no update is lost. For a set, the
+//! merge is the union:
 //!
 //! ```no_run
 //! # use std::collections::BTreeSet;
-//! /// Adds a tag to a set of tags, which is stored as text with commas.
+//! /// Adds a tag to a set of tags, which is stored as comma-separated text.
 //! async fn add(client: &dkvs::Client, tag: &str) -> Result<(), dkvs::Error> {
 //!     let got = client.get("tags").await?;
 //!     let siblings = got.siblings().iter().flatten();
@@ -38,32 +38,29 @@
 //! }
 //! ```
 //!
-//! [`Got::value`] is for keys that should have one value: it returns an error, [`Siblings`], when there are
-//! more. [`Got::latest`] takes the one that was written last; the others are lost if you write back a change
-//! of it.
+//! [`Got::value`] is for keys that should have one value: it fails with [`Siblings`] if there are more. [`Got::latest`]
+//! picks the last write; writing back a change to it loses the other siblings.
 //!
-//! # When something goes wrong
-//! Each variant of [`Error`] tells the caller what to do. A write has three outcomes. It is done (`Ok`), or
-//! certainly not done ([`Error::nothing_was_written`]), or *unknown* ([`Error::Unknown`]): then it may take
-//! effect now, later or never. It is always safe to write the same value again. [`Error::kind`] tells overload
-//! from other failures.
+//! # Errors
+//! Each variant of [`Error`] tells the caller what to do. A write has three outcomes: applied (`Ok`), certainly not
+//! applied ([`Error::nothing_was_written`]), or *unknown* ([`Error::Unknown`]). An unknown write may take effect now,
+//! later or never. Writing the same value again is always safe. [`Error::kind`] tells overload from other failures.
 //!
 //! # Many keys, and tests
-//! [`Client::get_many`] reads a list of keys, and [`Client::key_stream`] lists all of them. The crate `dkvs-testkit` starts
-//! a cluster inside a test.
+//! [`Client::get_many`] reads a batch of keys, and [`Client::key_stream`] lists all keys. The crate `dkvs-testkit`
+//! starts a cluster inside a test.
 //!
-//! # Owners that are down
-//! By default a request needs answers from R or W of a key's N owners. With [`Put::sloppy`] and
-//! [`Get::sloppy`], other servers may stand in for owners that are down. The answer lists them separately
-//! ([`Written::stand_ins`], [`Got::stand_ins`]), because it promises less.
+//! # Failover and sloppy quorums
+//! The client knows the ring and sends each request to an owner of the key. If that server does not answer, the client
+//! fails over to the next one.
 //!
-//! The client knows the ring, and sends each request to an owner of the key. If that server is silent, the
-//! client asks the next one.
+//! By default a request needs answers from R or W of the key's N owners. With [`Put::sloppy`] and [`Get::sloppy`],
+//! other servers may stand in for owners that are down. That guarantees less, so the result lists them separately
+//! ([`Written::stand_ins`], [`Got::stand_ins`]).
 //!
-//! # Servers that come and go
-//! The servers of a cluster may change while clients read and write. A client notices this by itself, asks for the
-//! new ring, and repeats the operation. It must know one server that is still there. [`cluster`] has commands that
-//! change the servers.
+//! # Membership changes
+//! Servers may join and leave while clients read and write. The client notices, fetches the new ring and retries the
+//! operation. At least one server that it knows must remain. [`cluster`] has the commands that change membership.
 
 mod client;
 pub mod cluster;
@@ -99,7 +96,7 @@ pub use inspect::{
 pub use into_bytes::IntoBytes;
 pub use keys::KeyPage;
 pub use put::{Put, TTL_MAX, Written};
-// For the front ends. It is no part of the public API.
+// For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use read::coalesce::{Batch, Coalescer};
 

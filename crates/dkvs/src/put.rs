@@ -47,7 +47,7 @@ pub struct Put<S: Socket = Port> {
     timeout: Duration,
 }
 
-/// A successful write: `w` servers have it.
+/// A successful write: at least `w` servers have acknowledged it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     acked: Vec<ServerName>,
@@ -57,22 +57,20 @@ pub struct Written {
 }
 
 impl Written {
-    /// The owners that had acknowledged when the answer was sent. Together with stand-ins there are at least
-    /// `w`.
+    /// The owners that had acknowledged when the coordinator replied. With the stand-ins, there are at least `w`.
     #[must_use]
     pub fn acked(&self) -> &[ServerName] {
         &self.acked
     }
 
-    /// The servers that stood in for owners. There are none unless the request was sloppy.
+    /// The servers that stood in for owners. Empty unless the request was sloppy.
     #[must_use]
     pub fn stand_ins(&self) -> &[StandIn] {
         &self.stand_ins
     }
 
-    /// Whether the client sent the write to more than one server, or again after a restart, because
-    /// the first fell silent. If the first had begun it, its copy may come back once, as a sibling of
-    /// a later value.
+    /// Whether the client resent the write, to another server or to a restarted one, because the first attempt got no
+    /// answer. If the first coordinator had begun the write, its copy may reappear once, as a sibling of a later value.
     #[must_use]
     pub fn is_repeated(&self) -> bool {
         self.is_repeated
@@ -117,70 +115,69 @@ impl<S: Socket> Put<S> {
         }
     }
 
-    /// Sets the number of copies.
+    /// Sets N, the number of replicas.
     pub fn n(mut self, n: usize) -> Self {
         self.n = Some(n);
         self
     }
 
-    /// Sets the number of copies that the write waits for.
+    /// Sets W, the number of acknowledgements that the write waits for.
     pub fn w(mut self, w: usize) -> Self {
         self.w = Some(w);
         self
     }
 
-    /// Sets when servers acknowledge the write. A server never does so earlier than its own setting says.
+    /// Sets how durable the write must be before a server acknowledges it. The server's own setting is the minimum.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
         self
     }
 
-    /// Lets the value expire after this time. Gets do not find it any more then, as far as servers' clocks
-    /// agree. Allowed are whole milliseconds from 1 ms to [`TTL_MAX`]. A delete cannot expire.
+    /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value,
+    /// subject to clock skew between servers. A delete cannot expire.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         (self.ttl, self.expires_at) = (Some(ttl), None);
         self
     }
 
-    /// Lets the value expire at this time, in milliseconds since 1970, up to [`EXPIRES_MAX`]. A value whose
-    /// time has passed is never shown. A delete cannot expire.
+    /// Sets the expiry time, in milliseconds since the Unix epoch, up to [`EXPIRES_MAX`]. Gets never return an expired
+    /// value. A delete cannot expire.
     pub fn expires_at(mut self, time: WallMs) -> Self {
         (self.ttl, self.expires_at) = (None, Some(time));
         self
     }
 
-    /// Keeps the time of a value that was [read](crate::Got::versions) and is written again, for example to expire
-    /// later. Otherwise it would look newer than a write that came in between, and hide it. Gets
-    /// show siblings with the same time and the same value as one.
+    /// Keeps the timestamp of a value that was [read](crate::Got::versions) and is rewritten, for example to extend its
+    /// TTL. With a new timestamp it would look newer than a write made in between, and hide it. Gets collapse siblings
+    /// with the same timestamp and value into one.
     pub fn written(mut self, time: Hlc) -> Self {
         self.written = Some(time);
         self
     }
 
-    /// Names the write. Gets show writes of a key with the same name as one. So a program can repeat a put with a
-    /// context whose outcome is unknown, even after a restart, and leaves no second sibling. Two different
-    /// values must never have the same name; a hash of the value and its origin is a good one.
+    /// Sets an idempotency key: gets collapse writes of one key with the same name into one. After an unknown outcome,
+    /// a program can therefore retry a put with a context, even after a restart, without adding a sibling. Different
+    /// values must never share a name; a hash of the value and its origin is a good choice.
     pub fn named(mut self, name: u128) -> Self {
         self.name = Some(name);
         self
     }
 
-    /// Whether other servers may stand in for owners that are down, and keep the write for them. Until the
-    /// owners are back, only sloppy gets can find the write, and even they may miss it. See
-    /// docs/consistency.md, *Sloppy quorums*.
+    /// Allows a sloppy quorum: other servers may stand in for owners that are down, and keep the write as a hint. Until
+    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See docs/consistency.md,
+    /// *Sloppy quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
         self.sloppy = Some(sloppy);
         self
     }
 
-    /// Replaces exactly the values that the context covers. Without a context, the write replaces all
-    /// acknowledged values.
+    /// Replaces exactly the values that `context` covers. Without one, the write replaces all acknowledged values.
     pub fn context(mut self, context: &Context) -> Self {
         self.context = Some(context.clone());
         self
     }
 
-    /// Sets the longest time of the request, with all retries.
+    /// Sets the timeout of the request, including all retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -206,7 +203,7 @@ impl<S: Socket> Put<S> {
         };
         let chosen = self.client.chosen(self.n, None, self.w);
         let put = wire::Put {
-            // Each attempt has the ring, the numbers and the time of its own.
+            // Placeholders: each attempt fills these in from its `Terms`.
             ring: RingId::from_bits(0),
             n: 0,
             w: 0,
@@ -242,7 +239,7 @@ impl<S: Socket> Put<S> {
             is_short_only: false,
         };
         let _place = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
-        // Boxed, so that a put takes little memory while it waits for its place.
+        // Boxed, so that a queued put takes little memory.
         let Done { answer, is_repeated, snapshot } =
             Box::pin(self.client.coordinate(task, request, read)).await?;
         let PutDone { acked, context, stand_ins } = answer;
@@ -251,7 +248,7 @@ impl<S: Socket> Put<S> {
     }
 }
 
-// A derived `Clone` would ask for a socket that can be cloned.
+// A derived `Clone` would require `S: Clone`.
 impl<S: Socket> Clone for Put<S> {
     fn clone(&self) -> Self {
         let Self { client, key, body, context, .. } = self;
@@ -274,7 +271,6 @@ impl<S: Socket> IntoFuture for Put<S> {
     }
 }
 
-/// The id of a write that has a name.
 fn named(name: u128) -> OpId {
     let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
     let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
@@ -291,7 +287,6 @@ fn check_ttl(ttl: Duration, body: &PutBody) -> Result<u64, Error> {
     }
 }
 
-/// Checks the time at which a value expires.
 fn check_time(time: WallMs, body: &PutBody) -> Result<WallMs, Error> {
     match (time, body) {
         (_, PutBody::Tombstone) => Err(Error::Usage(ONLY_VALUES_EXPIRE.into())),

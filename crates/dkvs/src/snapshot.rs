@@ -1,9 +1,8 @@
 //! The cluster as a client knows it.
 //!
-//! Servers come and go while a client runs. So the ring, the servers' addresses and the cluster's defaults are
-//! in one [`Snapshot`], which never changes. A newer view brings a new one ([`mod@crate::follow`]). Each attempt of
-//! an operation uses one snapshot from its beginning to its end: a [`ServerIndex`] means another server in the
-//! next.
+//! Membership changes while a client runs, so the ring, the servers' addresses and the cluster's defaults are bundled
+//! in a [`Snapshot`]. A newer view replaces it as a whole ([`mod@crate::follow`]). Each attempt uses one snapshot
+//! throughout, because a [`ServerIndex`] may mean another server in the next.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,13 +26,13 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, StandIn, in_words};
 
-/// For this time after a silence, the client asks that server last.
+/// How long a server that failed to answer is asked last.
 const SUSPICION: Duration = Duration::from_secs(5);
 
-/// The same for a server that has not heard of the latest view yet. Usually it hears of it within milliseconds.
+/// The same for a server with a stale view, which usually catches up within milliseconds.
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
-/// The numbers that the caller has chosen, in the request or in the client's configuration.
+/// N, R and W as set by the request or the client's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Chosen {
     pub(crate) n: Option<usize>,
@@ -41,11 +40,11 @@ pub(crate) struct Chosen {
     pub(crate) w: Option<usize>,
 }
 
-/// The parts of a request that each attempt has for itself.
+/// The fields of a request that are computed anew for each attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub(crate) ring: RingId,
-    /// 0 stands for the number of each layout. So it does for `r` and `w`.
+    /// 0 means each layout's own default, as it does for `r` and `w`.
     pub(crate) n: u16,
     pub(crate) r: u16,
     pub(crate) w: u16,
@@ -56,34 +55,34 @@ pub(crate) struct Terms {
 /// The cluster at one moment.
 pub(crate) struct Snapshot {
     pub(crate) ring: Arc<Ring>,
-    /// Counts the views. 0 if the ring was given to the client.
+    /// The view's epoch. 0 if the caller supplied the ring.
     pub(crate) epoch: u64,
     addresses: Addresses,
-    /// The cluster's quorum, if a server has told it.
+    /// The cluster's default quorum, if known.
     defaults: Option<Quorum>,
-    /// Whether other servers may stand in for owners where a request does not say.
+    /// Whether requests are sloppy by default.
     pub(crate) is_sloppy: bool,
-    /// Servers to ask last, and for how long. There are at most as many as in the ring.
+    /// Servers to ask last, and until when. Bounded by the size of the ring.
     suspects: Mutex<BTreeMap<ServerIndex, Instant>>,
     suspects_gauge: Gauge,
 }
 
-/// The last question for the ring that an operation has caused.
+/// The last fetch of the ring that a refused operation triggered.
 pub(crate) struct Asked {
     pub(crate) since: Instant,
-    /// The server that had refused the operation.
+    /// The server that refused the operation.
     pub(crate) server: ServerName,
     pub(crate) outcome: Outcome,
 }
 
-/// The meaning of an answer to a question for the ring.
+/// How a server's view compares with the client's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The client has a newer view now.
+    /// The client has adopted a newer view.
     Newer,
-    /// The client's view is as new as the server's.
+    /// Both have the same view.
     Same,
-    /// The server's view is older, or it does not tell.
+    /// The server's view is older, or could not be fetched.
     Behind,
     /// The server belongs to another cluster.
     Foreign,
@@ -109,7 +108,7 @@ impl Snapshot {
         }
     }
 
-    /// The cluster as a server describes it. `ring` is that of the view in the report.
+    /// Builds a snapshot from a server's report. `ring` must be the ring of the report's view.
     pub(crate) fn told(ring: Ring, addresses: Addresses, report: &RingReport) -> Self {
         let defaults = Quorum::new(ring.copies(), report.r.into(), report.w.into()).ok();
         let (epoch, is_sloppy) = (report.view.epoch, report.sloppy);
@@ -118,7 +117,7 @@ impl Snapshot {
         Self { ring: Arc::new(ring), epoch, addresses, defaults, is_sloppy, suspects, suspects_gauge }
     }
 
-    /// The cluster after this one. Servers that are still there keep their addresses, and stay suspect.
+    /// The snapshot for a newer view. Remaining servers keep their addresses, and suspects stay suspects.
     pub(crate) fn next(&self, ring: Ring, report: &RingReport) -> Self {
         let (before, now) = (self.ring.servers(), ring.servers());
         let addresses = self.addresses.follow(before, now);
@@ -130,12 +129,12 @@ impl Snapshot {
 
     // ---------------------------------------------------------------------------------------------- quorums
 
-    /// Copies of the key of a request, in the latest layout.
+    /// A request's N in the latest layout.
     pub(crate) fn copies(&self, chosen: Chosen) -> usize {
         chosen.n.unwrap_or(self.ring.copies())
     }
 
-    /// The quorum of a request in the latest layout. Missing numbers get the cluster's.
+    /// A request's quorum in the latest layout, with the cluster's defaults filled in.
     pub(crate) fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
         let servers = self.ring.layouts().last().map_or(0, Placed::servers);
         let (n, Chosen { r, w, .. }) = (self.copies(chosen), chosen);
@@ -144,18 +143,18 @@ impl Snapshot {
         Quorum::with_defaults(servers, Some(n), r, w)
     }
 
-    /// Whether the client has its ring from a file, and no server has told it the cluster's quorum yet.
+    /// Whether the ring came from a file, and no server has reported the cluster's default quorum yet.
     pub(crate) fn lacks_defaults(&self) -> bool {
         self.defaults.is_none() && self.epoch == 0 && self.ring.servers().len() > 1
     }
 
-    /// The cluster's quorum fits only the cluster's number of copies.
+    /// The cluster's default R and W apply only with the cluster's N.
     fn defaults_for(&self, n: usize) -> Option<Quorum> {
         self.defaults.filter(|defaults| defaults.n() == n)
     }
 
-    /// The quorums of a read while two layouts are in force, one for each. The cluster has told its R for the
-    /// new layout only. In the old one a majority may be more.
+    /// The read quorums during a membership change, one per layout. The cluster reports its R for the new layout only;
+    /// a majority of the old one may be larger.
     pub(crate) fn read_quorums(&self, chosen: Chosen) -> Result<Vec<Quorum>, QuorumError> {
         let defaults = self.defaults_for(self.copies(chosen));
         let Chosen { n, r, w } = chosen;
@@ -165,15 +164,14 @@ impl Snapshot {
         placement::quorums(&self.ring, n, r, w)?.into_iter().map(at_least).collect()
     }
 
-    /// The terms of an attempt. While two layouts are in force, each uses its own numbers where the caller has
-    /// chosen none.
+    /// During a membership change, numbers that the caller left unset go out as 0, so that each layout uses its own.
     pub(crate) fn terms(
         &self,
         chosen: Chosen,
         is_sloppy: bool,
         left: Duration,
     ) -> Result<Terms, QuorumError> {
-        // The ring has less than 2^16 servers.
+        // The ring has fewer than 2^16 servers.
         let number = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
         let [n, r, w] = if self.ring.is_changing() {
             placement::quorums(&self.ring, chosen.n, chosen.r, chosen.w)?;
@@ -214,8 +212,8 @@ impl Snapshot {
         self.addresses.current(server)
     }
 
-    /// The servers that may coordinate an operation, best first: owners before others, and lately silent ones
-    /// last. While two layouts are in force, owners in both come first, then those in the new one.
+    /// The candidate coordinators, best first: owners before other servers, and suspects last. During a membership
+    /// change, owners in both layouts come first, then owners in the new one.
     pub(crate) fn candidates(&self, key: &[u8], n: usize, overdue: &[SocketAddr]) -> Vec<ServerIndex> {
         let ring = &*self.ring;
         let partition = Partition::of_key(key);
@@ -228,8 +226,8 @@ impl Snapshot {
         candidates
     }
 
-    /// The fewest owners that make a read quorum in each of two layouts. Owners in both come first, because they
-    /// count twice, and because others may not have the key yet. `None` if too many owners have lost their disks.
+    /// The fewest owners that form a read quorum in both layouts. Owners in both come first: they count twice, and new
+    /// owners may not have the key yet. `None` if too many owners have lost their disks.
     pub(crate) fn readers(
         &self,
         key: &[u8],
@@ -250,13 +248,13 @@ impl Snapshot {
         Ok(layouts.iter().all(|(_, needed)| *needed == 0).then_some(readers))
     }
 
-    /// Whether a server coordinates a write of this key itself. Others may pass it on.
+    /// Whether `server` coordinates writes of this key itself. Other servers may forward them.
     pub(crate) fn coordinates(&self, server: ServerIndex, key: &[u8], n: usize) -> bool {
         let partition = Partition::of_key(key);
         self.ring.layouts().iter().all(|layout| layout.owners(partition, n).any(|owner| owner == server))
     }
 
-    /// Moves servers with overdue answers to the end, and lately silent ones behind them.
+    /// Moves servers with overdue answers to the end, and suspects behind them.
     pub(crate) fn slow_last(&self, servers: &mut [ServerIndex], overdue: &[SocketAddr]) {
         if !overdue.is_empty() {
             servers
@@ -265,7 +263,6 @@ impl Snapshot {
         self.suspects_last(servers);
     }
 
-    /// Moves lately silent servers to the end.
     pub(crate) fn suspects_last(&self, servers: &mut [ServerIndex]) {
         let mut suspects = self.suspects();
         if !suspects.is_empty() {
@@ -275,13 +272,13 @@ impl Snapshot {
         }
     }
 
-    /// The server was silent.
+    /// Suspects a server that did not answer, and resolves its name again.
     pub(crate) fn suspect(&self, server: ServerIndex) {
         self.addresses.look_again(server);
         self.suspect_for(server, SUSPICION);
     }
 
-    /// The server has not heard of this view yet.
+    /// Briefly suspects a server whose view is stale.
     pub(crate) fn is_behind(&self, server: ServerIndex) {
         self.suspect_for(server, SUSPICION_BEHIND);
     }
@@ -292,7 +289,7 @@ impl Snapshot {
         self.suspects_gauge.set(suspects.len());
     }
 
-    /// The server works.
+    /// Clears the suspicion of a server that has answered.
     pub(crate) fn trust(&self, server: ServerIndex) {
         self.suspects().remove(&server);
     }
@@ -305,15 +302,14 @@ impl Snapshot {
         self.suspects_gauge.level("suspects")
     }
 
-    /// Looks up the address of a server that did not answer.
+    /// Resolves the name of a server again, after it did not answer.
     pub(crate) fn look_again(&self, server: ServerIndex) {
         self.addresses.look_again(server);
     }
 
     // --------------------------------------------------------------------------------------------- failures
 
-    /// Translates a coordinator's failure: its meaning for the operation, and the error to return if no other
-    /// server succeeds.
+    /// Maps a coordinator's failure to its effect on the route, and to the error to return if no other server succeeds.
     pub(crate) fn failed(
         &self,
         server: ServerIndex,

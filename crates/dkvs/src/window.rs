@@ -1,19 +1,19 @@
-//! Limits the operations that a client has at the servers.
+//! Client-side backpressure: a congestion window that limits the operations in flight.
 //!
-//! Requests that a server cannot take yet wait in its socket. There they look lost, so the client repeats them, and
-//! they expire just before their turn. With enough of them, the server finishes almost nothing. So further operations
-//! wait here, where they cost the servers nothing, and where it is certain that they had no effect.
+//! Requests that a server cannot take yet wait in its socket buffer. They look lost, so the client retransmits them,
+//! and they time out just before they are served. Under enough load, goodput collapses. So excess operations queue
+//! here, where they cost the servers nothing and certainly have no effect.
 //!
 //! ```text
-//!   operation ──> line ──> window ──> servers
-//!                  │         ^           │
-//!             "overloaded"   └─ "busy" ──┘
+//!   operation ──> queue ──> window ──> servers
+//!                   │          ^           │
+//!              "overloaded"    └─ "busy" ──┘
 //! ```
-//! The window shrinks with each answer that says "busy", and grows with each operation that ends. So many clients share
-//! a cluster without knowing of each other, much as in DCTCP (Alizadeh et al. 2010).
+//! The window shrinks with each "busy" answer and grows with each completed operation. Independent clients thus share a
+//! cluster without coordination, much as in DCTCP (Alizadeh et al. 2010).
 //!
-//! The line takes any burst. But once an operation has waited in vain, the line refuses at once the operations that
-//! would wait too long, until one finds a free place.
+//! The queue absorbs any burst. Once an operation has timed out in it, the queue sheds load: it immediately refuses
+//! operations that would wait too long, until one finds a free slot on arrival.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,39 +27,39 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::{Error, QuorumKind, QuorumReport, no_server};
 
-/// An operation waits for this part of its time at most. The servers need the rest.
+/// An operation queues for at most `1 / WAIT_SHARE` of its timeout. The servers need the rest.
 const WAIT_SHARE: u32 = 2;
 
-/// An overloaded client refuses an operation that would wait for more than this part of its time. With a much
-/// shorter wait, a deep pipeline that repeats refused operations would get refusals for ever after one pause.
+/// An overloaded client refuses an operation that would queue for over `1 / OVERLOADED_WAIT_SHARE` of its timeout. With
+/// a much shorter limit, a deep pipeline that retries refused operations would never recover from one pause.
 const OVERLOADED_WAIT_SHARE: u32 = 3;
 
-/// Time between two looks for operations that have waited too long.
+/// The interval between checks for operations that have queued too long.
 const TICK: Duration = Duration::from_millis(20);
 
-/// The smallest window. One slow operation does not hold up all others.
+/// The smallest window: one slow operation must not block all others.
 const SIZE_MIN: f64 = 2.0;
 
-/// A busy answer takes this much from the window. If all answers are busy, one round trip halves it.
+/// The decrease per busy answer. If all answers are busy, the window halves in one round trip.
 const SHRINKING: f64 = 0.5;
 
-/// An operation adds at least this much. So one busy server among many does not slow the client down.
+/// The minimum increase per operation, so that one busy server among many does not slow the client down.
 const GROWTH_MIN: f64 = 1.0 / 32.0;
 
-/// After this time without a busy answer, the window has its full size again.
+/// After this long without a busy answer, the window returns to its full size.
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
-/// Places for operations of one kind.
+/// The window and the queue for one kind of operation: reads or writes.
 pub(crate) struct Window {
     state: Mutex<State>,
-    /// Keeps the time of waiting operations, because their own threads may have no timers.
+    /// Runs the queue's timer, because the callers' threads may have no timers.
     pub(crate) runtime: Handle,
     taken: Gauge,
-    /// The queue has a limit in time, and none in length.
+    /// The queue is bounded by waiting time, not by length.
     waiting: Gauge,
 }
 
-/// The right to be at the servers, until it is dropped.
+/// A slot in the window, released on drop.
 pub(crate) struct WindowPermit {
     window: Option<Arc<Window>>,
     is_only: bool,
@@ -71,19 +71,19 @@ struct State {
     taken: u32,
     busy_at: Option<Instant>,
     queue: VecDeque<Waiting>,
-    /// The time in which the line has lately moved by one operation.
+    /// The recent waiting time per position in the queue.
     pace: Duration,
-    /// Whether an operation has waited in vain since one found a free place.
+    /// Whether an operation has timed out in the queue since one last found a free slot on arrival.
     is_overloaded: bool,
-    /// Whether a task looks for operations that have waited too long.
+    /// Whether the `watch` task is running.
     is_watched: bool,
 }
 
-/// An operation in the line. Dropping it refuses the operation.
+/// A queued operation. Dropping it refuses the operation.
 struct Waiting {
     since: Instant,
     until: Instant,
-    /// The length of the line when it came, with itself.
+    /// Its position in the queue on arrival, counted from 1.
     number: u32,
     admit: oneshot::Sender<WindowPermit>,
 }
@@ -114,7 +114,7 @@ impl Window {
         Ok(Arc::new(Self { state: Mutex::new(state), runtime: Handle::current(), taken, waiting }))
     }
 
-    /// The operations that are at the servers, and those in the queue.
+    /// The levels of operations in flight and in the queue.
     pub(crate) fn levels(&self, [taken, waiting]: [&'static str; 2]) -> [Level; 2] {
         self.measure(&self.state());
         [self.taken.level(taken), self.waiting.level(waiting)]
@@ -125,7 +125,7 @@ impl Window {
         self.waiting.set(state.queue.len());
     }
 
-    /// Takes a place for an operation that begins now.
+    /// Acquires a slot for an operation that starts at `now`.
     pub(crate) async fn enter(
         self: &Arc<Self>,
         now: Instant,
@@ -135,7 +135,7 @@ impl Window {
             Entered::Window(place) => Some(place),
             Entered::Queue(admitted) => admitted.await.ok(),
             Entered::Refused => {
-                // A caller that tries again in a loop must not keep the answers from its thread.
+                // Yield, so that a caller that retries in a loop does not starve its thread's other tasks.
                 others_first().await;
                 None
             }
@@ -144,7 +144,7 @@ impl Window {
         place.ok_or_else(|| Error::Unavailable(not_sent()))
     }
 
-    /// Shrinks the window if a server has too much to do.
+    /// Shrinks the window if the server was busy.
     pub(crate) fn heard(&self, answered: &Result<Answered, CallError>) {
         if let Ok(Answered { is_busy: true, .. }) | Err(CallError::Overloaded { is_busy: true, .. }) =
             answered
@@ -177,7 +177,7 @@ impl Window {
         Entered::Queue(admitted)
     }
 
-    /// Gives a place back, and lets the next operations in.
+    /// Releases a slot and admits queued operations.
     fn leave(self: &Arc<Self>) {
         let mut state = self.state();
         state.taken -= 1;
@@ -185,14 +185,14 @@ impl Window {
         self.admit(state);
     }
 
-    /// Lets operations in while there is room.
+    /// Admits queued operations while the window has capacity.
     fn admit<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
         while let Some(next) = state.next() {
             // The woken operation may need the lock.
             drop(state);
             let unwanted = next.admit.send(WindowPermit { window: Some(self.clone()), is_only: false }).err();
             state = self.state();
-            // The caller has given up. Dropping its place would nest a call for each such operation.
+            // The caller has given up. Dropping the armed permit would recurse once per such operation.
             if let Some(mut place) = unwanted {
                 place.window = None;
                 state.taken -= 1;
@@ -200,7 +200,7 @@ impl Window {
         }
     }
 
-    /// Refuses the operations that have waited too long, until the line is empty.
+    /// Refuses the operations that have queued too long, until the queue is empty.
     async fn watch(self: Arc<Self>) {
         loop {
             sleep(TICK).await;
@@ -208,7 +208,7 @@ impl Window {
             let late = state.take_late(Instant::now());
             let is_watched = !state.queue.is_empty();
             state.is_watched = is_watched;
-            // All places of a small window may wait for a server that has died.
+            // Every slot of a small window may be waiting for a dead server.
             state.forget_busy(Instant::now());
             self.admit(state);
             drop(late);
@@ -224,7 +224,7 @@ impl Window {
 }
 
 impl WindowPermit {
-    /// Whether no other operation of its kind was under way when it was given.
+    /// Whether no other operation of its kind was in flight when the permit was granted.
     pub(crate) fn is_only(&self) -> bool {
         self.is_only
     }
@@ -241,7 +241,7 @@ impl State {
         f64::from(self.taken) + 1.0 <= self.size
     }
 
-    /// Places that are not taken go first: removing them alone would not relieve a server.
+    /// Drops the unused slots first: removing only those would not relieve the server.
     fn shrink(&mut self, now: Instant) {
         let smaller = self.size.min(f64::from(self.taken) + 1.0) - SHRINKING - self.growth();
         self.size = smaller.max(SIZE_MIN).min(self.size_max);
@@ -258,12 +258,12 @@ impl State {
         self.size = (self.size + self.growth()).min(self.size_max);
     }
 
-    /// A small window grows by one place in a round trip, so that clients get similar parts of a cluster.
+    /// A small window grows by one slot per round trip, so that clients converge on fair shares.
     fn growth(&self) -> f64 {
         self.size.recip().max(GROWTH_MIN)
     }
 
-    /// Gives a place to the first operation in the line, if there is room.
+    /// Gives a slot to the head of the queue, if the window has capacity.
     fn next(&mut self) -> Option<Waiting> {
         let next = if self.has_capacity() { self.queue.pop_front()? } else { return None };
         self.taken += 1;
@@ -296,7 +296,7 @@ mod tests {
         std::iter::from_fn(next).collect()
     }
 
-    /// Keeps the window full for so many operations. Every `nth` answer is busy. Returns the size afterwards.
+    /// Keeps the window full for `operations` operations, with every `nth` answer busy. Returns the final size.
     fn size_after(window: &Arc<Window>, operations: usize, nth: usize) -> usize {
         let mut places = Vec::new();
         for number in 1..=operations {
@@ -323,7 +323,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lasting_overload_is_refused_at_once_and_a_burst_after_it_is_not() {
-        // 500 operations a second fit.
+        // The capacity is 500 operations a second.
         let window = Window::new(5).unwrap();
         let operation = |ms| {
             let window = window.clone();

@@ -1,4 +1,4 @@
-//! A client while servers come and go. The servers here are not real: each answers from a view that the test sets.
+//! The client during membership changes, against fake servers that answer from a view that the test sets.
 
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
@@ -19,10 +19,10 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::join_all;
 use tokio::task::{LocalSet, spawn_local};
 
-/// No test needs so long. It only must not fail on a slow machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Far more than any test needs, so that none fails on a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// All servers. They are known by their ports.
+/// All servers, by port.
 #[derive(Default)]
 struct World {
     views: BTreeMap<u16, View>,
@@ -30,7 +30,7 @@ struct World {
     empty: BTreeSet<u16>,
     /// All requests, and whether the server was in the client's view.
     heard: Vec<(u16, Request, bool)>,
-    /// After so many refusals, all servers take the latest view.
+    /// After this many refusals, all servers install the latest view.
     refusals_left: Option<usize>,
     /// Whether the answer to the next change is lost.
     loses_answer: bool,
@@ -50,7 +50,7 @@ impl Service for Fake {
 }
 
 impl World {
-    /// Puts all servers into a view.
+    /// Installs `view` on all servers.
     fn enter(&mut self, view: &View) {
         self.views.values_mut().for_each(|own| own.clone_from(view));
     }
@@ -129,7 +129,7 @@ impl World {
         })
     }
 
-    /// The operations that servers have taken.
+    /// The operations that servers have accepted.
     fn taken(&self) -> Vec<(u16, &ClientRequest)> {
         let mut all = Vec::new();
         for (port, request, is_taken) in &self.heard {
@@ -141,7 +141,7 @@ impl World {
     }
 }
 
-/// Starts five servers. Those of the first view are the first three.
+/// Starts five servers. The first view has the first three.
 fn start() -> (Rc<RefCell<World>>, Vec<u16>, View) {
     let world = Rc::new(RefCell::new(World::default()));
     let sockets: Vec<Port> = (0..5).map(|_| Port::bind("127.0.0.1:0".parse().unwrap()).unwrap()).collect();
@@ -168,7 +168,7 @@ fn change(view: &View, goal: Layout) -> View {
 }
 
 async fn client(view: &View) -> Client {
-    let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
+    let config = ClientConfig { timeout: TIMEOUT, ..ClientConfig::default() };
     Client::with_servers(view.old.servers.clone(), config).await.unwrap()
 }
 
@@ -228,7 +228,7 @@ async fn the_servers_of_another_cluster_are_an_error_at_once() {
         let begun = Instant::now();
         assert!(matches!(client.get("k").await, Err(Error::WrongRing { .. })));
         assert!(matches!(client.put("k", "v").await, Err(Error::WrongRing { .. })));
-        assert!(begun.elapsed() < PATIENCE / 2, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < TIMEOUT / 2, "{:?}", begun.elapsed());
     })
     .await;
 }
@@ -243,7 +243,7 @@ async fn operations_that_fail_together_ask_once() {
         assert!(join_all(gets).await.iter().all(Result::is_ok));
         let is_question = |request: &Request| matches!(request, Request::Admin(AdminRequest::Ring));
         let asked = world.borrow().heard.iter().filter(|(_, request, _)| is_question(request)).count();
-        // On a slow machine a question may be repeated.
+        // On a slow machine the request may be retransmitted.
         assert!((1..20).contains(&asked), "{asked} questions");
     })
     .await;

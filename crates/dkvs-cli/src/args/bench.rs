@@ -8,12 +8,12 @@ use dkvs::ClientConfig;
 use super::numbers::{count, run_time};
 use crate::failure::Failure;
 
-/// Number of different keys. Their names have room for 11 digits.
+/// The maximum number of keys: a key's name has 11 digits.
 pub(crate) const KEYS_MAX: u64 = 10_u64.pow(11);
 
 const OPS_OUTSTANDING: usize = 64;
 
-/// With a fixed rate, operations pile up when the cluster pauses for a moment. This leaves room for them.
+/// The default with `--rate`. It is higher because operations pile up whenever the cluster pauses.
 const RATE_OUTSTANDING: usize = 1_000;
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ Examples:
   dkvs-client bench --workload put --rate 5000 --duration 1m --durability fsync
   dkvs-client bench --workload load --keys 1000000 --outstanding 256 --timeout 20s";
 
-/// Each operation under way has a task of its own, which takes memory.
+/// Each operation in flight has its own task, which takes memory.
 const OUTSTANDING_MAX: u64 = 1_000_000;
 
 /// How to load the cluster, and for how long.
@@ -159,7 +159,7 @@ impl BenchOp {
         self.outstanding.unwrap_or(if self.rate.is_some() { RATE_OUTSTANDING } else { OPS_OUTSTANDING })
     }
 
-    /// Most operations of a run.
+    /// The maximum number of operations in a run.
     pub(crate) fn ops(&self) -> u64 {
         let keys = if self.workload == Workload::Load { self.keys } else { u64::MAX };
         self.ops.unwrap_or(u64::MAX).min(keys)

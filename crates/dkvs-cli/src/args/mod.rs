@@ -1,7 +1,7 @@
 //! The command line: `dkvs-client [OPTIONS] OP [OPTIONS] -- ARGS`.
 //!
-//! Options of all operations are clap's global arguments, so they may stand before and after OP. Keys and
-//! values may hold any bytes. They are never converted to text.
+//! Common options are clap's global arguments, so they may come before or after OP. Keys and values may hold any bytes,
+//! and are never converted to text.
 
 pub(crate) mod bench;
 
@@ -315,7 +315,7 @@ impl Args {
 }
 
 impl Op {
-    /// Whether the operation reacts to Ctrl-C, and has something to say or to clean up then.
+    /// Whether the operation handles Ctrl-C itself, to report or to clean up.
     pub(crate) fn ends_itself(&self) -> bool {
         matches!(
             self,

@@ -3,16 +3,15 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Longest timeout. Nobody needs more, and it can still be added to a clock.
+/// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Longest time to live.
 const TTL_MAX: Duration = dkvs::TTL_MAX;
 
 /// Servers count in milliseconds.
 const DURATION_MIN: Duration = Duration::from_millis(1);
 
-/// Reads a number from 1 up.
+/// Parses a number that is at least 1.
 pub(super) fn count<T: FromStr + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
     let number = text.parse().ok().filter(|number| *number >= T::from(1));
     number.ok_or_else(|| "it must be a whole number, at least 1".into())

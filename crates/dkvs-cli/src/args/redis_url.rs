@@ -19,7 +19,7 @@ impl RedisUrl {
     pub(crate) fn read(url: &str) -> Result<Self, String> {
         let wrong =
             || "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT".to_owned();
-        // People paste passwords as they are, and these characters would end the login.
+        // People paste passwords unescaped, and these characters would end the login part.
         let (scheme, rest) = url.split_once("://").ok_or_else(wrong)?;
         let (login, place) = rest.split_at(rest.rfind('@').unwrap_or(0));
         let login = login.replace('/', "%2F").replace('?', "%3F").replace('#', "%23");
@@ -45,7 +45,7 @@ impl RedisUrl {
         Self { host: host.into(), port, ..self.clone() }
     }
 
-    /// The server alone. The caller logs in itself, because the library would hide the reason of a refusal.
+    /// The address without the login. The caller sends `AUTH` itself, because the library would hide why it failed.
     pub(crate) fn server(&self) -> redis::RedisResult<ConnectionInfo> {
         let info = self.to_string().into_connection_info()?;
         Ok(info.set_redis_settings(redis::RedisConnectionInfo::default().set_skip_set_lib_name()))

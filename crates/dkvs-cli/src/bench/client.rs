@@ -1,7 +1,7 @@
 //! The clients of one thread of the benchmark. Each has a socket, and operations in flight.
 //!
-//! Clients share only the count of operations. Each thread collects their measurements and hands them over once a
-//! second, so a measurement costs neither a lock nor a system call.
+//! Clients share only the operation counter. Each thread collects its measurements and sends them once a second, so a
+//! measurement costs neither a lock nor a system call.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -32,7 +32,7 @@ const SAMPLE_TIME: Duration = Duration::from_secs(1);
 /// Operations in flight while the clients write missing keys.
 const FILL_OUTSTANDING: usize = 64;
 
-/// Clients of one thread that shake hands at the same time.
+/// The maximum of concurrent handshakes per thread.
 const GREETING_MAX: usize = 8;
 
 /// Attempts to write a missing key before the benchmark gives up.
@@ -41,8 +41,8 @@ const FILL_ATTEMPTS: usize = 3;
 /// Shortest sleep between operations. Those that become due meanwhile start together.
 const PACE_MIN: Duration = Duration::from_micros(50);
 
-/// A thread that has fallen behind the rate starts so many operations, and so many more for each client. Then it takes
-/// answers again.
+/// A thread that lags behind the rate yields to process answers after this many operations, plus `BURST_EACH_MAX` for
+/// each client.
 const BURST_MAX: usize = 512;
 const BURST_EACH_MAX: usize = 2;
 
@@ -117,7 +117,7 @@ impl Shared {
     }
 }
 
-/// Runs so many clients to the end of the benchmark, on this thread.
+/// Runs `count` clients on this thread until the benchmark ends.
 pub(super) fn run(
     shared: &Arc<Shared>,
     count: usize,
@@ -148,7 +148,7 @@ pub(super) fn run(
     ended
 }
 
-/// Opens so many clients, writes the missing keys, and runs the operations.
+/// Opens `count` clients, writes the missing keys, and runs the operations.
 async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>) -> Result<(), Failure> {
     let (op, mut clients) = (&shared.op, Vec::new());
     for _ in 0..count {
@@ -174,7 +174,7 @@ async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>)
             let shared = shared.clone();
             std::thread::spawn(move || shared.pace(start));
         }
-        // Tokio's own limit for one task would keep a thread with many clients below the rate.
+        // Tokio's cooperative budget would keep a thread with many clients below the rate.
         unconstrained(keep_rate(&shared, &clients, start)).await;
     } else {
         let mut workers = JoinSet::new();
@@ -190,7 +190,7 @@ async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>)
     Ok(())
 }
 
-/// Starts each operation when it is due, in a task of its own. The clients take turns, and share their places.
+/// Starts each operation in its own task when it is due. The clients go round-robin and share one pool of permits.
 async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
     let Shared { schedule, next, due, op, common, .. } = shared;
     let places_max = u32::try_from(clients.len() * op.outstanding()).unwrap_or(u32::MAX);
@@ -214,7 +214,7 @@ async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
             drop(place);
         });
     }
-    // All places are free when the last operation has ended.
+    // All permits are free when the last operation has ended.
     drop(places.acquire_many(places_max).await);
 }
 

@@ -4,8 +4,8 @@
 //!   key     "bench", then the key's number in 11 digits
 //!   value   number | version | filling            words of 8 bytes, the last one cut short
 //! ```
-//! The filling follows from number and version. So a reader recognises every value that a benchmark wrote for
-//! this key. It also detects values of other keys and mixtures of two values.
+//! The filling is derived from number and version, so a reader recognises every value that a benchmark wrote for this
+//! key. It also detects values of other keys, and torn values.
 
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
@@ -19,8 +19,7 @@ const KEY_LEN: usize = 16;
 
 const _: () = assert!(KEYS_MAX.ilog10() as usize == KEY_LEN - PREFIX.len());
 
-/// Shorter values have no word of filling, which alone would reveal a mixture of two versions. So they all
-/// have version 0.
+/// Shorter values have no whole word of filling to reveal a torn write, so they all have version 0.
 const VERSIONED_LEN_MIN: usize = 24;
 
 const WORD_LEN: usize = size_of::<u64>();

@@ -6,8 +6,8 @@
 //!            data
 //! ```
 //!
-//! Client and servers often share a machine, so the benchmark uses little processor time: the clients share one
-//! thread for each core, and the main thread adds up their measurements.
+//! Client and servers often share a machine, so the benchmark saves CPU time: the clients share one thread per core,
+//! and the main thread adds up their measurements.
 //!
 //! The table covers successful operations only. Failed ones are counted and timed by kind.
 

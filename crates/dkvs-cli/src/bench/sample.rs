@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use super::data;
 use crate::failure::client_class;
 
-/// The histograms have room for latencies up to this one. They grow for longer ones.
+/// The initial range of the histograms. They grow for longer latencies.
 const LATENCY_USUAL: Duration = Duration::from_secs(4);
 
 /// Three significant digits: latencies are exact to one part in a thousand.

@@ -1,8 +1,8 @@
 //! The times at which operations start.
 //!
-//! Without a rate, an operation starts when an earlier one has ended. A slow cluster then gets fewer
-//! operations, so the latencies do not show how long other users would have waited. With a rate, each
-//! operation has a fixed time at which it is due, and its latency counts from that time.
+//! Without a rate the load is a closed loop: an operation starts when an earlier one ends. A slow cluster then gets
+//! fewer operations, so the latencies hide how long other users would have waited (coordinated omission). With a rate
+//! the loop is open: each operation is due at a fixed time, and its latency counts from then.
 
 use std::time::Duration;
 

@@ -18,7 +18,6 @@ use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped};
 
-/// The results of an export.
 struct Exported {
     keys: u64,
     with_siblings: u64,
@@ -32,7 +31,7 @@ struct ExportedJson {
     keys: u64,
     with_siblings: u64,
     has_resumed: bool,
-    /// When the first run began, in milliseconds since 1970.
+    /// When the first run began, in milliseconds since the Unix epoch.
     started: u64,
     seconds: f64,
 }
@@ -69,7 +68,7 @@ pub(super) async fn to_file(
         exported = export(cluster, origin, place.from, false, |line| target.write(line)) => exported,
         _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on }),
     };
-    // Also keep the lines of an export that has failed: the next one goes on after them.
+    // Keep the lines of a failed export too: the next run resumes after them.
     target.flush()?;
     let exported = exported?;
     target.finish()?;
@@ -121,7 +120,7 @@ async fn export(
             under_way.push_back(read(cluster, key));
         }
         if waiting.len() == 0 {
-            // While requests are under way, take the next page only if it is here already.
+            // While requests are in flight, take the next page only if it has already arrived.
             let next = if under_way.is_empty() { pages.recv().await } else { pages.try_recv().ok() };
             if let Some(page) = next {
                 let page = page?;

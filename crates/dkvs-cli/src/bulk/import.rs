@@ -1,7 +1,6 @@
-//! `import` from a file: restores the keys of an export, many at the same time.
+//! `import` from a file: restores the keys of an export, many of them concurrently.
 //!
-//! A thread reads the file, because stdin may pause for any time. It unpacks gzip, and passes on blocks of
-//! whole lines.
+//! A thread reads the file, because stdin may block indefinitely. It decompresses gzip and sends blocks of whole lines.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -28,23 +27,22 @@ use crate::output::{Format, Output};
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
 
-/// Bytes in a block, about. A line may be longer.
+/// The approximate size of a block. A single line may be longer.
 const BLOCK_LEN: usize = 1 << 20;
 
 /// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
 const LINE_LEN_MAX: usize = 256 << 20;
 
-/// Refused keys that are reported one by one.
+/// How many refused keys are reported individually.
 const REFUSED_SHOWN: u64 = 10;
 
-/// The results of an import.
 #[derive(Default, Serialize)]
 struct Imported {
     ok: bool,
     /// Keys in the file.
     keys: u64,
     written: u64,
-    /// Keys whose values stand beside others, which the cluster had before.
+    /// Keys whose values became siblings of values that the cluster already had.
     beside: u64,
     known: u64,
     expired: u64,
@@ -59,7 +57,7 @@ struct Block {
     lines: Vec<u8>,
     /// The number of the first line, from 1.
     first: u64,
-    /// Bytes of the file up to here, before unpacking.
+    /// Bytes of the file read so far, before decompression.
     read: u64,
 }
 
@@ -102,10 +100,10 @@ async fn import(
     let mut progress = Progress::new(size);
     let (mut imported, mut window, mut under_way) =
         (Imported::default(), Window::new(), FuturesUnordered::new());
-    // Exports may be joined, so each first line needs a last one.
+    // Exports may be concatenated, so each start line needs an end line.
     let (mut starts, mut ends, mut last_number) = (0_u64, 0_u64, 0);
     let bad_line = 'file: loop {
-        // Requests go on while the next block is read, which may take longer than their timeouts.
+        // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
             biased;
             Some(restored) = under_way.next() => {
@@ -149,7 +147,7 @@ async fn import(
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
     };
-    // Also after a bad line, so that the error can say what was imported.
+    // Drain after a bad line too, so that the error can say what was imported.
     while let Some(restored) = under_way.next().await {
         imported.add(restored, &progress)?;
     }
@@ -263,7 +261,7 @@ fn read_blocks(reader: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<
     blocks
 }
 
-/// Unpacks gzip, and refuses what is not UTF-8. The first bytes decide, because stdin has no name.
+/// Decompresses gzip, and refuses what is not UTF-8. The first bytes decide, because stdin has no file name.
 fn text_of<'a>(reader: impl Read + 'a) -> io::Result<impl Read + 'a> {
     let (start, reader) = peek(reader)?;
     let reader: Box<dyn Read + 'a> =
@@ -292,7 +290,7 @@ impl<R: Read> Read for Counted<'_, R> {
     }
 }
 
-/// Reads what is there, and the rest of the last line.
+/// Reads the buffered bytes, and the rest of their last line.
 fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut lines = reader.fill_buf()?.to_vec();
     reader.consume(lines.len());

@@ -1,7 +1,7 @@
 //! `keys`: lists all keys, or those with a prefix.
 //!
-//! A key's place is a hash, so keys with the same prefix are everywhere. The client always reads the whole
-//! list, and writes each page as soon as it has come.
+//! Keys are placed by hash, so keys with a common prefix are spread over the ring. The client always scans all keys,
+//! and prints each page as it arrives.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ use crate::output::{Format, Output};
 use crate::printable::escaped;
 use crate::progress::{Progress, grouped};
 
-/// Ranges that are read at the same time. They keep several servers busy, and hide the network's delay.
+/// Ranges that are scanned concurrently, to keep several servers busy and hide network latency.
 const RANGES: u16 = 4;
 
 pub(super) async fn run(

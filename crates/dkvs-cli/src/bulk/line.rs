@@ -7,8 +7,8 @@
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!
-//! Text stays text, and other bytes become base64. An import needs neither the first nor the last line. They
-//! tell it that the format is one it knows, and that the file is whole.
+//! Text stays text, and other bytes become base64. The first and last lines are optional. They tell an import that it
+//! knows the format and that the file is complete.
 
 use std::borrow::Cow;
 
@@ -21,13 +21,13 @@ use serde::{Deserialize, Serialize};
 /// The version of the format.
 const FORMAT: u32 = 1;
 
-/// Bits of a timestamp's counter. Its milliseconds stand above them.
+/// The low bits of a timestamp, which hold its counter. The milliseconds are above them.
 const COUNTER_BITS: u32 = 16;
 
-/// The earliest expiry of a value in a file: 1973 in milliseconds, and the year 5138 in seconds.
+/// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
 const EXPIRES_MIN: WallMs = 100_000_000_000;
 
-/// Follows the reason if a line has another shape.
+/// Appended to the error for a malformed line.
 const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color","value":"green"}"#;
 
 /// A line of a file.
@@ -44,7 +44,7 @@ pub(super) struct Origin {
     pub(super) ring: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) servers: Vec<String>,
-    /// When the export began. Not every export says it.
+    /// When the export began, if the file records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) started: Option<WallMs>,
 }
@@ -55,7 +55,7 @@ impl Origin {
         Self { ring: ring.id().to_string(), servers, started: Some(started) }
     }
 
-    /// Whether both are one cluster. Its servers may have changed, but not all at once.
+    /// Whether both are the same cluster. Membership may have changed, as long as one server remains.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.ring == other.ring || self.servers.iter().any(|server| other.servers.contains(server))
     }
@@ -74,7 +74,7 @@ pub(super) struct Value {
 pub(super) enum Content {
     Value(Bytes),
     Deleted,
-    /// It had a value, which has expired. Beside other siblings it still counts as the last write.
+    /// An expired value. Among other siblings it can still be the last write.
     Expired,
 }
 
@@ -107,7 +107,7 @@ impl<'a> KeyText<'a> {
     }
 }
 
-/// All fields of a key and of a sibling. A key with one value has its fields beside its own.
+/// The fields of both a key and a sibling. A key with one value has that value's fields inline.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct FieldsJson<'a> {
@@ -134,7 +134,7 @@ pub(super) fn start(origin: Origin) -> Vec<u8> {
     line(&StartJson { dkvs_export: FORMAT, origin })
 }
 
-/// Whether these bytes may be a part of the first line, from its beginning.
+/// Whether `bytes` may be a prefix of the first line.
 pub(super) fn may_start(bytes: &[u8]) -> bool {
     let always = b"{\"dkvs_export\":";
     bytes.starts_with(always) || always.starts_with(bytes)
@@ -178,7 +178,6 @@ fn line(object: &impl Serialize) -> Vec<u8> {
 }
 
 impl Line {
-    /// Reads a line.
     pub(super) fn read(line: &[u8]) -> Result<Self, String> {
         // Most lines are keys. They begin with another field.
         if line.starts_with(b"{\"dkvs_export") {
@@ -308,7 +307,7 @@ fn bytes(text: Option<Cow<'_, str>>, base64: Option<String>, name: &str) -> Resu
     }
 }
 
-/// Control characters are no text, because JSON writes each of them with six characters.
+/// Control characters do not count as text, because JSON needs six characters for each.
 fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
     let is_text = |text: &&str| !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'));
     match std::str::from_utf8(bytes).ok().filter(is_text) {

@@ -7,9 +7,8 @@
 //!            redis ──────────────────────> get, then a put if the value differs
 //! ```
 //!
-//! They may run for hours, and servers may restart meanwhile. So each request is repeated for some seconds
-//! before it counts as failed. All of them can be interrupted and run again: neither the file nor the cluster
-//! then holds a value twice.
+//! They may run for hours while servers restart, so each request is retried for some seconds before it fails. Each can
+//! be interrupted and run again without duplicating a value in the file or in the cluster.
 
 mod line;
 
@@ -43,17 +42,16 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Partitions of all keys.
+/// The number of partitions.
 const PARTITIONS: u64 = 1 << 16;
 
-/// Records that servers look at for a page of keys. A page of so many takes some milliseconds.
+/// Records that servers scan for a page of keys. Such a page takes a few milliseconds.
 const PAGE_RECORDS: usize = 4_096;
 
-/// How long a request is repeated, as a multiple of `--timeout`. A server needs some seconds to restart, and a
-/// quorum may be missing until then.
-const PATIENCE_TIMEOUTS: u32 = 10;
+/// How long a request is retried, as a multiple of `--timeout`. A quorum may be missing while a server restarts.
+const RETRY_TIMEOUTS: u32 = 10;
 
-/// The pause before a request is repeated.
+/// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
@@ -83,8 +81,7 @@ struct Page {
     partitions: u64,
 }
 
-/// Reads the keys of some ranges of partitions at the same time, page by page. The next pages are on their way
-/// while the caller works on one.
+/// Lists several ranges of partitions concurrently, and prefetches pages while the caller works on one.
 fn pages(
     cluster: &Cluster,
     ranges: Vec<RangeInclusive<Partition>>,
@@ -117,15 +114,15 @@ fn within(KeyPage { mut keys, next }: KeyPage, from: Partition, last: Partition)
     Page { keys, partitions: reached - u64::from(from.number()) }
 }
 
-/// Repeats a request while too few servers answer.
+/// Retries a request while too few servers answer.
 async fn persist<T, F>(timeout: Duration, request: impl Fn() -> F) -> Result<T, dkvs::Error>
 where
     F: IntoFuture<Output = Result<T, dkvs::Error>>,
 {
-    let (begun, patience) = (Instant::now(), timeout * PATIENCE_TIMEOUTS);
+    let (begun, retry_time) = (Instant::now(), timeout * RETRY_TIMEOUTS);
     loop {
         match request().await {
-            Err(error) if may_pass(&error) && begun.elapsed() < patience => tokio::time::sleep(PAUSE).await,
+            Err(error) if may_pass(&error) && begun.elapsed() < retry_time => tokio::time::sleep(PAUSE).await,
             ended => return ended,
         }
     }
@@ -142,7 +139,7 @@ fn may_pass(error: &dkvs::Error) -> bool {
     }
 }
 
-/// Milliseconds since 1970, by this machine's clock.
+/// Milliseconds since the Unix epoch, by this machine's clock.
 fn now_ms() -> u64 {
     wall_ms(SystemTime::now())
 }

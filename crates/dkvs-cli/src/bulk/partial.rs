@@ -1,9 +1,9 @@
-//! Finds the place at which an interrupted export goes on.
+//! Finds where an interrupted export resumes.
 //!
-//! An export writes partition by partition, so the last partition in the file may lack keys. It is cut off and
-//! written again. The file itself is the only state: nothing else can be lost or belong to another export.
+//! An export writes one partition after another, so the last partition in the file may be incomplete. It is truncated
+//! and written again. The file is the only state, so no checkpoint can be lost or mismatched.
 //!
-//! The keys in the file are not read again. So only a recent export goes on: last night's would lack today's keys.
+//! Keys already in the file are not read again. So only a recent export resumes: last night's would lack today's keys.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -12,36 +12,35 @@ use dkvs::{Partition, WallMs};
 
 use super::line::{self, Line, Origin};
 
-/// Bytes that are read at the end of the file. Twice as many are read if they hold one partition only.
+/// Bytes first read from the end of the file. The amount doubles while it holds only one partition.
 const TAIL_LEN: u64 = 1 << 20;
 
-/// Longest interruption of an export that goes on.
+/// The longest interruption after which an export resumes.
 const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
 
-/// Greatest age of an export that goes on. It is below a day, so that a nightly one never has keys of the night before.
+/// The maximum age of an export that resumes. Below a day, so that a nightly export never continues the previous one.
 const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
 
-/// The place at which an export goes on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ResumePoint {
-    /// Bytes of the file that stay; none before partition 0.
+    /// Bytes of the file to keep; 0 when starting from partition 0.
     pub(super) len: u64,
     pub(super) from: Partition,
-    /// When the export of these bytes began, if the file says it.
+    /// When the interrupted export began, if the file records it.
     pub(super) started: Option<WallMs>,
 }
 
 impl ResumePoint {
     pub(super) const BEGINNING: Self = Self { len: 0, from: Partition::new(0), started: None };
 
-    /// Whether an export may go on here, given the last write to its file. A time in the future proves nothing.
+    /// Whether the export is recent enough to resume, given its file's mtime. A start in the future does not count.
     pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
         let age = self.started.and_then(|started| now.checked_sub(started));
         age.is_some_and(|age| age <= AGE_MS_MAX) && now.abs_diff(modified) <= PAUSE_MS_MAX
     }
 }
 
-/// Finds the place in a file. `Err` holds the reason why it is no part of an export from this cluster.
+/// Finds the resume point of a file. The inner `Err` says why it is not an export from this cluster.
 pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<ResumePoint, String>> {
     file.rewind()?;
     let mut first = Vec::new();
@@ -72,7 +71,7 @@ pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<Resum
     }
 }
 
-/// Finds the last partition in a part of the file, and its first byte. `None` if the part may lack some of it.
+/// Finds the last partition in `tail`, and its offset. `None` if that partition may begin before `tail`.
 fn last_partition(tail: &[u8]) -> Result<Option<(u64, Partition)>, String> {
     let mut end = tail.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
     let mut last = None;

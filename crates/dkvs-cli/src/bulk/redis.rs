@@ -1,9 +1,9 @@
 //! `import redis://…`: copies the strings of a running Redis.
 //!
-//! The import walks through the keys with `SCAN`, which Redis does beside its other work. `SCAN` may return a key
-//! twice, and misses none that is there the whole time. Keys of other types are counted and named.
+//! The import iterates with `SCAN`, which does not block Redis. `SCAN` may return a key twice, but misses none that
+//! exists throughout. Keys of other types are counted and named.
 //!
-//! A node of a Redis Cluster has only the keys of its slots, so the import walks through all masters. A key that moves
+//! A node of a Redis Cluster has only the keys of its slots, so the import scans all masters. A key that migrates
 //! between them could be missed, so the import fails unless the slots are the same before and after.
 
 use std::collections::BTreeMap;
@@ -27,19 +27,19 @@ use crate::printable::counted;
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
 
-/// Keys that Redis returns at once, about.
+/// The `COUNT` hint for `SCAN`.
 const SCAN_COUNT: &[u8] = b"1000";
 
-/// Bytes of values that are read from Redis together.
+/// The maximum bytes of values in one batch from Redis.
 const BATCH_LEN_MAX: usize = 16 << 20;
 
-/// Keys that are written at the same time.
+/// The maximum of concurrent writes.
 const WRITES_MAX: usize = 128;
 
-/// Expiries that differ by less are equal. The clocks of Redis, this machine and the servers differ by as much.
+/// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
-/// Names that are shown of the keys of each type that is not copied.
+/// How many skipped keys are named for each reason.
 const NAMES_SHOWN: usize = 3;
 
 /// Longest wait for a connection.
@@ -56,7 +56,6 @@ struct Master {
     port: u16,
 }
 
-/// The results of an import.
 #[derive(Default, Serialize)]
 struct Imported {
     ok: bool,
@@ -66,7 +65,7 @@ struct Imported {
     seconds: f64,
 }
 
-/// Keys that DKVS cannot hold, for one reason.
+/// The keys that were skipped for one reason.
 #[derive(Default, Serialize)]
 struct LeftOut {
     keys: u64,
@@ -241,7 +240,7 @@ fn is_equal(got: &Got, value: &Bytes, expires: Option<WallMs>) -> bool {
     is_same_time && version.value.as_ref() == Some(value)
 }
 
-/// A Redis server that has let the import in.
+/// An authenticated connection to a Redis server.
 struct Redis<'a> {
     url: &'a RedisUrl,
     connection: MultiplexedConnection,
@@ -256,7 +255,7 @@ struct Found {
 
 impl<'a> Redis<'a> {
     async fn open(url: &'a RedisUrl) -> Result<Self, Failure> {
-        // Long values take their time.
+        // No response timeout, because long values are slow.
         let config =
             AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_MAX)).set_response_timeout(None);
         let connect = async {
@@ -288,7 +287,7 @@ impl<'a> Redis<'a> {
         })
     }
 
-    /// Asks one command, which must succeed.
+    /// Sends one command, which must succeed.
     async fn ask<A: FromRedisValue>(&mut self, command: &[&[u8]]) -> Result<A, Failure> {
         let reply = self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.nonsense())?;
         match error_in(&reply) {
@@ -308,7 +307,7 @@ impl<'a> Redis<'a> {
         Ok(Some(String::from_utf8_lossy(&text).into_owned()))
     }
 
-    /// The masters of its cluster, in the order of their slots. `None` if it names no cluster.
+    /// The masters of its cluster, in the order of their slots. `None` if it reports no cluster.
     async fn masters(&mut self) -> Result<Option<Vec<Master>>, Failure> {
         let nodes = self.text_if_allowed(&[b"CLUSTER", b"NODES"]).await?;
         nodes
@@ -316,7 +315,7 @@ impl<'a> Redis<'a> {
             .transpose()
     }
 
-    /// Checks that a server which names no cluster has all keys, and mentions those in other databases.
+    /// Checks that a server which reports no cluster has all keys, and mentions keys in other databases.
     async fn check_standalone(&mut self) -> Result<(), Failure> {
         let info = self.text_if_allowed(&[b"INFO"]).await?.unwrap_or_default();
         // A user without INFO and CLUSTER can still tell a cluster by its answer to SELECT.
@@ -394,7 +393,7 @@ impl<'a> Redis<'a> {
         Ok(strings)
     }
 
-    /// Reads as many values as may be in memory together.
+    /// Reads the next batch of values: up to `BATCH_LEN_MAX` bytes, but at least one value.
     async fn values(
         &mut self,
         strings: &mut Vec<Found>,

@@ -1,11 +1,11 @@
 //! Writes the siblings of an imported key that the cluster lacks.
 //!
-//! The key is read first. A value that the cluster has with the same time is left alone, so a line can be
-//! imported any number of times. The others are written as siblings: their context covers nothing. Only
-//! deletions make room, since a deletion that is newer than an old value would hide it.
+//! The key is read first. A value that the cluster has with the same timestamp is skipped, so importing a line is
+//! idempotent. The other values are written with an empty context, and become siblings. The only thing replaced is a
+//! key that has nothing but tombstones, because a newer tombstone would hide the imported value.
 //!
-//! A put with an unknown outcome is sent again, and may then be done twice. So each has a name that follows from
-//! the key and the value, and servers show writes of the same name as one.
+//! A put with an unknown outcome is retried, and may be applied twice. So each put has a name derived from its key and
+//! value, and servers collapse writes of the same name into one.
 
 use dkvs::{Bytes, Context, Got, Position, Put, Version};
 
@@ -82,12 +82,12 @@ fn missing(mut values: Vec<Value>, found: &[Version]) -> Missing {
     values.retain(|value| {
         !take(&|version| value.is_equal(version) && value.written.is_none_or(|time| time == version.written))
     });
-    // A server does not write times that lie in its future. It takes its own time instead.
+    // A server replaces a timestamp from its future by its own time.
     values.retain(|value| !take(&|version| value.is_equal(version) && value.written > Some(version.written)));
     Missing { values, replaces: false }
 }
 
-/// The put of a value. It can be sent again, and still counts once.
+/// Builds the idempotent put of a value.
 pub(super) fn put(cluster: &Cluster, key: &Bytes, value: &Value) -> Put {
     let put = match &value.content {
         Content::Value(bytes) => cluster.put(key, bytes.clone()),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn deletions_make_room_and_come_back_if_the_file_has_them() {
+    fn deletions_are_replaced_and_come_back_if_the_file_has_them() {
         let file = [deleted(7), value("a", 5)];
         let value_first = [value("a", 5), deleted(7)];
         assert_missing(&file, &[version(None, 7)], &value_first, true);

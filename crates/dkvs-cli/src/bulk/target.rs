@@ -1,4 +1,4 @@
-//! The file of an export. It grows under another name, and gets its own only when it is whole and durable.
+//! The output file of an export. It is written under a temporary name, and renamed once complete and durable.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -16,7 +16,7 @@ use crate::input::check_path;
 use crate::output::note;
 use crate::printable::one_line;
 
-/// The end of the name of an unfinished export.
+/// The suffix of an unfinished export.
 const PARTIAL: &str = ".partial";
 
 /// Most symbolic links in a row, as in Linux.
@@ -28,7 +28,7 @@ const OTHER_FORMATS: [&str; 9] = ["zst", "xz", "bz2", "lz4", "zip", "7z", "tar",
 /// An unfinished file.
 pub(super) struct Target {
     partial: PathBuf,
-    /// The name of the whole file. `None` for pipes and devices, which are written as they are.
+    /// The final name. `None` for pipes and devices, which are written directly.
     whole: Option<PathBuf>,
     sink: Sink,
 }
@@ -69,7 +69,7 @@ impl Target {
         &self.partial
     }
 
-    /// Whether another run can go on with the file. A gzip stream cannot be cut at a line.
+    /// Whether another run can resume the file. A gzip stream cannot be truncated at a line.
     pub(super) fn can_go_on(&self) -> bool {
         self.whole.is_some() && matches!(self.sink, Sink::Plain(_))
     }
@@ -82,7 +82,7 @@ impl Target {
         self.writer().flush().map_err(|error| self.failed(error))
     }
 
-    /// Gives the whole file its name.
+    /// Syncs the complete file and renames it.
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
         let mut finish = || {
             let file = match &mut self.sink {
@@ -90,7 +90,7 @@ impl Target {
                 Sink::Gzip(encoder) => encoder.try_finish().map(|()| encoder.get_ref())?,
             };
             let Some(whole) = &self.whole else { return Ok(()) };
-            // After a power cut, the name must stand neither for half a file nor for the export before.
+            // After a power cut, the name must refer neither to half a file nor to the previous export.
             file.sync_all()?;
             std::fs::rename(&self.partial, whole)?;
             // Some systems cannot open or sync a directory.
@@ -124,7 +124,7 @@ fn is_gzip(path: &Path) -> Result<bool, Failure> {
     Ok(matches!(extension.as_str(), "gz" | "gzip"))
 }
 
-/// The file that a write to `path` reaches. It need not exist. A rename would replace a link instead.
+/// Resolves symbolic links, which a rename would replace. The target need not exist.
 fn behind_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -136,7 +136,7 @@ fn behind_links(path: &Path) -> io::Result<PathBuf> {
     Err(io::Error::other("its symbolic links form a loop"))
 }
 
-/// Opens and locks the unfinished file, and cuts it at the place where the export goes on.
+/// Opens and locks the unfinished file, and truncates it at the resume point.
 fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, ResumePoint), Failure> {
     let (shown, failed) = (path.display(), |error| Failure::File { path: path.into(), error });
     let mut options = OpenOptions::new();

@@ -1,19 +1,18 @@
-//! How many requests may be under way at the same time.
+//! Limits the requests that a bulk operation has in flight.
 
-/// Requests under way at the same time, at most. More of them do not raise the throughput.
+/// The maximum of requests in flight. More do not raise the throughput.
 const REQUESTS_MAX: usize = 128;
 
-/// The first requests. Their answers say how long values are.
+/// The initial window. The first answers show how long the values are.
 const REQUESTS_FIRST: usize = 2;
 
-/// Bytes of values under way at the same time, about. More would wait for each other until they time out.
+/// The approximate maximum bytes of values in flight. More would queue until they time out.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Limits the requests under way by the length of the values seen lately. So a thousand long values do not fill
-/// the memory, and short ones are fast.
+/// Sizes the window by the length of recent values, so that long values do not fill the memory and short ones are fast.
 pub(super) struct Window {
     answers: usize,
-    /// The length of the longest value, which falls slowly while shorter ones come.
+    /// The length of the longest recent value. It decays slowly.
     len: usize,
 }
 
@@ -22,7 +21,7 @@ impl Window {
         Self { answers: 0, len: 1 }
     }
 
-    /// Takes note of a value of this length.
+    /// Records the length of a value.
     pub(super) fn saw(&mut self, len: usize) {
         self.answers += 1;
         self.len = len.max(self.len - self.len / REQUESTS_MAX).max(1);

@@ -1,7 +1,7 @@
-//! The commands that change the servers.
+//! The commands that change membership.
 //!
-//! The client computes the new layout, and checks it before anything is sent. So most mistakes cost nothing, and
-//! `--dry-run` shows the same numbers.
+//! The client computes and checks the new layout before it sends a command. So most mistakes cost nothing, and
+//! `--dry-run` shows the same numbers as a real run.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -17,20 +17,20 @@ use crate::connect::read_servers;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 
-/// Copies that are enough for most clusters.
+/// An N that is enough for most clusters.
 const COPIES_USUAL: usize = 3;
 
 /// Without all answers in this time, the amount of data is not shown.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The request that has the servers carry out a command.
+/// The request that carries out a command.
 enum Step {
     ChangeTo(Layout),
     Abort,
     Recover,
 }
 
-/// A command, computed for the present view.
+/// A command, computed for the current view.
 struct Plan {
     step: Step,
     lost: BTreeSet<ServerName>,
@@ -180,7 +180,7 @@ fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
         ClusterCommand::Status { .. } => unreachable!("it changes nothing"),
     };
     let goal = goal.map_err(|error| Failure::NotChanged(error.to_string()))?;
-    // A cluster that has such zones already must be able to change, not least to make them one.
+    // Refuse only new clashes: a cluster that already has one must be able to change, not least to fix it.
     let known = latest.servers.zone_clashes();
     if let Some(clash) = goal.servers.zone_clashes().iter().find(|clash| !known.contains(clash)) {
         return Err(Failure::NotChanged(format!("{clash}: spell them alike")));
@@ -205,7 +205,7 @@ fn refused(error: ChangeError) -> Failure {
     Failure::NotChanged(format!("{error}{advice}"))
 }
 
-/// Bytes that are copied; `None` if some server does not say how many it has.
+/// The bytes to copy; `None` if an old server does not report its size.
 async fn bytes_moving(client: &Client, view: &View, moving: Moving) -> Option<u64> {
     let (ring, statuses) = client.statuses(STATUS_TIME_MAX).await;
     let servers = ring.servers().iter().zip(statuses);

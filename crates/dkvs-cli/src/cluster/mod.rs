@@ -1,4 +1,4 @@
-//! `cluster`: shows the servers of the cluster, and changes them while clients read and write.
+//! `cluster`: shows and changes the cluster's membership while clients read and write.
 
 mod change;
 

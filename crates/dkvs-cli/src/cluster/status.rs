@@ -1,4 +1,4 @@
-//! `cluster status`: the servers, and how far a change is.
+//! `cluster status`: the members, and the progress of a membership change.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -14,10 +14,10 @@ use crate::inspect::uptime;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped};
 
-/// Time between two questions while a change is under way.
+/// The polling interval during a change.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// For this time the command waits for an answer before it gives up. Servers may restart meanwhile.
+/// How long `--wait` tolerates getting no answer. Servers may restart meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Serialize)]
@@ -62,7 +62,7 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
     }
 }
 
-/// Waits for the end of the change that is under way, if there is one.
+/// Waits until no change is in progress.
 async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
     let mut progress = Progress::new(Some(1));
     let (mut most, mut heard, mut advised) = (0, Instant::now(), Vec::new());
@@ -140,7 +140,7 @@ fn part(view: &View, server: &ServerName) -> &'static str {
     }
 }
 
-/// Whether the cluster goes on without this server.
+/// Whether the server is lost and not in the goal.
 fn is_given_up(view: &View, server: &ServerName) -> bool {
     view.lost.contains(server) && view.goal().servers.position(server).is_none()
 }
@@ -155,7 +155,7 @@ fn in_words(view: &View, Member { server, state }: &Member) -> String {
     }
 }
 
-/// The way out if a server holds up the change or lacks its data.
+/// What the operator can do if a server blocks the change or lacks its data.
 fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<String> {
     let view = &status.view;
     if is_given_up(view, server) {
@@ -196,7 +196,7 @@ fn can_replace(ClusterStatus { view, members }: &ClusterStatus, server: &ServerN
     next.is_ok_and(|next| view.is_decided_by(members.iter().filter(votes).count(), &next))
 }
 
-/// The command for the case that too few servers are left for a vote.
+/// The `recover` command, if too few servers are left for a vote.
 fn recovery(ClusterStatus { view, members }: &ClusterStatus) -> Option<String> {
     let is_away = |member: &&Member| {
         matches!(member.state, MemberState::Silent { .. } | MemberState::OtherDisk)
@@ -208,7 +208,7 @@ fn recovery(ClusterStatus { view, members }: &ClusterStatus) -> Option<String> {
     Some(format!("cluster recover {}", lost.join(" ")))
 }
 
-/// The command that lets the cluster go on without a silent server.
+/// The command that lets the cluster continue without an unreachable server.
 fn command_without(status: &ClusterStatus, server: &ServerName) -> String {
     let view = &status.view;
     if let Some(recover) = recovery(status) {

@@ -1,9 +1,8 @@
 //! `dump-ring`: the ring, and the keys and values of each server.
 //!
-//! A server sends its pairs in pages, and their number must stand above them. Counting first and printing
-//! afterwards would be wrong if a client writes in between. So the lines of a server are kept until the last
-//! page has come, in memory up to [`SPOOL_LEN`] and then in a temporary file. The number always matches the
-//! lines below it, and a server that fails half way shows no lines at all.
+//! A server sends its pairs in pages, but their count is printed above them. Counting in a separate pass would race
+//! with writes. So a server's lines are spooled until its last page arrives: in memory up to [`SPOOL_LEN`], then in a
+//! temporary file. The count always matches the lines, and a server that fails partway shows none.
 
 use std::io::{self, Seek, Write};
 

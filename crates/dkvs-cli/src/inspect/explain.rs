@@ -1,8 +1,6 @@
-//! `explain`: the records of a key on all its owners, side by side. Each shows the events it knows, the
-//! siblings it holds, and the hints kept for other servers.
+//! `explain`: the replicas of a key side by side, each with its version vector, its siblings and its hints.
 //!
-//! Each owner sends just its own record. No read repair happens, so differences stay visible. Sizes are shown
-//! instead of values.
+//! Each owner sends only its own record. There is no read repair, so differences stay visible. Sizes replace values.
 //!
 //! The other servers are asked too, because they may have stood in for an owner. They are shown if they keep
 //! hints of the key, or if they do not answer.
@@ -22,7 +20,6 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 
-/// An owner and its answer.
 type Owner = (ServerIndex, Result<KeyReport, dkvs::Error>);
 
 pub(crate) async fn run(cluster: &Cluster, key: &Bytes, out: &mut Output<impl Write>) -> Result<(), Failure> {
@@ -55,7 +52,7 @@ async fn ask_all(cluster: &Cluster, key: &Bytes) -> Vec<Owner> {
     answers.into_iter().map(|(_, owner, report)| (owner, report)).collect()
 }
 
-/// Whether all owners hold the same record; `None` if an owner did not answer or its record is damaged.
+/// Whether all owners hold the same record; `None` if an owner did not answer or its record is corrupt.
 fn agree(owners: &[Owner]) -> Option<bool> {
     let told =
         |report: &Result<KeyReport, _>| Some(report.as_ref().ok().filter(|report| !report.is_damaged)?.hash);
@@ -153,8 +150,7 @@ fn hint_hash(hint: &HintReport) -> String {
     hint.hash.map_or_else(|| "damaged".into(), |hash| format!("record {hash:?}"))
 }
 
-/// Formats a time in UTC, to the second. Pairs given to a server at its start have time 0, which is shown as
-/// `-`.
+/// Formats a time in UTC, to the second. Time 0, of pairs given to a server at its start, is shown as `-`.
 fn utc(ms: u64) -> String {
     if ms == 0 { "-".into() } else { dkvs_core::utc::format(ms) }
 }
@@ -170,7 +166,7 @@ struct ExplainedJson {
     kind: Option<&'static str>,
     position: String,
     partition: String,
-    /// `null` if an owner did not answer or its record is damaged.
+    /// `null` if an owner did not answer or its record is corrupt.
     agree: Option<bool>,
     owners: Vec<OwnerJson>,
     others: Vec<OtherJson>,
@@ -227,7 +223,7 @@ struct SiblingJson {
 struct HintJson {
     #[serde(rename = "for")]
     target: String,
-    /// `null` if the hint is damaged.
+    /// `null` if the hint is corrupt.
     hash: Option<String>,
     bytes: u64,
     version_vector: Vec<String>,

@@ -1,4 +1,4 @@
-//! `ring`: the nodes of the ring, or the servers of a key.
+//! `ring`: the virtual nodes of the ring, or the preference list of a key.
 
 use std::io::Write;
 
@@ -10,7 +10,6 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-/// Shows all nodes.
 pub(super) fn nodes(ring: &Ring, out: &mut Output<impl Write>) -> Result<(), Failure> {
     match out.format() {
         Format::Text | Format::Raw => write_nodes(ring, out),
@@ -63,7 +62,6 @@ struct PreferredJson {
     role: &'static str,
 }
 
-/// Shows the servers of a key in their order of preference.
 pub(super) fn preference_list(
     cluster: &Cluster,
     key: &Bytes,

@@ -24,7 +24,7 @@ struct StatusJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
     problems: Vec<String>,
-    /// How far a change of the servers is.
+    /// The progress of a membership change.
     change: Option<String>,
     servers: Vec<ServerJson>,
 }
@@ -169,8 +169,8 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
     problems
 }
 
-/// The status of a server that serves on the client's ring. Another one's view of its peers says nothing: it calls
-/// nobody, or the same index means another server.
+/// The status of a server that serves on the client's ring. Any other server's view of its peers is useless: it calls
+/// nobody, or its indices mean other servers.
 fn member(ServerHealth { health, status, .. }: &ServerHealth) -> Option<&Status> {
     let state = health.as_ref().ok()?.state;
     status.as_ref().ok().filter(|_| !state.is_excluded() && state != HealthState::OtherRing)
@@ -181,7 +181,7 @@ pub(super) async fn ask_all(client: &Client) -> (Arc<Ring>, Vec<ServerHealth>) {
     client.health(Duration::MAX).await
 }
 
-/// Says how far the change of the servers is; `None` if there is none, or no server tells.
+/// The progress of the membership change; `None` if there is none, or no server answers.
 pub(super) async fn change(client: &Client, ring: &Ring) -> Option<String> {
     let status = if ring.is_changing() { client.cluster().await.ok()? } else { return None };
     status.view.new.is_some().then(|| under_way(&status))
@@ -204,7 +204,7 @@ fn status_row((name, report): &(&ServerName, ServerHealth)) -> Vec<String> {
     row
 }
 
-/// The number of the secret that a server uses, and those of other secrets from which callers still have credentials.
+/// The number of the secret in use, and of other secrets whose credentials callers still present.
 fn secret(status: &Status) -> String {
     let Some(used) = status.secret else { return "-".into() };
     let others = status.secrets_shown.iter().filter(|shown| **shown != used);
@@ -221,7 +221,7 @@ pub(super) fn state(health: Option<&Health>) -> String {
     }
 }
 
-/// The time since the last successful comparison with another server, for the server where it is longest.
+/// The longest time, over all peers, since anti-entropy last found this server in sync with the peer.
 pub(super) fn agreed(status: &Status) -> String {
     if status.converges.is_none() || status.peers.is_empty() {
         return "-".into();

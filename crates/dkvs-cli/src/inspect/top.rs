@@ -19,14 +19,13 @@ use super::status::{agreed, ask_all, change, names, problems, state, uptime};
 use crate::failure::Failure;
 use crate::progress::grouped;
 
-/// Time between two questions to the servers. A server that stays silent is shown as down after this time and
-/// [`ANSWER_TIME`].
+/// The polling interval. An unresponsive server is shown as down after this time plus [`ANSWER_TIME`].
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// Longest wait for an answer.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// Size of a terminal that does not tell it.
+/// The fallback for a terminal that does not report its size.
 const SIZE_DEFAULT: (u16, u16) = (80, 24);
 
 const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t turn    r reverse";
@@ -34,7 +33,7 @@ const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t turn
 /// The columns of numbers, which are aligned to the right.
 const NUMBERS: [&str; 7] = ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TURN"];
 
-/// The columns that a narrow terminal does without, the least important first.
+/// The columns that a narrow terminal drops, the least important first.
 const OPTIONAL: [&str; 7] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TURN", "HINTS"];
 
 /// A column of the table, by which the rows can be sorted.
@@ -53,7 +52,7 @@ struct Row {
     health: Option<Health>,
     status: Option<Status>,
     asked: Instant,
-    /// Requests in a second since the answer before. `None` after the first answer.
+    /// Requests per second since the previous answer. `None` after the first answer.
     requests_per_s: Option<f64>,
 }
 
@@ -61,7 +60,7 @@ struct Answers {
     ring: Arc<Ring>,
     /// In the ring's order.
     reports: Vec<ServerHealth>,
-    /// How far a change of the servers is.
+    /// The progress of a membership change.
     change: Option<String>,
 }
 
@@ -163,7 +162,7 @@ impl View {
         true
     }
 
-    /// The rows in their order: names rise, and numbers fall.
+    /// The rows in display order: names ascending, numbers descending.
     fn sorted(&self) -> Vec<&Row> {
         let mut rows: Vec<&Row> = self.rows.iter().collect();
         let number = |row: &Row, of: fn(&Status) -> u64| Reverse(row.status.as_ref().map(of));
@@ -303,7 +302,7 @@ fn hints(status: &Status) -> u64 {
     status.peers.iter().map(|peer| peer.hints).sum()
 }
 
-/// The terminal, which returns to its former state in the end.
+/// The terminal in raw mode, restored on drop.
 struct Screen {
     has_colors: bool,
 }

@@ -1,6 +1,6 @@
 //! Completes a word at the prompt: an operation, an option or its value, a key, or a file.
 //!
-//! The command line's own description says which of them fits, so a new operation needs nothing here.
+//! Candidates come from clap's description of the command line, so a new operation needs nothing here.
 
 use std::cell::OnceCell;
 use std::path::Path;
@@ -20,13 +20,13 @@ use super::words::{Line, quoted};
 use crate::args::{self, Common, is_key};
 use crate::connect::Cluster;
 
-/// Longest search for keys. Of a large cluster it finds only some.
+/// The time limit of a search for keys. In a large cluster it finds only some.
 const KEYS_TIME: Duration = Duration::from_millis(300);
 
 /// Keys that are offered, at most.
 const KEYS_MAX: usize = 100;
 
-/// Records that servers look at for a page of keys.
+/// Records that servers scan for a page of keys.
 const PAGE_RECORDS: usize = 4_096;
 
 /// Knows the command line, and the keys of the cluster.
@@ -54,7 +54,7 @@ impl Completion {
         self.cluster.get()
     }
 
-    /// The texts that may stand in the place of the last word.
+    /// The completions of `word`.
     fn candidates(&self, before: &[String], word: &str) -> Vec<String> {
         let starting = |texts: Vec<String>| texts.into_iter().filter(|text| text.starts_with(word)).collect();
         let Some(place) = operation(&self.command, before) else {
@@ -130,7 +130,7 @@ impl Completion {
     }
 }
 
-/// The place of the operation among the words.
+/// The index of the operation among the words.
 fn operation(command: &Command, words: &[String]) -> Option<usize> {
     let mut place = 0;
     while words.get(place)?.starts_with('-') {
@@ -168,7 +168,7 @@ fn options(command: &Command) -> Vec<String> {
     arguments.filter_map(|argument| argument.get_long()).map(|long| format!("--{long}")).collect()
 }
 
-/// The number of arguments that are no options.
+/// The number of positional arguments.
 fn positional_count(op: &Command, words: &[String]) -> usize {
     let (mut count, mut is_value, mut only_positional) = (0, false, false);
     for word in words {
@@ -214,7 +214,7 @@ impl Completer for Completion {
         let mut before: Vec<String> = words.into_iter().map(|word| word.text).collect();
         lower_operation(&self.command, &mut before);
         let candidates = self.candidates(&before, &word);
-        // The only candidate is complete, and a space begins the next word. A directory goes on.
+        // A single candidate is complete, so a space follows it, unless it is a directory.
         let end = if candidates.len() == 1 && !candidates[0].ends_with('/') { " " } else { "" };
         let pair = |text: String| Pair { replacement: quoted(&text) + end, display: text };
         Ok((start, candidates.into_iter().map(pair).collect()))

@@ -98,7 +98,7 @@ fn read_lines(common: Common, options: &[OsString], execute: impl Fn(&Args) -> E
         let typed = Typed::read(options, &line);
         if let (false, Some(file)) = (matches!(typed, Typed::Nothing), &history) {
             editor.add_history_entry(&line).map_err(broken)?;
-            // The line works also if the disk is full.
+            // Run the line even if the history cannot be written.
             let _is_kept = editor.append_history(file);
         }
         match typed {
@@ -114,7 +114,7 @@ fn read_lines(common: Common, options: &[OsString], execute: impl Fn(&Args) -> E
 /// The meaning of a line.
 enum Typed {
     Command(Box<Args>),
-    /// The reason was shown. Or the line asked for help, and that was shown.
+    /// An error or the help has already been shown.
     Wrong,
     Nothing,
     Quit,

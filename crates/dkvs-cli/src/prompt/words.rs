@@ -3,7 +3,7 @@
 //! Spaces separate words. `'…'` keeps all characters, `"…"` all but `\"` and `\\`, and a backslash keeps the next
 //! character. Nothing else has a meaning: there are no variables, patterns or comments.
 
-/// A word, and the place of its first character in the line.
+/// A word, and its byte offset in the line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Word {
     pub(super) text: String,
