@@ -1,4 +1,4 @@
-//! Servers of one ring as processes that a test kills, damages and starts again.
+//! Servers of one ring as processes that a test kills, corrupts and restarts.
 //!
 //! ```text
 //!   DIRECTORY/servers.txt   the ring
@@ -173,7 +173,7 @@ impl Fleet {
     /// The exit status of a started server, if it has ended.
     ///
     /// # Panics
-    /// When the system does not say.
+    /// When the kernel does not report it.
     pub fn ended(&mut self, server: usize) -> Option<ExitStatus> {
         self.running[server].as_mut()?.status()
     }
@@ -219,7 +219,7 @@ impl Fleet {
     /// The most resident memory of a running server so far, in MiB.
     ///
     /// # Panics
-    /// When the system does not say.
+    /// When the kernel does not report it.
     #[must_use]
     pub fn resident_peak_mib(&self, server: usize) -> u64 {
         self.process(server).number("status", "VmHWM").expect("Linux") / 1_024
@@ -228,7 +228,7 @@ impl Fleet {
     /// The bytes that a running server has read from files so far, cached or not.
     ///
     /// # Panics
-    /// When the system does not say.
+    /// When the kernel does not report it.
     #[must_use]
     pub fn bytes_read(&self, server: usize) -> u64 {
         self.process(server).number("io", "rchar").expect("Linux")

@@ -1,4 +1,4 @@
-//! A client of the HTTP door, which sends exactly the bytes that a test says, and a fleet with open doors.
+//! A client of the HTTP front end that sends exactly the given bytes, and a fleet that serves HTTP.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +12,7 @@ use crate::processes::binary;
 /// Longer than any answer takes, also on a slow machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// An answer of the door.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct HttpAnswer {
     /// The status code.
@@ -60,10 +60,10 @@ pub fn http(to: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]
     let len = body.len();
     let head =
         format!("{request} HTTP/1.1\r\n{host}{headers}connection: close\r\ncontent-length: {len}\r\n\r\n");
-    // The door may refuse a long request before it has read everything.
+    // The front end may refuse a long request before it has read everything.
     let _ = stream.write_all(&[head.as_bytes(), body].concat());
     let mut answer = Vec::new();
-    // An error after the answer means that the door has closed a connection with unread bytes.
+    // An error after the answer means that the front end has closed a connection with unread bytes.
     let _ = stream.read_to_end(&mut answer);
     let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
     let end = end.unwrap_or_else(|| panic!("{request}: {:?}", String::from_utf8_lossy(&answer)));
@@ -77,7 +77,7 @@ pub fn http(to: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]
     HttpAnswer { status, headers: lines.map(header).collect(), body: answer[end + 4..].to_vec() }
 }
 
-/// A fleet of three running servers, each with an HTTP door, and the addresses of the doors.
+/// A fleet of three running servers, each with an HTTP front end, and the addresses of the front ends.
 #[must_use]
 pub fn fleet_with_front_ends(directory: &Path, settings: &str) -> (Fleet, Vec<SocketAddr>) {
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, settings);

@@ -1,4 +1,4 @@
-//! A Redis door to a cluster of a test, and a client that sends any bytes.
+//! A Redis front end for a test cluster, and a client that sends any bytes.
 
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -12,20 +12,20 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{Cluster, PATIENCE, SILENCE_MAX, WALL_MS};
 
-/// A Redis door. It closes when dropped.
+/// A Redis front end. It closes when dropped.
 pub struct RedisFrontEnd {
     address: SocketAddr,
     _stop: DropGuard,
 }
 
 impl RedisFrontEnd {
-    /// Opens a door to a cluster, with the patience of tests.
+    /// Starts a front end for a cluster, with the long timeouts of tests.
     pub async fn open(cluster: &Cluster) -> Self {
         let client = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
         Self::open_with(cluster, client, Config { flush: true, ..Config::default() }).await
     }
 
-    /// Opens a door with these settings. The servers' clocks are set to the present time, because the door
+    /// Starts a front end with these settings. The servers' clocks are set to now, because the front end
     /// has the machine's clock. They stand still from then on.
     ///
     /// # Panics

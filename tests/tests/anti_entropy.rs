@@ -60,7 +60,7 @@ async fn a_server_that_lost_all_it_had_is_filled_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_comes_back_is_compared_at_once_where_no_hints_were_kept_for_it() {
-    // Regular comparisons are too rare to matter here.
+    // Regular rounds of anti-entropy are too rare to matter here.
     let plan = Plan { hint_bytes_max: 0, repair_interval: Some(Duration::from_secs(3_600)), ..Plan::of(3) };
     let mut cluster = Cluster::start(plan).await;
     let client = client(&cluster).await;
@@ -71,7 +71,7 @@ async fn a_server_that_comes_back_is_compared_at_once_where_no_hints_were_kept_f
     converged(&cluster, 100).await;
 }
 
-/// If a server has a damaged record, comparisons find a difference until the record is repaired.
+/// If a server has a corrupt record, anti-entropy finds a difference until the record is repaired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_is_brought_to_a_server_that_missed_it_though_the_copy_to_be_sent_was_damaged() {
     let mut cluster = Cluster::start(Plan { hint_bytes_max: 0, ..comparing(3) }).await;
@@ -79,7 +79,7 @@ async fn a_write_is_brought_to_a_server_that_missed_it_though_the_copy_to_be_sen
     let [holder, other, lacks] = cluster.servers()[..] else { panic!("three servers") };
     cluster.kill(lacks);
     put_all(&client, 0..20, "v").await;
-    // The damage stays while this server is down.
+    // The corruption stays while this server is down.
     cluster.kill(other);
     cluster.damage_stopped(holder, &key(0)).await;
     cluster.restart(lacks).await;
@@ -148,7 +148,7 @@ async fn servers_agree_after_any_restart_and_status_says_since_when() {
     converged(&cluster, 300).await;
 }
 
-/// A record that gets damaged on the disk is repaired and compared again. The damage does not spread.
+/// A record that is corrupted on the disk is repaired and compared again. The corruption does not spread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_record_is_repaired_and_the_servers_agree_again() {
     let mut cluster = Cluster::start(comparing(3)).await;

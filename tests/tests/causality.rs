@@ -224,7 +224,7 @@ async fn a_blind_put_replaces_what_its_coordinator_missed_without_any_read() {
     }
 }
 
-/// The coordinator handles all puts in one turn, and has seen none of the old values.
+/// The coordinator handles all puts in one tick, and has seen none of the old values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blind_puts_that_travel_together_replace_what_their_coordinator_missed() {
     let cluster = Cluster::start(Plan::of(3)).await;

@@ -16,7 +16,7 @@
 //! All namespaces, mounts and processes of a run end with one process. So the test leaves nothing behind, and
 //! cannot harm the rest of the machine. On systems that allow user namespaces, it runs without root.
 //!
-//! It leaves out power cuts (the kernel still writes the data of killed processes), damaged datagrams (the
+//! It leaves out power cuts (the kernel still writes the data of killed processes), corrupt datagrams (the
 //! kernel drops them), and jumping clocks. Datagrams change their order only on slow links. The simulator
 //! covers all of these. A seed repeats the planned faults, but not the whole run.
 //!

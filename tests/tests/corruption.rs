@@ -1,8 +1,8 @@
-//! Flips a byte in any file of a data directory. Then the server either starts, or names the damaged file and
+//! Flips a byte in any file of a data directory. Then the server either starts, or names the corrupt file and
 //! says what to do. No server ever returns a wrong value.
 //!
-//! Three real servers hold data, some of it in tables and some in logs. One server is stopped, cleanly or
-//! with `kill -9`, and a copy of its directory is damaged again and again. After each start, the test reads
+//! Three real servers hold data, some of it in SSTables and some in the WAL. One server is stopped, cleanly or
+//! with `kill -9`, and a copy of its directory is corrupted again and again. After each start, the test reads
 //! keys through this server and through another. `DKVS_CORRUPTION_SEED` chooses the same files and bytes
 //! again, and `DKVS_CORRUPTION_PLACES` asks for more bytes of each kind of file.
 //!
@@ -29,20 +29,20 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 const SERVERS: usize = 3;
-/// The server with damaged files.
+/// The server with corrupt files.
 const DAMAGED: usize = 0;
 /// Another server, through which the test reads too.
 const BESIDE: usize = 1;
 /// The server that misses some writes.
 const LAGGING: usize = 2;
-/// Damaged places of each kind of file.
+/// Corrupted offsets in each kind of file.
 const PLACES: usize = 3;
-/// With short logs, little data makes many tables.
+/// With short WAL files, little data makes many SSTables.
 const SHORT_LOGS: &str = "log_bytes_max = 65536";
-/// With these logs there are only a few tables. The engine merges eight, and a merge that meets the damage
-/// would end all writes.
+/// With these WAL files there are only a few SSTables. The engine compacts eight, and a compaction that meets the
+/// corruption would end all writes.
 const LONGER_LOGS: &str = "log_bytes_max = 200000";
-/// Number of keys that are in tables when the servers stop, and of keys whose latest value only two servers
+/// Number of keys that are in SSTables when the servers stop, and of keys whose latest value only two servers
 /// have.
 const KEYS: usize = 300;
 const RECENT_PER_CASE: usize = 4;
@@ -190,7 +190,7 @@ fn hidden(data: &Path, looked_at: &Path, all: &[Entry]) -> u64 {
     all.iter().filter(is_hidden).count() as u64
 }
 
-/// The expected data of the servers, and copies of the damaged server's directory.
+/// The expected data of the servers, and copies of the corrupt server's directory.
 struct World {
     /// Keys that all servers have.
     everywhere: Content,
@@ -201,7 +201,7 @@ struct World {
     last: Content,
     stopped: PathBuf,
     killed: PathBuf,
-    /// A client of the damaged server alone, and one of the other server alone.
+    /// A client of the corrupt server alone, and one of the other server alone.
     damaged: Client,
     beside: Client,
 }
@@ -221,7 +221,7 @@ impl World {
         let mut changed: Content = keys("key", KEYS).skip(1).step_by(2).map(new).collect();
         changed.extend(keys("key", KEYS).step_by(5).map(|key| (key, None)));
         write(&client, &changed, 3).await;
-        // The first WAL goes when its records are in tables and blob files.
+        // The first WAL goes when its records are in SSTables and blob files.
         let first_wal = fleet.data(DAMAGED).join("store/log/1.log");
         eventually_within(4 * PATIENCE, "the first flush", async || (!first_wal.exists()).then_some(()))
             .await;
@@ -278,7 +278,7 @@ impl World {
                 bytes.push(0);
                 0
             }
-            // The end of a file says where its other parts are, so damage it more often.
+            // The end of a file says where its other parts are, so corrupt it more often.
             len if random.random_bool(0.5) => len - random.random_range(1..=len.min(400)),
             len => random.random_range(0..len),
         };
@@ -290,7 +290,7 @@ impl World {
         told(at, file, bytes[at], clean)
     }
 
-    /// Replaces the directory by a copy with a flipped byte in a value: in a table after a clean stop, and in a blob
+    /// Replaces the directory by a copy with a flipped byte in a value: in an SSTable after a clean stop, and in a blob
     /// file after a kill. Neither is compressed, so the value can be found there.
     fn damage_value(&self, fleet: &Fleet, clean: bool) -> String {
         let data = self.put_back(fleet, clean);
@@ -315,7 +315,7 @@ impl World {
         panic!("no value is in a table below {}", data.display());
     }
 
-    /// Starts the damaged server and reads keys. Returns whether it has started.
+    /// Starts the corrupt server and reads keys. Returns whether it has started.
     async fn examine(&mut self, fleet: &mut Fleet, what: &str, random: &mut StdRng) -> bool {
         let log_start = fleet.log_len(DAMAGED);
         fleet.launch(DAMAGED);
@@ -343,8 +343,8 @@ impl World {
     }
 }
 
-/// A copied or changed directory is never clean. But a failing disk damages files without changing their
-/// times. So mark the directory clean again, with the damage in it.
+/// A copied or changed directory is never clean. But a failing disk corrupts files without changing their
+/// times. So mark the directory clean again, with the corruption in it.
 fn vouch(fleet: &Fleet) {
     let (data, _) = DataDir::open(&fleet.data(DAMAGED), &fleet.owner(DAMAGED)).unwrap();
     data.mark_clean().unwrap();
@@ -355,7 +355,7 @@ fn overwrite(path: &Path, bytes: &[u8]) {
     fs::OpenOptions::new().write(true).open(path).unwrap().write_all(bytes).unwrap();
 }
 
-/// Describes the damage, for the message of a failed test.
+/// Describes the corruption, for the message of a failed test.
 fn told(at: usize, file: &str, now: u8, clean: bool) -> String {
     let stop = if clean { "a clean stop" } else { "a kill" };
     format!("byte {at} of {file} (now {now}), damaged after {stop}")
@@ -380,7 +380,7 @@ fn check_refusal(code: Option<i32>, fleet: &Fleet, log_start: u64, what: &str) {
     assert!(!log.contains("backtrace"), "{what}: {log}");
 }
 
-/// Reads keys until all are answered. Servers refuse to return damaged records until they are repaired.
+/// Reads keys until all are answered. Servers refuse to return corrupt records until they are repaired.
 async fn read(client: &Client, expected: &[Entry], r: usize, what: &str) {
     let reads = expected.iter().map(|(key, value)| async move {
         let start = Instant::now();

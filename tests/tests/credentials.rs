@@ -1,4 +1,4 @@
-//! In a cluster with a key, the doors ask for credentials, and each role may do its part.
+//! In a cluster with a key, the front ends ask for credentials, and each role may do its part.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 // ----------------------------------------------------------------------------------------------------- Redis
 
-/// A Redis door that accepts all credentials but those of `eve`.
+/// A Redis front end that accepts all credentials but those of `eve`.
 async fn redis_front_end(cluster: &Cluster) -> RedisFrontEnd {
     let client = dkvs::ClientConfig { timeout: PATIENCE, ..dkvs::ClientConfig::default() };
     let credentials = Keys::server(secrets(), BTreeSet::from(["eve".into()]));

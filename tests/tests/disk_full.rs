@@ -94,7 +94,7 @@ async fn fill_and_free(fleet: &mut Fleet) {
     fleet.all().into_iter().for_each(|server| add_ballast(&fleet.disk(server)));
 
     let (mut puts, mut refusals) = (0, Vec::new());
-    // A server may make some room by itself when it merges its tables. Then it is full again after some more puts.
+    // A server may free some space by compaction. Then it is full again after some more puts.
     while refusals.len() < REFUSALS || !status_says_full(fleet) {
         match keys.put(format!("filling {puts}"), VALUE_LEN).await {
             Ok(()) => refusals.clear(),
@@ -115,7 +115,7 @@ async fn fill_and_free(fleet: &mut Fleet) {
         keys.delete(format!("before {i}")).await;
     }
     keys.check(&keys.client, 2).await;
-    // Short puts are refused too. Servers may have made some room by themselves when they merged their tables.
+    // Short puts are refused too. Servers may have freed some space by compaction.
     let mut again = 0;
     let error = loop {
         match keys.put("before 20".into(), 10).await {

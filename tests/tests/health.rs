@@ -45,7 +45,7 @@ async fn status_shows(fleet: &Fleet, server: usize, state: &str, exit: i32) -> S
     text(&status.stderr)
 }
 
-/// Checks the door of a server that takes no writes, and needs no restart.
+/// Checks the front end of a server that takes no writes, and needs no restart.
 fn front_end_shows(front_end: SocketAddr, server: SocketAddr, state: &str, summary: &str) {
     let get = |path: &str| http(front_end, &format!("GET {path}"), &[], b"");
     let (health, ready) = (get("/health"), get("/ready"));
@@ -111,7 +111,7 @@ async fn a_server_that_has_left_gets_no_traffic_and_no_restart() {
     let remove = format!("cluster remove {}", fleet.owner(2));
     eventually("the command", || async { client(&fleet, "", &remove).status.success().then_some(()) }).await;
     eventually("its log", || async { fleet.log_since(2, 0).contains("health=\"left\"").then_some(()) }).await;
-    // With this the door learns that its server is no member.
+    // With this the front end learns that its server is no member.
     assert_eq!(http(front_ends[2], "GET /v1/status", &[], b"").status, 200);
     front_end_shows(front_ends[2], fleet.address(2), "left", "has left the cluster");
 }

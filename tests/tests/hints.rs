@@ -103,7 +103,7 @@ async fn a_put_that_cannot_leave_a_hint_for_later_keeps_it_before_its_answer_tho
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hints_survive_an_orderly_stop_of_their_holders_and_are_written_by_it() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
-    // With this client's patience, the requests are still waiting when the servers stop.
+    // With this client's long timeout, the requests are still waiting when the servers stop.
     let client = cluster.client().await;
     let [up_a, up_b, down] = cluster.servers()[..] else { panic!("three servers") };
     cluster.kill(down);
@@ -157,7 +157,7 @@ async fn a_hint_that_is_delivered_twice_and_late_changes_nothing_and_brings_noth
     assert_eq!(cluster.records(down), before);
 }
 
-/// Comparisons would copy the other writes, but they are turned off here.
+/// Anti-entropy would copy the other writes, but it is turned off here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hints_stay_within_their_budget_and_status_shows_them() {
     const BUDGET: u64 = 2_000;

@@ -1,4 +1,4 @@
-//! The HTTP door of real servers: keys, probes, and its own description.
+//! The HTTP front end of real servers: keys, probes, and its own description.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -89,7 +89,7 @@ async fn strangers_who_announce_long_requests_or_say_nothing_do_not_keep_others_
             bytes.extend(session.to_be_bytes());
             bytes.extend(200_000_000_u32.to_be_bytes());
             bytes.extend([0; 100]);
-            // It may also close this one now, to make room for others.
+            // It may also close this one now, to free a slot for others.
             let _ = stranger.write_all(&bytes).await;
             let _ = stranger.flush().await;
             busy_strangers.push(stranger);

@@ -15,7 +15,7 @@ use futures::stream::FuturesUnordered;
 async fn a_thousand_operations_at_once_all_succeed_and_none_is_executed_twice() {
     let faults = Faults { loss: 0.1, duplication: 0.1, ..Faults::default() };
     let cluster = Cluster::start(Plan { faults, ..Plan::of(3) }).await;
-    // With this patience, the client never asks a second coordinator. So an operation can be executed twice
+    // With these timeouts, the client never asks a second coordinator. So an operation can be executed twice
     // only by a single server.
     let config = ClientConfig { timeout: PATIENCE, silence_max: PATIENCE, ..ClientConfig::default() };
     let client = cluster.client_with(config).await;

@@ -2,7 +2,7 @@
 //! `cargo test` stays short.
 //!
 //! Most files run clusters in this process, on real sockets, with data in memory. The last ones start the
-//! real server and client, kill them, damage their files and cut their networks. `cargo test -p dkvs-tests
+//! real server and client, kill them, corrupt their files and cut their networks. `cargo test -p dkvs-tests
 //! hints` runs the tests of one file.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]

@@ -55,7 +55,7 @@ fn metrics_count_requests_and_pass_prometheus_own_parsers() {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
     };
-    // The door has had no request since the servers met, and must notice their view by itself.
+    // The front end has had no request since the servers met, and must notice their view by itself.
     let (epoch, start) =
         (format!("dkvs_epoch{{server=\"{}\"}}", fleet.address(0)), std::time::Instant::now());
     while value(&metrics(front_ends[0], ""), &epoch) < 1.0 {

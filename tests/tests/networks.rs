@@ -89,7 +89,7 @@ async fn wildcard_servers_answer(directory: &Path, wildcard: &str, hosts: [&str;
     for server in client.ring().servers().indices() {
         client.status(server).await.unwrap();
     }
-    // The answer to a put waits for the disk and for other servers, so it leaves in a later turn.
+    // The answer to a put waits for the disk and for other servers, so it leaves in a later tick.
     write_and_read(&client, (0..20).chain([5_000, 100_000])).await.unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! Redis clients use a cluster through its Redis door.
+//! Redis clients use a cluster through its Redis front end.
 //!
 //! The sessions of redis-cli, redis-benchmark, redis-py and node-redis need these programs. `clients/` has the
 //! scripts. Without a program its test prints `SKIPPED` and the reason.
@@ -21,7 +21,7 @@ use redis::AsyncCommands;
 
 // ------------------------------------------------------------------------------------------- other programs
 
-/// Runs a program beside the door, which lives in this process.
+/// Runs a program beside the front end, which lives in this process.
 async fn run(program: &str, arguments: Vec<String>) -> std::io::Result<Output> {
     let mut command = Command::new(program);
     command.args(arguments).current_dir("clients");

@@ -1,4 +1,4 @@
-//! Single commands of the Redis door reply as Redis does.
+//! Single commands of the Redis front end reply as Redis does.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Servers with bad disks: damaged records, no space, and failing writes.
+//! Servers with bad disks: corrupt records, no space, and failing writes.
 
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ async fn a_record_found_damaged_while_the_list_of_such_cannot_be_read_is_repaire
     assert_eq!((status.damaged_found, status.damaged_waiting), (1, 0));
 }
 
-/// The damaged copy may have had writes that only one other server has as well.
+/// The corrupt copy may have had writes that only one other server has as well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_record_is_refused_until_all_other_owners_have_told_what_they_hold() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
@@ -199,7 +199,7 @@ async fn a_damaged_record_is_repaired_from_copies_beyond_the_clusters_n_too() {
     eventually("the repair", repaired).await;
 }
 
-/// Two copies acknowledged a write. One had been damaged before, the other was damaged afterwards. The first
+/// Two copies acknowledged a write. One had been corrupted before, the other was corrupted afterwards. The first
 /// one still has the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_copy_tells_what_was_written_to_it_since() {

@@ -1,17 +1,15 @@
-//! A host that looks like a valid peer and sends nonsense.
+//! A byzantine peer: a host that authenticates as a server and sends nonsense.
 //!
-//! It has a valid credential like any caller and names the right ring. Then it sends messages that no server
-//! would send: huge counters, times in the future, vectors and siblings up to the limits of a record, events
-//! in the name of a server that never made them, invented contexts, keys of any bytes, bodies with flipped
-//! bits or without their end.
+//! It has a valid credential and names the right ring. Then it sends what no server would: huge counters, future
+//! timestamps, version vectors and siblings up to the limits of a record, forged dots of real servers, invented
+//! contexts, keys of any bytes, and bodies that are truncated or have flipped bits.
 //!
-//! Its credential is that of a server, and servers believe a Merge from each other. So it can add values to a
-//! key, or hide values with a vector that covers them. So nonsense in valid records
-//! goes to keys that no client uses, and servers must refuse the nonsense for clients' keys. The run must
-//! survive it: no server panics, each record on a disk stays readable, all limits hold, and so do all
-//! promises about clients' keys.
+//! Servers trust each other's merges, so this peer can add values to a key, or hide values with a vector that covers
+//! them. It therefore sends well-formed nonsense only for keys that no client uses. What it sends for clients' keys
+//! must be refused. The run must survive: no server panics, every record on disk stays readable, and all limits and all
+//! guarantees for clients' keys hold.
 //!
-//! The host also uses up the sessions of a server with few of them. It does not use up streams.
+//! It also exhausts the sessions of a server that has few. It does not exhaust TCP connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,16 +51,16 @@ use crate::trace::now;
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// Timeout of its requests.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Ordinary fields of its requests. The nonsense is in the other ones.
 const DURABILITY: Durability = Durability::Memory;
 const CAUSE: Cause = Cause::Background;
 
-/// Its keys.
+/// The number of its own keys.
 const KEYS: u32 = 3;
 
-/// Number of sessions for simultaneous requests. Some servers have room for fewer.
+/// The number of concurrent sessions. Some servers allow fewer.
 const SESSIONS: u64 = 32;
 
 struct Byzantine {
@@ -70,7 +68,7 @@ struct Byzantine {
     endpoint: Endpoint<SimSocket>,
     /// A socket for messages that the endpoint would refuse to send.
     raw: SimSocket,
-    /// Its processes for these messages, as the servers see them: one for each server and session.
+    /// The scripted senders of these messages, one for each server and session.
     processes: BTreeMap<(SocketAddr, u64), Scripted>,
     next_id: u64,
     /// The ring that the servers are on, as far as they have told it.
@@ -119,11 +117,11 @@ impl Byzantine {
         }
         match self.random.random_range(0..11) {
             0..=3 => {
-                let merge = self.mad_merge(to);
+                let merge = self.bogus_merge(to);
                 self.ask(to, merge).await;
             }
             4 | 5 => {
-                let request = self.mad_request();
+                let request = self.bogus_request();
                 self.ask(to, request).await;
             }
             6 => self.learn(to).await,
@@ -135,7 +133,7 @@ impl Byzantine {
 
     async fn ask(&mut self, to: SocketAddr, request: Request) -> Option<Answer> {
         let (kind, body) = request.encode();
-        let answer = self.endpoint.call(to, &request, CallOptions::until(Instant::now() + PATIENCE)).await;
+        let answer = self.endpoint.call(to, &request, CallOptions::until(Instant::now() + TIMEOUT)).await;
         let heard =
             answer.as_ref().map_or_else(ToString::to_string, |answer| format!("{:?}", answer.encode().0));
         self.shared.trace.note(now(), format_args!("mad {kind:?} of {} bytes to {to}: {heard}", body.len()));
@@ -206,7 +204,7 @@ impl Byzantine {
         Request::Replica(ReplicaRequest { ring, from, to, ask })
     }
 
-    fn mad_merge(&mut self, to: SocketAddr) -> Request {
+    fn bogus_merge(&mut self, to: SocketAddr) -> Request {
         let (ring, key, record) = (self.ring, self.key(), record::to_vec(&self.record()).into());
         let (durability, cause) = (DURABILITY, CAUSE);
         // The number may or may not be that of a server.
@@ -219,9 +217,8 @@ impl Byzantine {
         self.to_server(to, ring, ask)
     }
 
-    /// Draws a client's request for a mad key. It makes the servers read the records that this host has
-    /// merged.
-    fn mad_request(&mut self) -> Request {
+    /// Draws a client request for one of its own keys, which makes the servers read the records that it has merged.
+    fn bogus_request(&mut self) -> Request {
         let (ring, key) = (self.ring, self.key());
         let n = *pick(&[1, 3, 3, 3, 0, u16::MAX], &mut self.random);
         let quorum = *pick(&[1, 2, 2, 3, 0, u16::MAX], &mut self.random);
@@ -237,11 +234,11 @@ impl Byzantine {
             })),
             1 if self.next_id.is_multiple_of(2) => Request::Admin(AdminRequest::Explain { ring, key }),
             1 => Request::Admin(AdminRequest::Scan { after: Some(Token(key)), len_max: u32::MAX }),
-            _ => self.mad_put(n, quorum, timeout_ms),
+            _ => self.bogus_put(n, quorum, timeout_ms),
         }
     }
 
-    fn mad_put(&mut self, n: u16, w: u16, timeout_ms: u32) -> Request {
+    fn bogus_put(&mut self, n: u16, w: u16, timeout_ms: u32) -> Request {
         let (ring, key) = (self.ring, self.key());
         let context =
             self.random.random_bool(0.5).then(|| Token(ContextKeys::open().encode(&key, &self.vector())));
@@ -279,7 +276,7 @@ impl Byzantine {
         }
     }
 
-    /// Claims future events of the servers' actors, and then has this server write to the same key.
+    /// Forges future dots of the servers' actors, and then makes this server write the same key.
     async fn impersonate(&mut self, to: SocketAddr) {
         let to_come = |actor: &Actor| {
             let first = *actor;
@@ -347,9 +344,9 @@ impl Byzantine {
         }
     }
 
-    /// Sends a body with flipped bits, or without its end, in a valid datagram.
+    /// Sends a truncated, extended or bit-flipped body in a valid datagram.
     async fn damaged(&mut self, to: SocketAddr) {
-        let request = if self.random.random_bool(0.5) { self.mad_merge(to) } else { self.mad_request() };
+        let request = if self.random.random_bool(0.5) { self.bogus_merge(to) } else { self.bogus_request() };
         let (kind, mut body) = request.encode();
         body.truncate(60_000);
         match self.random.random_range(0..3) {
@@ -365,7 +362,7 @@ impl Byzantine {
 
     /// Sends the same put in many sessions. The server would have to remember each.
     async fn crowd(&mut self, to: SocketAddr) {
-        let (kind, body) = self.mad_put(1, 1, 300).encode();
+        let (kind, body) = self.bogus_put(1, 1, 300).encode();
         self.greet(to, 0..SESSIONS).await;
         for session in 0..SESSIONS {
             self.next_id += 1;
@@ -377,16 +374,15 @@ impl Byzantine {
         let frame = Frame { kind, id: self.next_id, expires: 0, body };
         let process = self.processes.get_mut(&(to, session));
         if let Some(datagram) = process.and_then(|process| process.says(to, self.next_id, &[frame])) {
-            // A machine that cannot be reached is as good as one that is mad.
+            // A failed send does not matter.
             let _ = self.raw.send(to, &datagram, datagram.len());
         }
     }
 
-    /// Begins handshakes with a server, and waits for some of the answers. A server may ignore hellos, so this
-    /// does not wait for long.
+    /// Starts handshakes with a server, and waits only briefly for the answers, because a server may ignore hellos.
     async fn greet(&mut self, to: SocketAddr, sessions: impl IntoIterator<Item = u64>) {
         for session in sessions {
-            // A session of 0 would not be one.
+            // 0 is not a valid session.
             let mut process = Scripted::new(Keys::open(), session + 1).simulated();
             let hello = process.hello(to);
             let _ = self.raw.send(to, &hello, hello.len());
@@ -404,6 +400,6 @@ impl Byzantine {
                 let _ = raw.try_recv(&mut hear);
             }
         };
-        let _ = timeout(PATIENCE / 4, listen).await;
+        let _ = timeout(TIMEOUT / 4, listen).await;
     }
 }

@@ -270,7 +270,7 @@ impl Disk {
         Some(key)
     }
 
-    /// Returns all readable records, and the keys of damaged ones.
+    /// Returns all readable records, and the keys of corrupt ones.
     #[must_use]
     pub fn census(&self) -> (DiskCensus, Vec<String>) {
         let (mut records, mut damaged) = (DiskCensus::new(), Vec::new());
@@ -302,7 +302,7 @@ impl Disk {
         self.lock().conditions != DiskConditions::healthy()
     }
 
-    /// Whether there is too little space even for upkeep, such as hints.
+    /// Whether there is too little space even for background writes, such as hints.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.lock().conditions.free < DISK_FREE_BYTES_MIN / 4

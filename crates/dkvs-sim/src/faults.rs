@@ -36,7 +36,7 @@ pub struct Strike {
 /// Faults between machines.
 #[derive(Clone, Debug)]
 pub enum NetworkFault {
-    /// All links lose, repeat, damage and reorder datagrams.
+    /// All links lose, duplicate, corrupt and reorder datagrams.
     Storm(Conditions),
     /// The same on all links of one machine.
     BadHost(Host, Conditions),
@@ -95,7 +95,7 @@ pub enum LateFault {
     /// For this time, messages from the first machine to the second arrive at once, and a copy of each at the
     /// end.
     Echoed(Host, Host, Duration),
-    /// Streams from the first machine to the second break. The first notices it after it has sent something,
+    /// Connections from the first machine to the second break. The first notices it after it has sent something,
     /// the second at the end, after that has arrived.
     Broken(Host, Host),
     /// As `HeldUp`, but it begins with the next datagram from the second machine to the first.

@@ -185,7 +185,7 @@ pub struct ClockState {
     pub stands_at_ms: Option<i64>,
 }
 
-/// The fill levels of tables, queues and buffers during one life of a server or client.
+/// The fill levels of maps, queues and buffers during one life of a server or client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Life {
     /// The name of the server or client.
@@ -204,7 +204,7 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// The initial values.
     pub given: Vec<Given>,
-    /// Whether the run had a mad peer. Its keys are not in any operation, and nothing is promised for them.
+    /// Whether the run had a byzantine peer. Its keys are not in any operation, and nothing is promised for them.
     pub has_mad_peer: bool,
     /// Whether servers came and went. Then the owners are those at the end.
     pub servers_change: bool,
@@ -250,21 +250,21 @@ pub struct History {
     pub ends: Vec<(ServerIndex, Micros, Micros)>,
     /// Times in which a server's disk was too full even for hints.
     pub full_disks: Vec<(ServerIndex, Micros, Micros)>,
-    /// Whether servers have so little room for background work that they may try only once to write a hint.
+    /// Whether servers have so little capacity for background work that they may try only once to write a hint.
     pub background_is_scarce: bool,
     /// The disks of all servers before every key was read with R = N. By then the faults had ended, clients
     /// had finished, and no more hints were delivered.
     pub quiet_disks: BTreeMap<ServerIndex, DiskCensus>,
     /// The time of `quiet_disks`.
     pub quiet_at: Micros,
-    /// Records in `quiet_disks` that were damaged and not yet repaired, by server and key.
+    /// Records in `quiet_disks` that were corrupt and not yet repaired, by server and key.
     pub quiet_damaged: BTreeSet<(ServerIndex, String)>,
-    /// Whether the budget for hints is so small that some are never written. Then only comparisons bring
+    /// Whether the budget for hints is so small that some are never written. Then only anti-entropy brings
     /// missed writes to their owners.
     pub hints_are_scarce: bool,
     /// The disks of all servers at the end, after every key was read with R = N.
     pub disks: BTreeMap<ServerIndex, DiskCensus>,
-    /// Records that were damaged on their disk at the end, by server and key. The server may have them in
+    /// Records that were corrupt on their disk at the end, by server and key. The server may have them in
     /// memory.
     pub damaged: BTreeSet<(ServerIndex, String)>,
     /// The owners of each key in order of preference, for each n used.

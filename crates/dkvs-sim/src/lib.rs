@@ -12,10 +12,9 @@
 //!                     └──> census: records on each disk                     ┴──> invariants
 //! ```
 //!
-//! Reading order: [`run`] (one seed, start to end), [`plan`], [`workload`] and [`client`](crate) (the
-//! requests), `byzantine`, [`faults`], [`nemesis`] and [`world`] (the faults), [`socket`], [`network_faults`], [`disk`]
-//! and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. docs/testing.md
-//! explains the use.
+//! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`] and `client` (the requests); `byzantine`,
+//! [`faults`], [`nemesis`] and [`world`] (the faults); [`socket`], [`network_faults`], [`disk`] and [`clock`] (the
+//! simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/testing.md for usage.
 //!
 //! The simulator has no threads, real sockets or real files. One task runs at a time, and time passes in
 //! steps of 1 to 10 ms. Races between threads and the behaviour of kernels and file systems need tests on

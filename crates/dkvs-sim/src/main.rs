@@ -13,7 +13,7 @@ use clap::Parser;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::{Report, run, tally};
 
-/// Each step of time allocates, and the system's allocator is slower.
+/// Each step of time allocates, and the default allocator is slower.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

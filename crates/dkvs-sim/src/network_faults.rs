@@ -1,8 +1,8 @@
-//! The condition of the network. It decides the fate of each datagram.
+//! Network fault injection: decides the fate of each datagram.
 //!
-//! turmoil simulates latency, partitions, and links that hold back all messages. The weather adds loss,
-//! repetition, damage that no UDP checksum notices, and delays that reorder datagrams. Conditions apply to
-//! all hosts, or to everything that one host sends and receives. If both apply, the worse one counts.
+//! turmoil simulates latency, partitions, and links that hold back all messages. This module adds loss, duplication,
+//! corruption that passes the UDP checksum, and delays that reorder datagrams. Conditions apply to all hosts, or to
+//! everything that one host sends and receives. If both apply, the worse one counts.
 //!
 //! One direction of a link can also be late: everything sent there arrives at one moment, while the other
 //! direction and the sender's other links work normally. So a request arrives when its sender has long asked
@@ -11,8 +11,8 @@
 //! A delayed datagram waits in its receiver's `Inbox`. So it arrives even if its sender is killed, and
 //! reaches the process that listens there by then.
 //!
-//! TCP repairs loss and order, but its 16-bit checksum misses some damage. So streams are damaged, but lose
-//! nothing. They also break: the sender notices at once, but everything sent still arrives.
+//! TCP repairs loss and order, but its 16-bit checksum misses some corruption. So connections corrupt bytes, but lose
+//! none. They also break: the sender notices at once, but everything sent still arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -58,7 +58,7 @@ impl Conditions {
 /// The travel time of a datagram that does not use its link.
 const PAST_THE_LINK: Duration = Duration::from_millis(1);
 
-/// The weather over one simulated network.
+/// The active faults of one simulated network.
 #[derive(Debug)]
 pub struct NetworkFaults(Mutex<State>);
 
@@ -121,7 +121,7 @@ struct State {
     late: BTreeMap<(IpAddr, IpAddr), Late>,
     /// Directions in which datagrams are lost.
     cuts: BTreeSet<(IpAddr, IpAddr)>,
-    /// Directions in which streams break, once for each fault.
+    /// Directions in which TCP connections break, once for each fault.
     breaking: Vec<(IpAddr, IpAddr)>,
     random: StdRng,
 }
@@ -143,7 +143,7 @@ pub(crate) struct Flight {
 }
 
 impl NetworkFaults {
-    /// Makes fair weather. `random` decides the fate of datagrams.
+    /// Starts without faults. `random` decides the fate of datagrams.
     #[must_use]
     pub fn new(random: StdRng) -> Self {
         let (everywhere, at, cuts, breaking) = (Vec::new(), Vec::new(), BTreeSet::new(), Vec::new());
@@ -199,7 +199,7 @@ impl NetworkFaults {
         self.state().late.insert((from, to), Late { until, once_spoken_to: true, echoes: false });
     }
 
-    /// Breaks streams from one host to another after the next message on each. No new ones can be opened.
+    /// Breaks TCP connections from one host to another after the next message on each. No new ones can be opened.
     pub fn begin_breaking(&self, from: IpAddr, to: IpAddr) {
         self.state().breaking.push((from, to));
     }
@@ -209,7 +209,7 @@ impl NetworkFaults {
         remove_one(&mut self.state().breaking, &(from, to));
     }
 
-    /// Returns an error if streams from one host to another break.
+    /// Returns an error if TCP connections from one host to another break.
     pub(crate) fn breaks(&self, from: IpAddr, to: IpAddr) -> io::Result<()> {
         let is_breaking = self.state().breaking.contains(&(from, to));
         if is_breaking { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }
@@ -261,7 +261,7 @@ impl NetworkFaults {
         (0..copies).map(flight).collect()
     }
 
-    /// Damages some of the bytes that arrive on a stream.
+    /// May corrupt bytes that arrive on a TCP connection.
     pub(crate) fn wear(&self, from: IpAddr, to: IpAddr, bytes: &mut [u8]) {
         let mut state = self.state();
         let corruption = state.between(from, to).corruption;
@@ -298,7 +298,7 @@ fn remove_one<A: PartialEq>(all: &mut Vec<A>, one: &A) {
     }
 }
 
-/// Damages a datagram so that only a checksum notices: flips bits, cuts off the end, or overwrites a part.
+/// Corrupts a datagram so that only a checksum notices: flips bits, truncates it, or overwrites a part.
 fn damage(bytes: &mut Vec<u8>, random: &mut StdRng) {
     if bytes.is_empty() {
         return;
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn fair_weather_changes_nothing() {
+    fn a_network_without_faults_changes_nothing() {
         let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
         let flights = arrived(&network_faults, A, B);
         assert_eq!(flights.len(), 1_000);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_weather_at_a_host_hits_what_it_sends_and_gets_and_nothing_else() {
+    fn a_fault_at_a_host_hits_what_it_sends_and_gets_and_nothing_else() {
         let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
         let bad = Conditions { loss: 0.5, ..Conditions::default() };
         network_faults.begin_at(A, bad);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn storms_that_overlap_end_one_by_one() {
+    fn faults_that_overlap_end_one_by_one() {
         let network_faults = NetworkFaults::new(StdRng::seed_from_u64(1));
         let (all, half) = (
             Conditions { loss: 1.0, ..Conditions::default() },

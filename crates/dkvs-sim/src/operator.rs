@@ -4,8 +4,8 @@
 //! disk, and may come back as a new one.
 //!
 //! Now and then a member loses its disk for good. It starts with an empty one under its old name, and the operator has
-//! the others replace it, as with `dkvs-client cluster replace --lost X X`. The next disk is lost only after that, since
-//! some writes are on two disks only.
+//! the others replace it, as with `dkvs-client cluster replace --lost X X`. The next disk is lost only after that,
+//! since some writes are on two disks only.
 //!
 //! In most of those runs [`crate::swaps`] loses the disks instead, and the operator only follows what the status shows.
 //!

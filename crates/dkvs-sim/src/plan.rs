@@ -160,7 +160,7 @@ pub struct Plan {
     pub steps: usize,
     /// Mean pause of a worker between operations.
     pub think: Duration,
-    /// Workers begin their operations at multiples of this time. So servers get several requests in one turn.
+    /// Workers begin their operations at multiples of this time. So servers get several requests in one tick.
     pub beat: Option<Duration>,
     /// Duration of the faults, if operations take no time.
     pub chaos: Duration,
@@ -171,16 +171,16 @@ pub struct Plan {
     /// Time between background flushes. With [`Durability::Interval`] or [`Durability::Memory`], a power cut
     /// may lose the writes of this time.
     pub flush_interval: Duration,
-    /// Speed of the search for damage in bytes a second, and the pause between searches. Speed 0 turns it
+    /// Speed of the scrub in bytes a second, and the pause between scrubs. Speed 0 turns it
     /// off.
     pub scrub: (u64, Duration),
     /// Bytes of hints that a server keeps for each other one.
     pub hint_bytes_max: u64,
-    /// Time between comparisons of servers; `None` for no comparisons.
+    /// Time between rounds of anti-entropy; `None` turns it off.
     pub repair_interval: Option<Duration>,
-    /// Bytes of records that comparisons move in a second; 0 for no limit.
+    /// Bytes of records that anti-entropy moves in a second; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
-    /// Time between rounds of forgetting tombstones; `None` to keep them. If tombstones are forgotten, no
+    /// Time between rounds of tombstone GC; `None` to keep them. If tombstones are collected, no
     /// disk goes back to an older copy, because deleted values might return with it.
     pub reap_interval: Option<Duration>,
     /// Time between pings to a silent server.
@@ -204,8 +204,8 @@ pub struct Plan {
     /// Whether some requests and answers arrive late. Then clients prefer puts without a context: if such a
     /// put takes effect twice, it replaces values that must stay.
     pub late: bool,
-    /// Whether, in a run with late messages, servers also have room for just one request at a time. They
-    /// refuse the others, and a late copy may arrive when there is room again.
+    /// Whether, in a run with late messages, servers also admit just one request at a time. They
+    /// refuse the others, and a late copy may arrive when there is capacity again.
     pub is_crowded: bool,
     /// Whether the run tests forgotten deletions with disks that are flushed late. Its only faults are power
     /// cuts of owners.
@@ -220,8 +220,8 @@ pub struct Plan {
     pub swaps_disks: bool,
     /// Whether the operator adds and removes servers. Otherwise only disks change.
     pub has_commands: bool,
-    /// Whether half of the members or more lose their disks at once, and the others have to go on alone. Then every write
-    /// and read needs all copies.
+    /// Whether half of the members or more lose their disks at once, and the others have to go on alone. Then every
+    /// write and read needs all copies.
     pub has_disaster: bool,
     /// The faults, in the order in which they strike. `nemesis::strikes` draws them from the rest of the
     /// plan.
@@ -326,7 +326,7 @@ impl Plan {
         }
         let processes = usize::from(plan.servers + plan.client_hosts);
         if plan.repair_interval.is_none() {
-            // If hints have no room for a write, only comparisons bring it to its owner.
+            // If the budget for hints is used up, only anti-entropy brings a write to its owner.
             plan.hint_bytes_max = HINT_BYTES_PLENTY;
         }
         plan.scarcity = scarcity(&plan.endpoint, processes, &mut seed::random(seed, "scarcity", 0));
@@ -354,8 +354,8 @@ impl Plan {
     }
 
     /// Makes a run in which servers come and go. Disks are not damaged, since the checkers know damage by the owners of
-    /// a key, and these change. In half of the runs, some disks are lost as a whole; in some of the others, most disks are
-    /// lost at once. There are always enough servers for each request.
+    /// a key, and these change. In half of the runs, some disks are lost as a whole; in some of the others, most disks
+    /// are lost at once. There are always enough servers for each request.
     fn let_servers_change(&mut self, random: &mut StdRng) {
         self.servers = self.servers.max(COPIES + 1);
         (self.damage, self.byzantine, self.is_flushed_late) = (false, false, false);
@@ -410,7 +410,7 @@ impl Plan {
         u16::try_from(n_max).expect("a key has fewer copies than there are servers").max(COPIES)
     }
 
-    /// Makes a crowded run: servers have room for one request at a time, and clients work fast on a single
+    /// Makes a crowded run: servers admit one request at a time, and clients work fast on a single
     /// key.
     fn crowd(&mut self) {
         let scarcity = self.scarcity.get_or_insert_with(|| Scarcity::none(&self.endpoint));
@@ -442,7 +442,7 @@ impl Plan {
     }
 
     /// Returns the longest time that a task may take in this run, if it usually takes up to `longest`. With
-    /// few sessions, a server has no room for a new client until it may forget an old session, a minute after
+    /// few sessions, a server cannot admit a new client until it may forget an old session, a minute after
     /// its last message.
     #[must_use]
     pub fn patience(&self, longest: Duration) -> Duration {
@@ -462,7 +462,7 @@ impl Plan {
     }
 }
 
-/// Short datagrams send more by stream, and short queues lose more on this side.
+/// Short datagrams send more over TCP, and short queues lose more on this side.
 fn endpoint(random: &mut StdRng) -> EndpointConfig {
     let default = EndpointConfig { is_simulated: true, ..EndpointConfig::default() };
     EndpointConfig {
@@ -473,7 +473,7 @@ fn endpoint(random: &mut StdRng) -> EndpointConfig {
     }
 }
 
-/// In half of the runs, only reads find damage.
+/// In half of the runs, only reads find corruption.
 fn scrub(random: &mut StdRng) -> (u64, Duration) {
     let pause = Duration::from_millis(*pick(&[200, 1_000, 5_000], random));
     (*pick(&[0, 0, 10_000, 4 << 20], random), pause)
@@ -524,7 +524,7 @@ fn expiry(chaos: Duration, random: &mut StdRng) -> Option<ExpiryPlan> {
     Some(ExpiryPlan { share: *pick(&[0.1, 0.5, 1.0], random), ttls, clock_skew_ms_max })
 }
 
-/// In one run of three, half of the limits are small. A read from all owners always has room, but two at once
+/// In one run of three, half of the limits are small. A read from all owners always fits, but two at once
 /// may not.
 fn scarcity(usual: &EndpointConfig, processes: usize, random: &mut StdRng) -> Option<Scarcity> {
     if !random.random_bool(0.33) {
@@ -537,7 +537,7 @@ fn scarcity(usual: &EndpointConfig, processes: usize, random: &mut StdRng) -> Op
     let server = EndpointConfig {
         calls_max: limit(&[8, 16], usual.calls_max),
         requests_max: limit(&[1, 2, 4], usual.requests_max),
-        // A mad peer that fills the table must have more sessions than any other machine.
+        // A byzantine peer that fills the session table must have more sessions than any other machine.
         sessions_max: limit(&[3 * processes, 4 * processes], usual.sessions_max),
         streams_max: limit(&[1, 2, 4], usual.streams_max),
         stream_bytes_max: limit(&[16 << 10], usual.stream_bytes_max),

@@ -48,7 +48,7 @@ pub const SETTLE: Duration = Duration::from_secs(5);
 /// Time for normal operations after the faults. Then clients must finish.
 const CALM: Duration = Duration::from_secs(2);
 
-/// Servers write refused hints within this time after their disk has room again.
+/// Servers write refused hints within this time after their disk has space again.
 const HINTS_LATE: Duration = Duration::from_secs(2);
 
 /// Pause between two looks at the disks.
@@ -62,7 +62,7 @@ const WIND_UP: Duration = Duration::from_secs(30);
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// The fingerprint of everything that happened.
+    /// The digest of everything that happened.
     pub hash: u64,
     /// Events in it.
     pub events: u64,
@@ -264,14 +264,14 @@ impl Run {
         self.until_none("owners_agree_with_nobody_reading", longest, disagreement)
     }
 
-    /// Waits until the scrub has found all damage, in runs that have one. Reads do not find it while the server has the
-    /// record in memory.
+    /// Waits until the scrub has found all corruption, in runs that have one. Reads do not find it while the server has
+    /// the record in memory.
     fn damage_goes(&mut self) -> bool {
         let longest = self.shared.plan.patience(WIND_UP) + self.scrub_takes();
         self.shared.plan.scrub.0 == 0 || self.until_none("no_damaged_record_stays", longest, unreadable)
     }
 
-    /// Returns the longest time that a scrub needs to find all damage.
+    /// Returns the longest time that a scrub needs to find all corruption.
     fn scrub_takes(&self) -> Duration {
         let (bytes_per_s, pause) = self.shared.plan.scrub;
         let most = self.shared.servers.iter().map(|parts| parts.disk.record_bytes()).max();
@@ -352,7 +352,7 @@ fn disagreement(shared: &Shared) -> Option<String> {
             record.drop_expired(WallMs::MAX);
             (!damaged.contains(&key.name)).then_some(record)
         };
-        // Without a scrub, a damaged copy stays unnoticed while its server has the record in memory.
+        // Without a scrub, a corrupt copy stays unnoticed while its server has the record in memory.
         let is_scrubbed = shared.plan.scrub.0 > 0;
         let copies: Vec<_> = owners
             .iter()
@@ -385,7 +385,7 @@ fn left(shared: &Shared) -> Option<String> {
     })
 }
 
-/// Names a damaged copy at one of its key's owners. Initial pairs may lie on other servers, where they are never read.
+/// Names a corrupt copy at one of its key's owners. Initial pairs may lie on other servers, where they are never read.
 fn unreadable(shared: &Shared) -> Option<String> {
     shared.members().find_map(|(server, parts)| {
         let (_, damaged) = parts.disk.census();
@@ -508,7 +508,7 @@ fn tell_owners(shared: &Shared) {
 /// Checks that every operation succeeds some time after the faults.
 ///
 /// While the servers change, a write may go to a server that is an owner in one layout only. If that server was
-/// restarted since it last heard of the client, it cannot tell whether its earlier process has passed on a copy, and
+/// restarted since it last heard of the client, it cannot tell whether its earlier process has forwarded a copy, and
 /// the outcome is unknown.
 fn progress(history: &History) -> Vec<Violation> {
     let Some(healed) = history.healed else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! A port on the simulated network: turmoil's UDP and TCP under one number, with the weather in between.
+//! A port on the simulated network: turmoil's UDP and TCP under one number, with network faults in between.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,13 +16,13 @@ use crate::trace::{Trace, now};
 /// The longest datagram that UDP allows.
 const DATAGRAM_LEN_MAX: usize = 65_535;
 
-/// Datagrams taken in one call. The limit gives other tasks their turn.
+/// Datagrams taken in one call. The limit keeps other tasks from starving.
 const BURST: usize = 32;
 
 /// A port of a simulated host.
 pub struct SimSocket {
     udp: UdpSocket,
-    /// Datagrams that the weather has delayed.
+    /// Datagrams that a network fault has delayed.
     inbox: Arc<Inbox>,
     /// The listener of a server. Clients have none.
     tcp: Option<TcpListener>,
@@ -160,7 +160,7 @@ impl Socket for SimSocket {
     }
 }
 
-/// A connection that damages some of its bytes.
+/// A connection that corrupts some of its bytes.
 #[derive(Debug)]
 pub struct SimStream {
     inner: TcpStream,

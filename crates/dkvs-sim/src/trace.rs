@@ -1,7 +1,7 @@
-//! All events of a run, as a fingerprint and, if requested, as text.
+//! All events of a run, as a digest and, if requested, as text.
 //!
-//! The fingerprint covers every datagram delivered, every commit, every operation and every fault, with its
-//! simulated time. Two runs of one seed must have the same fingerprint. This proves that only the seed
+//! The digest covers every datagram delivered, every commit, every operation and every fault, with its
+//! simulated time. Two runs of one seed must have the same digest. This proves that only the seed
 //! decides a run.
 
 use std::fmt::Arguments;
@@ -27,7 +27,7 @@ impl Trace {
         Self { hash: Mutex::new(0xCBF2_9CE4_8422_2325), events: Mutex::new(0), shown }
     }
 
-    /// Returns the fingerprint so far.
+    /// Returns the digest so far.
     #[must_use]
     pub fn hash(&self) -> u64 {
         *self.hash.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,6 +1,6 @@
 //! The simulated world, with a method for each thing that a fault can do to it.
 //!
-//! turmoil runs the machines and carries datagrams and streams. Faults overlap: two partitions may cut the
+//! turmoil runs the machines and carries datagrams and TCP connections. Faults overlap: two partitions may cut the
 //! same link, and two faults may kill the same server. So cuts and holds are counted. A server starts again
 //! when the first of its faults ends.
 
@@ -196,7 +196,7 @@ impl World {
         self.shared.network_faults.late_once_spoken_to(self.shared.ips[from], self.shared.ips[to], until);
     }
 
-    /// Breaks streams from one machine to another after something was sent on them. The data still arrives at
+    /// Breaks connections from one machine to another after something was sent on them. The data still arrives at
     /// the end.
     pub(crate) fn break_streams(&mut self, from: Host, to: Host) {
         self.hold(from, to);
@@ -225,7 +225,7 @@ impl World {
     }
 
     /// Puts a link into the state that all its cuts and holds require. A cut direction loses datagrams.
-    /// Streams wait in both directions and continue after the cut, because TCP repeats data without an
+    /// Connections stall in both directions and continue after the cut, because TCP repeats data without an
     /// acknowledgement.
     fn settle(&mut self, a: Host, b: Host) {
         let [ip_a, ip_b] = [a, b].map(|host| self.shared.ips[host]);
@@ -290,7 +290,7 @@ impl World {
         self.sim.is_host_running(self.shared.ips[server])
     }
 
-    /// Ends a server's program. Cut its links first, so that its streams end without a message. tokio drops
+    /// Ends a server's program. Cut its links first, so that its connections end without a message. tokio drops
     /// the tasks in an order that depends on earlier tasks of the whole process, and their last messages
     /// would depend on it too.
     fn crash(&mut self, server: Host) {

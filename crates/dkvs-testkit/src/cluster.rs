@@ -1,4 +1,4 @@
-//! Starts, kills and damages the servers of a [`Plan`], and looks into their stores.
+//! Starts and kills the servers of a [`Plan`], and inspects and corrupts their stores.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -191,7 +191,7 @@ impl Cluster {
     /// Kills a server in the middle of its work. It keeps its stored data.
     pub fn kill(&mut self, server: ServerIndex) {
         if self.members[server.as_usize()].running.take().is_some() {
-            // The server's thread finishes its turn, and then frees the port. Until then it may still write.
+            // The server's thread finishes its tick, and then frees the port. Until then it may still write.
             while Bound::new(self.address(server)).is_err() {
                 std::thread::sleep(POLL);
             }
@@ -289,7 +289,7 @@ impl Cluster {
         }
     }
 
-    /// Damages the stored record of a key while the server is stopped. A running server would go on with the
+    /// Corrupts the stored record of a key while the server is stopped. A running server would go on with the
     /// record in its memory.
     pub async fn damage_stopped(&mut self, server: ServerIndex, key: &str) {
         self.stop(server).await;
@@ -343,7 +343,7 @@ impl Cluster {
         join_all(servers.iter().map(|&server| self.stored(server, key))).await
     }
 
-    /// Like [`Cluster::stored`], but `None` while the record is damaged.
+    /// Like [`Cluster::stored`], but `None` while the record is corrupt.
     pub async fn readable(&self, server: ServerIndex, key: &str) -> Option<Record> {
         let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
         let key = Bytes::copy_from_slice(key.as_bytes());
@@ -354,7 +354,7 @@ impl Cluster {
     /// All records of a server, by key. The server need not run.
     ///
     /// # Panics
-    /// When a record is damaged.
+    /// When a record is corrupt.
     #[must_use]
     pub fn records(&self, server: ServerIndex) -> BTreeMap<Bytes, Record> {
         let entry = |(place, value)| decode_entry(&place, &value).expect("a whole record");
@@ -373,7 +373,7 @@ impl Cluster {
     /// The hints that a server keeps for another one, as keys and records. The server need not run.
     ///
     /// # Panics
-    /// When a hint is damaged.
+    /// When a hint is corrupt.
     #[must_use]
     pub fn hints(&self, holder: ServerIndex, target: ServerIndex) -> Vec<(Bytes, Record)> {
         let target = Target::of(&self.ring.servers()[target].name);
@@ -414,7 +414,7 @@ impl Cluster {
         Client::connect_with(&servers.join(","), config).await.expect("a server that answers")
     }
 
-    /// A client whose socket has the faults of the plan. It has the library's defaults, but with more patience, so that a busy machine fails no test.
+    /// A client whose socket has the faults of the plan. Its timeouts are long, so that a busy machine fails no test.
     pub async fn client(&self) -> TestClient {
         self.client_with(ClientConfig {
             timeout: PATIENCE,
@@ -454,7 +454,7 @@ fn real_ms() -> i64 {
     i64::try_from(now.as_millis()).expect("milliseconds fit")
 }
 
-/// A port below those that the system hands out itself: nobody takes it while its server is down.
+/// A port below the kernel's ephemeral range: nobody takes it while its server is down.
 fn free_port() -> Bound {
     let port = || SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
     std::iter::repeat_with(|| Bound::new(port()).ok()).flatten().next().expect("it goes on for ever")

@@ -12,8 +12,9 @@
 //! # Ok(())
 //! # }
 //! ```
-//! The servers end when the [`Cluster`] is dropped. It can also restart them, fail their disks and skew their clocks, and
-//! a [`Plan`] adds packet loss. Its functions panic where a test cannot go on. `RUST_LOG=debug` shows the servers' log.
+//! The servers end when the [`Cluster`] is dropped. It can also restart them, fail their disks and skew their clocks,
+//! and a [`Plan`] adds packet loss. Its functions panic where a test cannot go on. `RUST_LOG=debug` shows the servers'
+//! log.
 
 mod cluster;
 mod disk;
@@ -62,7 +63,7 @@ pub async fn eventually_within<A, F: Future<Output = Option<A>>>(
     }
 }
 
-/// Ports that are free in UDP and TCP, below those that the system hands out itself. No other test gets the same, so
+/// Ports that are free in UDP and TCP, below the kernel's ephemeral range. No other test gets the same, so
 /// nobody takes one while its server is down.
 #[must_use]
 pub fn free_ports(count: usize) -> Vec<u16> {

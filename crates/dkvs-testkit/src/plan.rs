@@ -20,7 +20,7 @@ pub struct Plan {
     pub faults: Faults,
     /// The seed of the faults.
     pub seed: u64,
-    /// Pause between two searches of a server for damaged records; `None` for no search.
+    /// Pause between two scrubs of a server; `None` turns scrubbing off.
     pub scrub_pause: Option<Duration>,
     /// Memory of a server for records, in bytes. It reads the others from its store.
     pub table_bytes_max: usize,
@@ -28,11 +28,11 @@ pub struct Plan {
     pub hint_bytes_max: u64,
     /// Bytes that requests hold after they were answered, for owners that have not answered.
     pub background_bytes_max: usize,
-    /// Time between comparisons of servers; `None` if they do not compare.
+    /// Time between rounds of anti-entropy; `None` turns it off.
     pub repair_interval: Option<Duration>,
-    /// Bytes of records that comparisons move in a second; 0 for no limit.
+    /// Bytes of records that anti-entropy moves in a second; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
-    /// Time between rounds of forgetting tombstones; `None` for never.
+    /// Time between rounds of tombstone GC; `None` for never.
     pub reap_interval: Option<Duration>,
     /// Longest time that servers let requests take. Tombstones stay for longer than that.
     pub timeout_max: Duration,

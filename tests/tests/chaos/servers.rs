@@ -208,7 +208,7 @@ impl Servers {
         }
     }
 
-    /// Makes room again.
+    /// Frees the disk space again.
     pub(crate) fn free_disk(&self) {
         let _ = fs::remove_file(self.data(SMALL).join("ballast"));
     }

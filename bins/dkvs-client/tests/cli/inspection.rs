@@ -162,7 +162,7 @@ fn status_says_when_servers_were_found_equal_and_how_long_it_takes_at_most() {
     let mut looks = std::iter::repeat_with(|| cluster.run("status")).take(1_000);
     looks.find(|status| status.text().matches("s ago").count() == 3).expect("all agree");
     let json = cluster.run("status --json").json();
-    // Two pings, an interval, and the longest wait of a comparison.
+    // Two pings, an interval, and the longest wait of anti-entropy.
     assert_eq!(json["servers"][0]["converges_ms"], 2 * 1_000 + 2 + 100 + 1_500);
     assert!(json["servers"][0]["peers"][0]["agreed_ms"].as_u64().is_some_and(|ms| ms < 30_000), "{json}");
 

@@ -76,10 +76,10 @@ async fn a_check_tells_what_is_there_what_is_damaged_and_changes_nothing() {
     assert!(damaged.stdout.contains("problems   1: start the server"), "{damaged:?}");
 }
 
-/// Moves the server's notes about itself into a table, and flips a bit in its first block.
+/// Moves the server's metadata into an SSTable, and flips a bit in its first block.
 async fn damage_meta(directory: &Path) {
     let data = directory.join("data/store");
-    // The log is full, so the store moves it into tables.
+    // The WAL is full, so the store flushes it to SSTables.
     let store = DiskStore::open(&data, &DiskConfig { log_bytes_max: 1, ..DiskConfig::default() }).unwrap();
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
     store.close().await.unwrap();

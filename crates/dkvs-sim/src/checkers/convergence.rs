@@ -16,7 +16,7 @@ pub fn owners<'a>(history: &'a History, key: &str) -> &'a [ServerIndex] {
     asked.max_by_key(|((_, n), _)| n).map_or(&[], |(_, owners)| owners)
 }
 
-/// Returns the record on each owner's disk, or an empty record if there is none. Leaves out damaged copies.
+/// Returns the record on each owner's disk, or an empty record if there is none. Leaves out corrupt copies.
 #[must_use]
 pub fn copies(history: &History, key: &str) -> BTreeMap<ServerIndex, Record> {
     let copy = |server| history.disks.get(server).and_then(|disk| disk.get(key)).cloned();

@@ -212,7 +212,7 @@ impl<'a> Evidence<'a> {
         Self { history, keys }
     }
 
-    /// Whether the key belongs to a client, so that promises hold for it. The mad peer uses other keys.
+    /// Whether the key belongs to a client, so that promises hold for it. The byzantine peer uses other keys.
     #[must_use]
     pub fn is_promised(&self, key: &str) -> bool {
         !self.history.has_mad_peer || self.keys.contains_key(key)

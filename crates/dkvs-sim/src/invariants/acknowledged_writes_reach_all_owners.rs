@@ -11,13 +11,13 @@
 //! - A coordinator crashed between the call and [`HINTED`] after it gave the owners up. It had not written
 //!   the hint yet. The same holds for a later end, if the disk may have kept the coordinator from writing
 //!   hints until then.
-//! - A coordinator's disk had no space for hints in that time, and there is little room for background work.
+//! - A coordinator's disk had no space for hints in that time, and the budget for background work is small.
 //!   So it may have tried only once.
 //! - A coordinator's disk was emptied, restored, or (unless the level is `fsync`) cut off before a flush
 //!   since the call. Its hints are lost.
 //! - The same happened to the owner's own disk, or bits flipped in its record of the key. Or the record was
 //!   damaged earlier and is not repaired yet, so its content is unknown.
-//! - The budget for hints is small. There may have been no room for this hint, and only comparisons help.
+//! - The budget for hints is small. This hint may not have fitted, and then only anti-entropy helps.
 //! - The servers changed, and the owner holds a copy beyond the cluster's number. A change does not bring these to new
 //!   owners.
 //!

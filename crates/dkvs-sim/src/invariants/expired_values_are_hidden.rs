@@ -13,7 +13,7 @@
 //! Damage is no excuse.
 //!
 //! Not checked: that a value is shown until it expires, which other invariants check with the latest clock;
-//! when bytes are dropped; keys of a mad peer.
+//! when bytes are dropped; keys of a byzantine peer.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ fn hidden(history: &History, key: &Key<'_>, read: &Read<'_>, value: ValueId, fin
 }
 
 fn as_asked(history: &History, key: &Key<'_>, write: &Write<'_>, dot: Dot, findings: &mut Findings) {
-    // A request without an answer may wait in a stream, and be executed when it arrives.
+    // A request without an answer may wait in a TCP connection, and be executed when it arrives.
     let called = write.op.called;
     let deadline = if write.is_acknowledged() { write.op.deadline } else { Micros::MAX };
     let within = |ttl_ms: u64| {

@@ -6,7 +6,7 @@
 //! disk may show one dot with different operations. Damage is no excuse, because this rule exists for damage.
 //!
 //! Not checked: one operation with two different values, because the history does not have the bytes; keys of
-//! a mad peer.
+//! a byzantine peer.
 
 use super::Findings;
 use crate::checkers::evidence::Evidence;

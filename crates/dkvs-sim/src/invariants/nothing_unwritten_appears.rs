@@ -6,7 +6,7 @@
 //! a value until it has expired and its bytes are dropped. Damage is no excuse.
 //!
 //! Not checked: the bytes of values, which the runner compares before it writes the history; contexts; keys
-//! of a mad peer.
+//! of a byzantine peer.
 
 use dkvs_core::causal::record::{Body, OpId, Sibling};
 use dkvs_core::causal::version::Dot;

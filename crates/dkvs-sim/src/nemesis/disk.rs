@@ -34,7 +34,7 @@ pub(super) fn failing(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
         0 => DiskFault::Failing(server, random.random_range(0.0..0.1), 0.0),
         1 => DiskFault::Failing(server, 0.0, random.random_range(0.0..0.1)),
         _ => {
-            // Leave room for upkeep but not for puts, or for neither, or for nothing at all.
+            // Leave space for background writes but not for puts, or for neither, or for nothing at all.
             let free = *pick(&[DISK_FREE_BYTES_MIN - 1, DISK_FREE_BYTES_MIN / 4 - 1, 0], random);
             DiskFault::Full(server, free)
         }

@@ -38,7 +38,7 @@ fn patience(plan: &Plan) -> Duration {
     (plan.timeout / SILENCE_SHARE).min(plan.silence_max())
 }
 
-/// Draws a multiple of a client's patience.
+/// Draws a multiple of a client's failover timeout.
 fn patience_times(times: std::ops::Range<f64>, plan: &Plan, random: &mut StdRng) -> Duration {
     patience(plan).mul_f64(random.random_range(times)).min(LATE_MAX)
 }
@@ -74,7 +74,7 @@ fn is_about_refusals(plan: &Plan) -> bool {
 }
 
 /// Draws restarts after which clients hear nothing but refusals. They always hit the same server. If several
-/// were restarted, puts that one passed on to another would have an unknown outcome for that reason alone.
+/// were restarted, puts that one forwarded to another would have an unknown outcome for that reason alone.
 fn refusals(plan: &Plan, random: &mut StdRng) -> Vec<Strike> {
     let server = server(plan, random);
     let mut strikes = Vec::new();
@@ -106,7 +106,7 @@ fn strike(at: Duration, fault: LateFault) -> Strike {
 fn held_up(plan: &Plan, server: Host, at: Duration, random: &mut StdRng) -> Vec<Strike> {
     let lasts = patience_times(1.0..8.0, plan, random);
     let client = client(plan, random);
-    // Long values travel by stream. Only a clogged link delays streams, and it does so both ways.
+    // Long values travel over TCP. Only a clogged link delays connections, and it does so both ways.
     let is_clogged = random.random_bool(0.4);
     vec![if is_clogged {
         Strike { at, lasts, fault: Fault::Network(NetworkFault::Clog(server, client)) }
@@ -198,7 +198,7 @@ fn refused(
 }
 
 impl LateFault {
-    /// Only broken streams need an end. Late datagrams arrive by themselves.
+    /// Only broken connections need an end. Late datagrams arrive by themselves.
     pub(super) fn start(&self, world: &mut World) -> bool {
         match *self {
             Self::HeldUp(from, to, lasts) => world.late(from, to, lasts),

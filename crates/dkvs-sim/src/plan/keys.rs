@@ -130,7 +130,7 @@ pub(super) fn retire(keys: &mut [KeyPlan], chaos: Duration, random: &mut StdRng)
     }
 }
 
-/// Writers leave each key alone now and then, for about as long as a round of forgetting takes.
+/// Writers leave each key alone now and then, for about as long as a round of tombstone GC takes.
 pub(super) fn rest(keys: &mut [KeyPlan], timeout: Duration, random: &mut StdRng) {
     for key in keys {
         let lasts = timeout.max(Duration::from_secs(1)).mul_f64(random.random_range(1.0..8.0));
