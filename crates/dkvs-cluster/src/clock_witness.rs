@@ -1,4 +1,4 @@
-//! Asks other servers for the time, so that one wrong clock drops no value.
+//! Asks peers for the time before expired values are dropped, so that one fast clock cannot destroy data.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,14 +14,12 @@ use tokio::time::Instant;
 
 use crate::peers::Peers;
 
-/// How long a server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// With two, one clock that is behind delays nothing.
+/// With two, a single slow clock does not delay expiry.
 const WITNESSES: usize = 2;
 
-/// The latest time that another server's clock shows; `None` if none answers. A server that is alone on its ring has
-/// only its own clock to go by, so any time is confirmed.
+/// The latest time that a witness reports; `None` if none replies. A server without peers trusts its own clock.
 pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
     if peers.others().next().is_none() {
         return Some(WallMs::MAX);
@@ -30,7 +28,7 @@ pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
     join_all(witnesses.map(|server| time_of(&peers, server))).await.into_iter().flatten().max()
 }
 
-/// Servers of every release tell their time when they explain a key.
+/// Uses `Explain`, because its reply carries the clock in every release.
 async fn time_of<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> Option<WallMs> {
     let address = peers.addresses.current(server).ok()?;
     let request = AdminRequest::Explain { ring: peers.ring.id(), key: Bytes::from_static(b"time") };

@@ -12,10 +12,10 @@ use dkvs_proto::PROTOCOL;
 use dkvs_replica::{SiblingLimits, WallClock};
 use dkvs_storage::Durability;
 
-/// Memory for entries unless configured otherwise, in bytes.
+/// The default cache size, in bytes.
 pub const TABLE_BYTES_MAX_DEFAULT: usize = 256 << 20;
 
-/// All that a server needs to start, except its socket and its store.
+/// Everything a server needs to start, except its socket and its store.
 #[derive(Clone)]
 pub struct ServerConfig {
     /// The ring all servers share.
@@ -24,54 +24,51 @@ pub struct ServerConfig {
     pub me: ServerIndex,
     /// The addresses of the ring's servers, in the ring's order.
     pub addresses: Addresses,
-    /// Whether this server belongs to a cluster that it does not know yet. It serves nobody until it has a view.
+    /// Whether this server is joining an existing cluster. It refuses requests until it has a view.
     pub is_joining: bool,
-    /// The quorums for clients that do not choose their own. R and W apply while the cluster keeps N copies.
+    /// The default quorum. Its R and W apply while the cluster keeps N copies.
     pub quorum: Quorum,
-    /// Whether other servers may stand in for owners, for clients that do not choose.
+    /// Whether clients use sloppy quorums by default.
     pub sloppy: bool,
     /// How durable a write is before it is acknowledged.
     pub durability: Durability,
-    /// Free bytes that the disk needs for puts. With less than a quarter of it, no record is written. 0 for no
-    /// limit.
+    /// Free disk bytes required for puts. Below a quarter of this, no record is written. 0 for no limit.
     pub disk_free_bytes_min: u64,
-    /// Bytes of stored records that are searched for damage in a second; 0 for no search.
+    /// Bytes per second that the scrubber checks for corruption; 0 disables it.
     pub scrub_bytes_per_s: u64,
-    /// Pause between two such searches through all records.
+    /// Pause between two full scrubs.
     pub scrub_pause: Duration,
-    /// Bytes of hints for each server that misses writes. Comparisons find the writes beyond that.
+    /// Bytes of hints kept per peer. Anti-entropy delivers the writes beyond that.
     pub hint_bytes_max: u64,
-    /// Time between two comparisons with each other server; zero for no comparisons.
+    /// Time between anti-entropy rounds with each peer; zero disables them, except during a membership change.
     pub repair_interval: Duration,
-    /// Bytes of records that comparisons copy in a second; 0 for no limit.
+    /// Bytes per second that anti-entropy may copy; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
-    /// Time between rounds in which this server forgets tombstones; zero for never.
+    /// Time between rounds of tombstone GC; zero disables it.
     pub reap_interval: Duration,
-    /// Time between pings to a silent server, and the time that it has for an answer.
+    /// Time between pings to a silent peer, and the timeout of each.
     pub ping_interval: Duration,
     /// The limits for the siblings of a key.
     pub siblings: SiblingLimits,
     /// Longest value accepted, in bytes.
     pub value_len_max: usize,
-    /// The most that another server's clock may be ahead, in milliseconds. This server ignores clocks beyond
-    /// that.
+    /// How far another server's clock may be ahead, in milliseconds. Clocks beyond that are ignored.
     pub clock_skew_ms_max: u64,
     /// Longest timeout that a request may ask for.
     pub timeout_max: Duration,
-    /// Memory for entries that were read or changed lately, in bytes. The others are read from the disk.
+    /// The cache size, in bytes.
     pub table_bytes_max: usize,
-    /// Bytes of changes that may wait for their commits. One more change is refused.
+    /// Bytes of writes that may wait for their commit. Further writes are refused.
     pub change_bytes_max: usize,
-    /// Memory for answered requests that still wait for owners, in bytes. Beyond it, these owners get a hint
-    /// at once.
+    /// Bytes for replication that continues after the reply. Beyond this, pending owners get a hint at once.
     pub background_bytes_max: usize,
-    /// The newest protocol that this server speaks to others. Only tests choose another than [`PROTOCOL`].
+    /// The newest protocol version that this server speaks. Only tests set it to anything but [`PROTOCOL`].
     pub protocol: u16,
     /// The transport.
     pub endpoint: EndpointConfig,
     /// The data directory, as shown to operators; empty if the data is in memory.
     pub data_dir: String,
-    /// When the present certificate of the process expires; `None` without one.
+    /// When the process's current certificate expires; `None` without one.
     pub certificate_expires: Arc<dyn Fn() -> Option<WallMs> + Send + Sync>,
     /// The wall clock.
     pub wall_clock: WallClock,

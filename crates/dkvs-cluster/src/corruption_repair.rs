@@ -1,13 +1,13 @@
-//! Repairs records that were damaged here, from the other owners.
+//! Corruption repair: rebuilds a corrupt local record from the other owners.
 //!
-//! Perhaps only this server and W - 1 others had acknowledged the lost write, and this server cannot tell
-//! which. So a record counts as repaired only when *all* other owners have sent their records, and all are
-//! merged here. While one of them is down the key waits, and reads get their quorums from the others. Servers
-//! that do not own the key are asked too if they are up: requests with a larger N may have left copies there.
+//! A write in the lost record may survive on only W - 1 other owners, and this server cannot tell which. So a quorum is
+//! not enough: the repair merges the records of *all* other owners. While one of them is down the key stays incomplete,
+//! and reads take their quorum from the rest. Non-owners that are up are asked too, because requests with a larger N
+//! may have left copies there.
 //!
-//! An owner that has lost its own record sends the writes since then. It will never know more, so two such
-//! owners do not wait for each other. But if *no* owner has kept its record, this server refuses reads of the
-//! key until the next write. Otherwise a client would hear that the lost value never existed.
+//! An owner whose own copy is corrupt sends the writes it has received since. It will never know more, so two such
+//! owners do not wait for each other. If *no* owner has an intact record, this server refuses reads of the key until
+//! the next write. Otherwise a client would be told that the lost value never existed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,13 +26,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::owners::{Copy, Owners};
 
-/// How long the other owners of one key may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Pause before keys whose owners did not all answer are tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Repairs damaged records, again and again.
 pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
     let replica = &owners.replica;
     loop {
@@ -63,7 +60,7 @@ async fn all<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>) -> Result<(), Store
     }
 }
 
-/// Asks all other owners of a key, and merges their records with the writes since this server lost its own.
+/// Merges the other owners' records with the local writes made since the corruption.
 async fn one<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>, key: Bytes) -> Result<(), ReplicaError> {
     let Owners { peers, replica, .. } = &**owners;
     let _in_use = replica.in_use().begin(&key);

@@ -1,23 +1,22 @@
-//! Why a running server serves nobody. Clients and other servers treat it as one that is down.
+//! Why a running server refuses all work. Clients and peers treat an excluded server as down.
 
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Refusal;
 
-/// The reason why a server has no place in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exclusion {
-    /// Its disk is empty, and the cluster knows its name with another one. It waits until it replaces that disk.
+    /// The view names another disk, and this one is empty. The server waits for it to replace the old one.
     EmptyDisk,
-    /// Its disk has data, and the cluster knows its name with another one.
+    /// The view names another disk, and this one has data.
     OtherDisk,
-    /// Its disk is an older copy of the right one, such as a backup.
+    /// The disk was rolled back, for example to a backup.
     OlderCopy,
     /// It has left the cluster.
     Left,
 }
 
 impl Exclusion {
-    /// The reason, in words that follow the server's name.
+    /// The reason, phrased to follow the server's name.
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::EmptyDisk => "its disk is empty, and has not replaced the old one yet",
@@ -27,7 +26,7 @@ impl Exclusion {
         }
     }
 
-    /// Tells the operator, with the cure.
+    /// Logs the reason and the remedy.
     pub(crate) fn log(self, name: &ServerName) {
         let (reason, name) = (self.reason(), name.ring_text());
         match self {
@@ -37,13 +36,13 @@ impl Exclusion {
             ),
             Self::OtherDisk | Self::OlderCopy => tracing::error!(
                 "this server serves nobody: {reason}. Is the data directory the right one? If not, and the right one \
-                 is lost, start it with an empty one. If it then waits: dkvs-client cluster replace --lost {name} {name}"
+                 is lost, start it with an empty one. If it then waits: \
+                 dkvs-client cluster replace --lost {name} {name}"
             ),
             Self::Left => tracing::warn!("this server has left the cluster, and can be stopped"),
         }
     }
 
-    /// The answer to a request.
     pub(crate) fn refusal(self) -> Refusal {
         Refusal::Storage(self.reason().into())
     }

@@ -1,16 +1,16 @@
-//! The health of this server. It is computed here, and everything else only shows it.
+//! Computes this server's health state. Logs, probes, metrics and `status` only display it.
 //!
 //! ```text
 //!   exclusion, store, age of the commit,  ──> Facts ──judge──> Health ──┬─> the log, at each change of state
-//!   free space, certificate, TCP probes                                 ├─> answers: status, top, the live page
+//!   free space, certificate, TCP probes                                 ├─> replies: status, top, the live page
 //!                                                                       └─> Published: probes and metrics
 //! ```
-//! The state is computed once a second, and for each question. That waits for no disk and no other server.
+//! The state is computed once a second and on each query, without waiting for the disk or a peer.
 //!
-//! Pings and short values travel by UDP, so a firewall that blocks TCP would stay unnoticed until the first long value.
-//! A probe therefore opens a connection to each other server now and then.
+//! Pings and small values travel by UDP, so a firewall that blocks TCP would go unnoticed until the first large value.
+//! The monitor therefore opens a TCP connection to each peer periodically.
 //!
-//! It leaves out a disk that hangs while nothing is written, and a firewall between a client and this server.
+//! Not detected: a disk that hangs while nothing is written, and a firewall between a client and this server.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -32,25 +32,24 @@ use crate::exclusion::Exclusion;
 use crate::owners::Owners;
 use crate::peers::Peers;
 
-/// Time between two computations of the state, if nobody asks.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A disk hangs if a commit lasts longer.
+/// A commit that takes longer means that the disk hangs.
 const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// A certificate expires soon if it has less time left: 14 days.
+/// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
 
 /// Ping intervals between two rounds of TCP probes.
 const PROBE_PINGS: u32 = 10;
 
-/// Longest wait for a connection. It outlasts the loss of one SYN.
+/// Long enough to survive one lost SYN.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(2_500);
 
-/// The most servers that a reason names. So it fits a datagram, and needs no TCP.
+/// Caps the servers named in a reason, so that the report fits a datagram and needs no TCP.
 const NAMED_MAX: usize = 3;
 
-/// The latest findings, for all threads. They outlast changes of the ring.
+/// The latest findings, readable from any thread. They survive ring changes.
 #[derive(Debug, Default)]
 pub(crate) struct Published(Mutex<Findings>);
 
@@ -68,14 +67,12 @@ impl Published {
     }
 }
 
-/// Looks at a server on one ring.
 pub(crate) struct Monitor<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) published: Arc<Published>,
 }
 
-/// All that the state depends on.
 #[derive(Default)]
 struct Facts<'a> {
     exclusion: Option<Exclusion>,
@@ -90,7 +87,7 @@ struct Facts<'a> {
     is_filling: bool,
 }
 
-/// Keeps the state current, until dropped. `monitor` returns that of the present ring.
+/// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
 pub(crate) async fn watch<S: Socket, T: Store>(monitor: impl Fn() -> Monitor<S, T>) {
     let ticks = async {
         loop {
@@ -115,7 +112,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
         let Owners { peers, replica, clock } = &*self.owners;
         let blocked = self.published.lock().tcp_blocked.clone();
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
-        // For a moment after its start, a server that joins knows no cluster. That is no fault.
+        // A joining server briefly knows no cluster after it starts. That is not a fault.
         let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
         let facts = Facts {
             exclusion: peers.exclusion.get().filter(|_| !is_joining),
@@ -141,11 +138,11 @@ impl<S: Socket, T: Store> Monitor<S, T> {
         health
     }
 
-    /// Probes one server after the other, so that it needs one descriptor.
+    /// Probes the peers one at a time, so that it needs only one file descriptor.
     async fn probe_tcp(&self) {
         let peers = &self.owners.peers;
         for server in peers.others() {
-            // A server that serves nobody sends nothing.
+            // An excluded server sends nothing.
             if peers.check().is_err() {
                 return;
             }
@@ -157,19 +154,19 @@ impl<S: Socket, T: Store> Monitor<S, T> {
     }
 }
 
-/// Whether a server answers a ping between two failed connections. One that stops or starts does not.
+/// Whether a peer answers pings while two TCP connections fail. A peer that is restarting does not.
 async fn is_tcp_blocked<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> bool {
     peers.is_up(server)
         && connection_fails(peers, server).await
         && peers.check().is_ok()
         && peers.ask(server, Ask::Ping, Instant::now() + CONNECT_TIME_MAX).await.is_ok()
         && connection_fails(peers, server).await
-        // It may have ended again, or this server may be cut off altogether.
+        // The peer may have stopped again, or this server may be cut off entirely.
         && peers.check().is_ok()
         && peers.ask(server, Ask::Ping, Instant::now() + CONNECT_TIME_MAX).await.is_ok()
 }
 
-/// Whether a new connection fails as it does at a firewall. A lack of descriptors or ports says nothing.
+/// Whether a connection fails the way it would at a firewall. Running out of descriptors or ports does not count.
 async fn connection_fails<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> bool {
     let Ok(address) = peers.addresses.current(server) else { return false };
     let Ok(connected) = timeout(CONNECT_TIME_MAX, peers.endpoint.probe_tcp(address)).await else {
@@ -202,7 +199,7 @@ impl Facts<'_> {
         };
         let certificate_left_ms = self.certificate_expires.map(|time| time.saturating_sub(self.now));
         let expiry = || utc::format(self.certificate_expires.unwrap_or_default());
-        // The disk of a server that has left no longer matters. Any other needs it to get its place back.
+        // Once a server has left, its disk is irrelevant. Any other excluded server needs its disk to rejoin.
         if self.exclusion == Some(Exclusion::Left) {
             excluded(Exclusion::Left)
         } else if let Some(failure) = &self.store_failure {
@@ -237,7 +234,7 @@ fn listed(servers: &[&ServerName]) -> String {
     }
 }
 
-/// The end of a problem is a warning, so that the default log has both its start and its end.
+/// Recovery is logged as a warning, so that the default log level shows both ends of a problem.
 fn log(server: &ServerName, before: HealthState, Health { state, reason, .. }: &Health) {
     let (health, was, summary) = (state.name(), before.name(), state.summary());
     let (reason, advice) = (Some(reason.as_str()).filter(|reason| !reason.is_empty()), state.advice());

@@ -1,10 +1,15 @@
-//! Sends other servers the records that they have missed, as soon as they answer (DeCandia et al. 2007,
-//! §4.6).
+//! Hinted handoff: delivers the writes that an owner missed, as soon as it is back (DeCandia et al. 2007, §4.6).
 //!
-//! Each hint is sent as a merge, and deleted once its target has acknowledged it.
+//! A *hint* is a record stored on behalf of another server, its *target*. A coordinator stores one when an owner does
+//! not acknowledge a put. A stand-in stores one when it takes an owner's place in a sloppy quorum.
 //!
-//! After a change of servers, the target of a hint may own the key no more, or may have left. Then the hint may have
-//! the only copy of a write, and it goes to all owners of the key.
+//! ```text
+//!   put ──> B is down ──> A stores a hint ──> B is up ──> B merges and commits it ──> A deletes the hint
+//! ```
+//! Merging is idempotent, so a hint may be delivered twice. [`crate::anti_entropy`] covers hints that are lost.
+//!
+//! After a membership change, the target may have left or no longer own the key. The hint may be the only copy of a
+//! write, so it then goes to all current owners.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,25 +30,21 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::owners::Owners;
 
-/// Hints under way to one target. When the target has no room or does not answer, hints go one by one. Each
-/// acknowledgement then allows one more at a time. Otherwise the first hints would always take the room from
-/// the rest.
+/// The largest window of hints in flight to one target. Overload or a timeout shrinks the window to 1, and each
+/// acknowledgement grows it by 1. With a fixed window, the first hints would always starve the rest.
 const IN_FLIGHT_MAX: usize = 16;
 
-/// How long a target may take to acknowledge a hint.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Pause of a hint for which the target, or this server, had no room.
+/// Backoff when the target or this server is overloaded.
 const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Pause before hints that were not acknowledged are sent again, if the target answers at all.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The longest pause before refused hints are sent again. The first pause is [`RETRY`]. Each try takes room
-/// at the target for a moment, so the pauses grow.
+/// Cap of the exponential backoff for refused hints, which starts at [`RETRY`]. Each attempt loads the target.
 const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Hands over the hints for servers that are not on the ring any more, until dropped.
+/// Delivers the hints whose targets have left the ring, until dropped.
 pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
     let Owners { peers, replica, .. } = &*owners;
     let members: Vec<Target> = peers.others().map(|server| peers.target(server)).collect();
@@ -58,7 +59,7 @@ pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>
     }
 }
 
-/// Hands one server its hints whenever it answers, until dropped.
+/// Delivers one peer's hints whenever it is up, until dropped.
 pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: ServerIndex) {
     let Owners { peers, replica, .. } = &*owners;
     let target = peers.target(server);
@@ -87,11 +88,9 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: S
     }
 }
 
-/// The result of sending all hints of a target.
 enum Pass {
-    /// All were acknowledged.
     Delivered,
-    /// All were acknowledged but for some that the target refuses for good.
+    /// Some hints were refused permanently, and the rest were acknowledged.
     Refused,
     /// There were none, or some could not be delivered now.
     Stuck,
@@ -137,14 +136,13 @@ async fn all<S: Socket, T: Store>(
     }
 }
 
-/// The result of sending one hint.
 enum Delivery {
     Done,
-    /// The target refuses it for good. It is kept, and others may be delivered.
+    /// Refused permanently. The hint is kept, and delivery of the others continues.
     Refused,
-    /// The target has too much to do for this one now.
+    /// The target is overloaded.
     NoCapacity,
-    /// The target does not answer, so the rest waits.
+    /// The target is unavailable, so this pass ends.
     GiveUp,
 }
 
@@ -173,13 +171,13 @@ async fn one<S: Socket, T: Store>(
     let bytes = Bytes::from(record::to_vec(&record));
     let mut receivers = hint_receivers(&peers.ring, server, &key);
     if !peers.ring.is_first_layout() && receivers.last().is_some_and(|&last| !peers.ring.owns(last, &key)) {
-        // The target may have lost the key in a change. It gets an extra copy only if a put has asked for one.
+        // The target may no longer own the key. It gets an extra copy only if a put asked for one.
         let copies = replica.fetch(&key).await?.entry().copies;
         receivers.retain(|&to| {
             peers.ring.owns(to, &key) || peers.ring.owners_of_key(&key, copies.into()).contains(&to)
         });
     }
-    // One after the other: with little room, copies of one hint would take it from each other in every attempt.
+    // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
     for to in receivers {
         let merged = owners.merge(to, key.clone(), bytes.clone(), terms, Instant::now() + ANSWER_MAX);
         let Err(reason) = merged.await else { continue };

@@ -1,4 +1,4 @@
-//! A [`Server`] on a thread of its own, for programs with other threads.
+//! A [`Server`] on a dedicated thread, for multi-threaded programs.
 
 use std::future::Future;
 use std::io;
@@ -19,13 +19,12 @@ use crate::config::ServerConfig;
 use crate::metrics::Metrics;
 use crate::server::Server;
 
-/// Work for a hosted server, done on its thread.
 type Work<S, T> = Box<dyn FnOnce(Rc<Server<S, T>>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// A server on a thread of its own. To drop it without [`Hosted::stop`] is like a crash.
+/// A server on a dedicated thread. Dropping it without [`Hosted::stop`] is equivalent to a crash.
 ///
-/// A program should end after a panic on that thread, as `dkvs-server` does with a hook ([`std::panic::set_hook`]). Tokio
-/// catches panics of tasks, and the server would go on with half of a change. A restart loses nothing.
+/// A program should exit if that thread panics, as `dkvs-server` does with [`std::panic::set_hook`]. Tokio catches
+/// panics in tasks, so the server would otherwise continue with half-updated state. A restart loses nothing.
 pub struct Hosted<S: Socket, T: Store> {
     work: mpsc::UnboundedSender<Work<S, T>>,
     local_addr: SocketAddr,
@@ -41,7 +40,7 @@ impl<S: Socket, T: Store> std::fmt::Debug for Hosted<S, T> {
 /// Why a hosted server did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The system gave no thread, or no socket.
+    /// The thread or the socket could not be created.
     #[error("{0}")]
     System(#[from] io::Error),
     /// The server could not start on its data.
@@ -50,11 +49,10 @@ pub enum HostError {
 }
 
 impl<S: Socket, T: Store> Hosted<S, T> {
-    /// Starts a server on a new thread; see [`Server::start`]. `open` makes the socket there: a socket
-    /// belongs to the runtime in which it was made.
+    /// Runs [`Server::start`] on a new thread. `open` runs there too, as a socket belongs to the runtime that made it.
     ///
     /// # Errors
-    /// When there is no thread or socket for it, or it cannot start on its data.
+    /// When the thread or the socket cannot be created, or the server cannot start on its data.
     pub async fn start(
         open: impl FnOnce() -> io::Result<S> + Send + 'static,
         store: T,
@@ -90,13 +88,13 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         Ok(Self { work, local_addr, metrics })
     }
 
-    /// The address at which the server receives.
+    /// The address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// The server's numbers for monitoring. To read them takes no time of its thread.
+    /// The server's metrics. Reading them does not involve its thread.
     #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
@@ -116,10 +114,10 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         result.await.ok()
     }
 
-    /// Stops the server in order; see [`Server::stop`].
+    /// Shuts down gracefully; see [`Server::stop`].
     ///
     /// # Errors
-    /// As [`Server::stop`], and when its thread has ended.
+    /// As [`Server::stop`], and when the server's thread has ended.
     pub async fn stop(&self, grace: Duration) -> Result<(), StoreError> {
         let stopped = self.with(move |server| async move { server.stop(grace).await }).await;
         stopped.unwrap_or(Err(StoreError::Closed))

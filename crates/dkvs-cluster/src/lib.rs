@@ -1,25 +1,30 @@
-//! A DKVS server: it coordinates requests for all keys, and keeps its copies equal to those of the other servers.
+//! One server of a Dynamo-style cluster (DeCandia et al. 2007, "Dynamo: Amazon's Highly Available Key-value Store").
+//!
+//! A consistent-hash ring assigns each key to N servers, its *owners*. A put waits for W of them and a get for R, so
+//! both survive the loss of some owners. Background tasks then make the copies converge.
 //!
 //! ```text
-//!   server ──> gate ──> requests ──┐
-//!      │                           ├──> owners ──┬──> peers           the other servers
-//!      └──────> upkeep ────────────┘             └──> dkvs_replica    this server's copies
+//!   server ──┬──> dispatch ──> coordinator ──┬──> owners ──┬──> peers           the other servers
+//!            └──> background tasks ──────────┘             └──> dkvs_replica    this server's copies
 //! ```
-//! - [`server`] starts, runs and stops one server on one thread. `hosted` gives it a thread of its own.
-//! - `dispatcher`: every request enters here, and is checked once. `present` has the gate of the moment. `status` answers
-//!   questions about the server itself.
-//! - `health`: computes the one state that `status`, probes, metrics and the log show.
-//! - `requests`: puts and gets, for which a client waits.
-//! - `background`: background work. It keeps copies equal, repairs damage and removes old deletions.
-//! - `owners`: any server's copy of a key, this one's included.
-//! - `peers`: how to ask another server, and whether it answers.
-//! - `metrics`: numbers for monitoring, which other threads read.
+//! Arrows point to the code that is used. The modules, in reading order:
 //!
-//! Arrows point to the code that is used, and none points back. The decisions are pure state machines in
-//! `dkvs_core`. The code here carries out their steps and reports the results.
+//! | module               | paper  | job                                                             |
+//! |----------------------|--------|-----------------------------------------------------------------|
+//! | [`server`], `hosted` |        | starts, runs and stops a server on one thread                   |
+//! | `dispatch`           |        | validates and routes every request                              |
+//! | `coordinator`        | §4.5   | quorum puts and gets, read repair                               |
+//! | `hinted_handoff`     | §4.6   | delivers the writes that an owner missed                        |
+//! | `anti_entropy`       | §4.7   | finds and repairs all other differences with Merkle trees       |
+//! | `membership`         | §4.9   | adds, removes and replaces servers                              |
+//! | `tombstone_gc`       |        | removes a tombstone once no older value can return              |
+//! | `corruption_repair`  |        | restores corrupt records from the other owners                  |
+//! | `rollback_detection` |        | excludes a server that starts on an older copy of its disk      |
+//! | `owners`, `peers`    | §4.8.3 | one interface to local and remote copies; RPC, failure detector |
+//! | `health`, `status`   |        | what a server reports about itself, with `metrics`              |
 //!
-//! This crate knows neither sockets nor the files of the store. Both come in as type parameters, so the same
-//! code runs in a simulation.
+//! Quorum and membership rules are pure code in `dkvs_core`; this crate does their I/O. The socket and the store are
+//! type parameters, so the same code runs in the simulator.
 
 pub mod config;
 

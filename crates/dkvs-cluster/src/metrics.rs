@@ -1,4 +1,4 @@
-//! A server's numbers for monitoring. Its thread counts, and any other thread reads.
+//! A server's metrics. The server's thread updates them, and any thread may read them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use crate::health::Published;
 
-/// The name of the servers' own protocol among the doors.
+/// The value of the `door` label for the native protocol.
 const FRONT_END: &str = "dkvs";
 
-/// The numbers of one server.
+/// The metrics of one server.
 #[derive(Debug)]
 pub struct Metrics {
     pub(crate) requests: Requests,
@@ -30,10 +30,9 @@ pub struct Metrics {
     disk: Option<Arc<Usage>>,
     network: Arc<Counters>,
     gc_watched: Arc<dkvs_metrics::Gauge>,
-    /// Counts the changes of servers.
     pub(crate) epoch: AtomicU64,
     pub(crate) is_changing: AtomicBool,
-    /// Partitions that this server has to compare with their new owners.
+    /// Partitions that this server must still sync with their new owners.
     pub(crate) to_compare: AtomicU64,
 }
 
@@ -143,12 +142,12 @@ fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage
     ]
 }
 
-/// The right to answer a client, and the numbers that count the answer.
+/// A [`Responder`] that also records the request's outcome and latency.
 #[derive(Debug)]
 pub(crate) struct ClientReply {
     reply: Responder,
     metrics: Arc<Metrics>,
-    /// `None` if another server has passed the request on, and counts it.
+    /// `None` for a forwarded request, which the forwarding server counts.
     operation: Option<Operation>,
     arrived: Instant,
 }
@@ -169,13 +168,12 @@ impl ClientReply {
         Self { reply, metrics: metrics.clone(), operation, arrived: Instant::now() }
     }
 
-    /// Answers, and counts the answer.
     pub(crate) fn send(self, answer: ClientAnswer) {
         if let Some(operation) = self.operation {
             let took = self.arrived.elapsed();
             let count = |outcome| self.metrics.requests.answered(operation, outcome, took);
             if let ClientAnswer::Copies(copies) = &answer {
-                // The client asks again for the others.
+                // The client retries the missing keys, which are counted then.
                 copies.iter().flatten().for_each(|copy| count(outcome_of(operation, copy)));
             } else {
                 count(outcome(operation, &answer));

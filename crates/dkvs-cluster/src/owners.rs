@@ -1,7 +1,4 @@
-//! Any server's copy of a key, this server's own included.
-//!
-//! Requests and background work go through [`Owners`]. So they need not know which copy is on this server,
-//! and which is on another one.
+//! One interface to any server's copy of a key, so that callers need not distinguish local from remote.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -25,30 +22,27 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::peers::{Peers, another_question};
 
-/// Records whose keys are read from the disk side by side. The reads reach the disk together.
+/// Concurrent key loads per batch. They reach the disk as one group.
 const LOADS_AT_ONCE: usize = 32;
 
-/// Records that were merged here, and the commit that has to be done before that is acknowledged.
+/// The result of a local merge, with the commit that must finish before it is acknowledged.
 pub(crate) type Merging = Result<Merged, ReplicaError>;
 
-/// Access to the copies of all servers.
 pub(crate) struct Owners<S: Socket, T> {
     pub(crate) peers: Rc<Peers<S>>,
     pub(crate) replica: Rc<Replica<T>>,
     pub(crate) clock: Rc<Clock>,
 }
 
-/// A server's copy of a key.
 pub(crate) enum Copy {
     /// The record; empty if the server does not know the key.
     Whole(Record),
-    /// The server lost some of the record. This part was written since.
+    /// The record was corrupt. This holds only the writes since then.
     Incomplete(Record),
 }
 
 impl<S: Socket, T: Store> Owners<S, T> {
-    /// Sends a record to a server, which merges it and makes it durable. Returns the events that the server
-    /// knew and the record lacked.
+    /// Has a server merge and commit a record. Returns the dots that the server knew and the record lacked.
     pub(crate) async fn merge(
         &self,
         server: ServerIndex,
@@ -63,8 +57,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         self.merge_many(server, vec![Entry { key, record }], terms, deadline).await
     }
 
-    /// Sends records of several keys to another server, in one message. Returns the events that the server knew and
-    /// any of the records lacked.
+    /// Like [`Self::merge`] for a batch in one message, to a remote server. The dots of all records come in one list.
     pub(crate) async fn merge_many(
         &self,
         server: ServerIndex,
@@ -94,7 +87,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         Ok(merged.missed)
     }
 
-    /// Sends a record to a server, which keeps it for an owner.
+    /// Has `server` store a record as a hint for `owner`.
     pub(crate) async fn stand_in(
         &self,
         server: ServerIndex,
@@ -112,7 +105,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         )
     }
 
-    /// A server's copy of a key, unless it is the one `known` here by its fingerprint.
+    /// Conditional fetch: the record is transferred only if its digest differs from `known`.
     pub(crate) async fn fetch(
         &self,
         server: ServerIndex,
@@ -160,7 +153,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         read_record(&record).map_err(told)
     }
 
-    /// Merges records that the server at `from` has sent. All their keys are at hand.
+    /// Merges records received from `from`. All their keys must be cached.
     pub(crate) fn merge_at_hand(
         &self,
         from: SocketAddr,
@@ -171,7 +164,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         entries.iter().map(|entry| self.merge_entry(from, entry, terms, lease)).fold(nothing(), both)
     }
 
-    /// Merges records that the server at `from` has sent. After an error, some of them may have been merged.
+    /// Loads the keys and merges records received from `from`. After an error, some may have been merged.
     pub(crate) async fn merge_received(
         &self,
         from: SocketAddr,
@@ -217,14 +210,14 @@ impl<S: Socket, T: Store> Owners<S, T> {
         }
     }
 
-    /// Reads a record that the server at `from` has sent.
+    /// Decodes a received record, and advances the clock past its timestamps.
     pub(crate) fn received(&self, from: SocketAddr, bytes: &Bytes) -> Result<Record, ReplicaError> {
         let record = read_record(bytes)?;
         self.clock.observe(from, &record);
         Ok(record)
     }
 
-    /// Runs this server's own part with the deadline and the errors of a remote one.
+    /// Runs local work with the deadline and error type of a remote call.
     async fn here<A>(
         &self,
         deadline: Instant,
@@ -252,7 +245,7 @@ pub(crate) fn told(error: ReplicaError) -> OwnerAnswer {
     OwnerAnswer::Refused(error.refusal())
 }
 
-/// A record from a message. No bytes stand for the empty record.
+/// Decodes a record from a message. Empty input is the empty record.
 pub(crate) fn read_record(bytes: &Bytes) -> Result<Record, ReplicaError> {
     if bytes.is_empty() {
         return Ok(Record::new());

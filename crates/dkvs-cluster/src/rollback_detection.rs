@@ -1,17 +1,15 @@
-//! Notices that a server starts on the wrong disk: an empty one, one that was replaced, or an older copy.
+//! Rollback detection: stops a server that starts on an older copy of its disk, such as a restored backup.
 //!
-//! The view names each server's disk, so the first two show in the views of the other servers. An older copy, such as a
-//! backup that was put back, has the right number. It may have values whose deletions were [forgotten](crate::tombstone_gc)
-//! since. They would return. So servers count how often each disk has taken part in forgetting:
+//! Such a disk may hold values whose tombstones [were collected](crate::tombstone_gc) since, and would resurrect them.
+//! The view names each server's disk, which exposes an empty or replaced one. But a backup has the right disk id. So
+//! each disk also counts the GC rounds it took part in, and the peers remember that count:
 //!
 //! ```text
-//!   before tombstones are forgotten:   each server counts one more, and all servers note all counts
-//!   after a start:                     "how often has my disk taken part?" ──> more often than it knows itself:
-//!                                                                              it is an older copy
+//!   before GC removes tombstones:   each server increments its count, and all servers store all counts
+//!   at startup:                     ask the peers for this disk's count ──> above the local count: rolled back
 //! ```
-//! Until another server has answered both questions, a started server lets requests wait, and does no background work.
-//! If no other server answers for a while, it takes requests alone, and goes on asking. So the last server of a cluster
-//! can still be used.
+//! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
+//! replies soon, the server starts taking requests and keeps asking, so a cluster's last survivor stays usable.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -33,17 +31,16 @@ use crate::membership::Membership;
 use crate::owners::{Owners, told};
 use crate::peers::another_question;
 
-/// How long a server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Pause after a server had no room for a question, and how often it is asked.
+/// Backoff while the peer is overloaded.
 const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
 const CAPACITY_TRIES: u32 = 20;
 
-/// After this long without an answer, a server serves clients alone. They must not take it for a dead one.
+/// How long requests wait for a peer's verdict. It is short, so that clients do not take this server for dead.
 const ALONE_AFTER: Duration = Duration::from_millis(200);
 
-/// Has all servers note that they take part in forgetting once more.
+/// Increments every server's GC count, and stores all counts on all servers.
 pub(crate) async fn count_all<S: Socket, T: Store>(
     owners: &Owners<S, T>,
     views: &Views<T>,
@@ -64,7 +61,7 @@ pub(crate) async fn count_all<S: Socket, T: Store>(
     join_all(noted).await.into_iter().collect::<Result<Vec<_>, _>>().map(drop)
 }
 
-/// Asks a server, and asks again while it has no room.
+/// Asks a peer, and retries while it is overloaded.
 pub(crate) async fn ask<S: Socket, T: Store>(
     owners: &Owners<S, T>,
     server: ServerIndex,
@@ -81,19 +78,19 @@ pub(crate) async fn ask<S: Socket, T: Store>(
     }
 }
 
-/// Waits until another server has told its view, and whether this disk is the latest copy. Takes a newer view, and
-/// returns false if the disk is older. Calls `is_alone` if nobody answers for a while.
+/// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
+/// back. Calls `is_alone` if there is no verdict after [`ALONE_AFTER`].
 pub(crate) async fn is_latest<S: Socket, T: Store>(
     membership: &Membership<S, T>,
     is_alone: impl Fn(),
 ) -> bool {
     let (peers, views) = (&membership.owners.peers, &membership.views);
-    // A full disk may have no number yet. Then it has never taken part.
+    // A full disk may have no id yet. Then it has never taken part in GC.
     let Ok((disk, own)) = views.own_count().await else { return true };
     let answered = async {
         while peers.others().next().is_some() {
             let next = Instant::now() + ANSWER_MAX;
-            // One question after the other, for a server that has room for one only.
+            // Sequential, because a server may admit only one call at a time.
             let ask = async |server| {
                 membership.meet(server).await?;
                 peers.ask(server, Ask::CountOf(disk), Instant::now() + ANSWER_MAX).await.ok()
@@ -102,7 +99,7 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
             let mut is_answered = false;
             while let Some(answer) = asked.next().await {
                 match answer {
-                    // A server with a new disk knows no counts, so the others have their say too.
+                    // A peer with a new disk knows no counts, so wait for the other peers too.
                     Some(ReplicaAnswer::Count { count: 0, .. }) => is_answered = true,
                     Some(ReplicaAnswer::Count { count, .. }) => return count <= own,
                     Some(_) | None => {}

@@ -1,7 +1,7 @@
-//! One server from start to stop, on one thread.
+//! The life cycle of one server: startup, background tasks, view changes and shutdown.
 //!
-//! [`Server`] belongs to the thread on which it was started, within a `LocalSet`. [`Hosted`](crate::Hosted) gives it a
-//! thread of its own, and can be used from everywhere.
+//! A [`Server`] stays on the thread that started it, inside a `LocalSet`. [`Hosted`](crate::Hosted) gives it a
+//! dedicated thread, and a handle that any thread can use.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -47,19 +47,19 @@ use crate::rollback_detection;
 use crate::status::Status;
 use crate::tombstone_gc;
 
-/// A running server. To drop it without [`Server::stop`] is like a crash.
+/// A running server. Dropping it without [`Server::stop`] is equivalent to a crash.
 pub struct Server<S: Socket, T: Store> {
     net: dkvs_net::Server<S, CurrentDispatcher<S, T>>,
     parts: Rc<Parts<T>>,
-    /// The tasks that take the turns, commit, and follow the views.
+    /// In this order: group commit, the event loop, the view follower and the health monitor.
     engine: Vec<AbortHandle>,
     background: Rc<Background>,
 }
 
-/// The background tasks on the present ring. They end when they are taken out.
+/// The background tasks of the current ring. Dropping the set aborts them.
 type Background = RefCell<JoinSet<()>>;
 
-/// The parts of a server that stay when other servers come and go.
+/// The state that survives ring changes.
 struct Parts<T: Store> {
     config: Rc<ServerConfig>,
     replica: Rc<Replica<T>>,
@@ -67,7 +67,7 @@ struct Parts<T: Store> {
     views: Rc<Views<T>>,
     metrics: OnceCell<Arc<Metrics>>,
     scrubs: Rc<Cell<u64>>,
-    /// The keys that the server was given at its start.
+    /// The number of initial keys.
     given: u64,
     random: RefCell<StdRng>,
     start: Instant,
@@ -80,7 +80,7 @@ impl<S: Socket, T: Store> std::fmt::Debug for Server<S, T> {
 }
 
 impl<T: Store> Parts<T> {
-    /// The gate on a ring. `before` has the requests on the ring before.
+    /// Builds the dispatcher of a ring. `before` is the previous ring's coordinator.
     fn dispatcher<S: Socket>(
         &self,
         peers: Peers<S>,
@@ -120,7 +120,6 @@ impl<T: Store> Parts<T> {
         Rc::new(Dispatcher { owners, coordinator, anti_entropy, membership, status, metrics })
     }
 
-    /// Starts the background tasks on a ring.
     fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {
         let Self { config, replica, clock, views, scrubs, .. } = self;
         let (owners, anti_entropy) = (&dispatcher.owners, &dispatcher.anti_entropy);
@@ -130,7 +129,7 @@ impl<T: Store> Parts<T> {
         let (scrub_rate, scrub_pause) = (config.scrub_bytes_per_s, config.scrub_pause);
         let mut background = JoinSet::new();
         if owners.peers.check().is_err() {
-            // An older copy of a disk sends nothing, on any ring.
+            // A rolled-back disk must send nothing, on any ring.
             return background;
         }
         background.spawn_local(corruption_repair::run(owners.clone()));
@@ -139,7 +138,7 @@ impl<T: Store> Parts<T> {
         background.spawn_local(expiry::run(replica.clone(), clock.clone(), move || {
             clock_witness::time(peers.clone())
         }));
-        // Until the view names the disks, an empty one could vouch for a server whose real disk has old values.
+        // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;
             background.spawn_local(tombstone_gc::run(
@@ -164,7 +163,7 @@ impl<T: Store> Parts<T> {
             }
             background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
         }
-        // This server exchanges records with one other at a time.
+        // Anti-entropy exchanges records with one peer at a time.
         let outgoing = Rc::new(Mutex::new(()));
         for server in owners.peers.others() {
             background.spawn_local(owners.peers.clone().watch(server));
@@ -181,14 +180,14 @@ impl<T: Store> Parts<T> {
         background
     }
 
-    /// Lets requests enter once this disk is known to be the right one, and then enters each newer view, until dropped.
+    /// Runs rollback detection, opens the dispatcher, and then enters each newer view.
     async fn follow_views<S: Socket>(
         self: Rc<Self>,
         current: Rc<CurrentDispatcher<S, T>>,
         background: Rc<Background>,
         start: Start,
     ) {
-        // A new disk has nothing that could do harm, so its background work need not wait.
+        // A new disk holds no stale data, so its background tasks can start at once.
         if start == Start::New {
             background.replace(self.background(&current.dispatcher()));
         }
@@ -201,7 +200,7 @@ impl<T: Store> Parts<T> {
                 biased;
                 () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
                 is_latest = rollback_detection::is_latest(&dispatcher.membership, || current.open()) => {
-                    // The answers may have brought a newer view.
+                    // The replies may have carried a newer view.
                     self.enter(&current, &background, start == Start::New);
                     let dispatcher = current.dispatcher();
                     if !is_latest {
@@ -221,7 +220,7 @@ impl<T: Store> Parts<T> {
         }
     }
 
-    /// Enters the newest view, if the server is not in it yet. `is_proven` says whether background work may begin.
+    /// Switches to the newest known view. `is_proven` says whether background tasks may start.
     fn enter<S: Socket>(&self, current: &CurrentDispatcher<S, T>, background: &Background, is_proven: bool) {
         let (view, dispatcher) = (self.views.view(), current.dispatcher());
         let before = &dispatcher.owners.peers;
@@ -253,14 +252,13 @@ impl<T: Store> Parts<T> {
 }
 
 impl<S: Socket, T: Store> Server<S, T> {
-    /// Starts to serve on `socket` from `store`, within the current `LocalSet`. `start` says how the store's
-    /// last run ended. The `initial` pairs are stored before the first request is served. Each is older than
-    /// any put.
+    /// Starts serving on `socket` from `store`, in the current `LocalSet`. `start` says how the store's last run ended.
+    /// The `initial` pairs are stored before the first request, and any put supersedes them.
     ///
-    /// The configured ring counts until all its servers have met. Then the store has it.
+    /// The configured ring applies until all its servers have met. From then on the stored view applies.
     ///
     /// # Errors
-    /// When the store cannot be read or written.
+    /// When the store cannot be read or written, or its view is invalid or needs a newer protocol.
     pub async fn start(
         socket: S,
         store: T,
@@ -305,7 +303,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         }
 
         let net_seed = random.next_u64();
-        // Numbers for views must not change those that follow.
+        // A separate generator, so that views do not shift the random sequence of everything else.
         let views_random = StdRng::seed_from_u64(!config.seed);
         let is_first = view.epoch == 0;
         if view.protocol > config.protocol {
@@ -321,7 +319,7 @@ impl<S: Socket, T: Store> Server<S, T> {
             Ring::of(&view).expect("the servers were counted")
         };
         let views = Rc::new(Views::new(replica.clone(), name.clone(), view, kept, views_random));
-        // An older copy of this disk must have its number, too. On a full disk it can wait.
+        // Assign the disk id early, so that every backup contains it. A full disk gets its id later.
         if let Err(error) = views.disk().await {
             tracing::debug!(%error, "the disk gets its number later");
         }
@@ -371,13 +369,13 @@ impl<S: Socket, T: Store> Server<S, T> {
         Ok(Self { net, parts, engine, background })
     }
 
-    /// The address at which the server receives.
+    /// The address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.net.service().dispatcher().owners.peers.endpoint.local_addr()
     }
 
-    /// The numbers for monitoring. Any thread may read them.
+    /// The server's metrics. Any thread may read them.
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {
         self.net.service().dispatcher().metrics.clone()
@@ -391,24 +389,24 @@ impl<S: Socket, T: Store> Server<S, T> {
         ((*view).clone(), peers.check().is_ok() && peers.ring.epoch() == view.epoch)
     }
 
-    /// Tells a joining server the view of its cluster, as a member would.
+    /// Gives a joining server its cluster's view, as a member would.
     ///
     /// # Errors
-    /// When the view has no place for this server, or the store failed.
+    /// When the view does not list this server, or the store failed.
     pub async fn join(&self, view: &View) -> Result<(), ReplicaError> {
         self.net.service().dispatcher().membership.join(&view.into()).await.map(drop)
     }
 
-    /// The committed record of a key, as this server has it.
+    /// This server's committed record of a key.
     ///
     /// # Errors
-    /// When it is damaged, or the store failed.
+    /// When the record is corrupt, or the store failed.
     pub async fn fetch(&self, key: &Bytes) -> Result<Record, ReplicaError> {
         let stored = self.parts.replica.fetch(key).await?;
         if stored.is_incomplete() { Err(ReplicaError::Damaged) } else { Ok(stored.entry().record) }
     }
 
-    /// How full each limited queue and table is now, and was at most.
+    /// The current and peak level of each bounded queue, cache and budget.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         let coordinator = &self.net.service().dispatcher().coordinator;
@@ -421,15 +419,14 @@ impl<S: Socket, T: Store> Server<S, T> {
         levels
     }
 
-    /// Stops in order. The server takes no more requests, and has `grace` to finish those under way. It keeps
-    /// hints for owners that have not answered. Then it makes everything durable and closes the store. After
-    /// `Ok` the data directory may be marked clean.
+    /// Shuts down gracefully. Requests in flight get `grace` to finish, and owners that have not replied get hints.
+    /// Then the store is synced and closed. After `Ok` the data directory may be marked clean.
     ///
     /// # Errors
-    /// When the store cannot promise that everything is on disk.
+    /// When the store cannot guarantee that everything is on disk.
     pub async fn stop(&self, grace: Duration) -> Result<(), StoreError> {
         self.net.finish(Instant::now() + grace).await;
-        // No other view any more.
+        // Stop following views and monitoring health. Group commit and the event loop are still needed.
         self.engine.iter().skip(2).for_each(AbortHandle::abort);
         drop(self.background.take());
         let coordinator = &self.net.service().dispatcher().coordinator;

@@ -1,4 +1,4 @@
-//! Answers to questions about the server itself: its ring, its status, its health, its records.
+//! Answers admin requests: the server's ring, status, health and records.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -31,7 +31,6 @@ use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 
-/// Everything that a server reports.
 pub(crate) struct Status<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
@@ -46,7 +45,7 @@ impl<S: Socket, T: Store> Status<S, T> {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
         match request {
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
-                // Its own first ring must not be taken for the cluster's.
+                // Clients must not mistake this server's initial ring for the cluster's.
                 Some(why) if why != Exclusion::OlderCopy && self.membership.views.view().epoch == 0 => {
                     AdminAnswer::Refused(why.refusal())
                 }
@@ -60,7 +59,7 @@ impl<S: Socket, T: Store> Status<S, T> {
             AdminRequest::Cluster | AdminRequest::Change(_) | AdminRequest::Recover { .. }
                 if self.owners.peers.check().is_err() =>
             {
-                // This server has left, and others know more.
+                // This server has left or is excluded. The client should ask another one.
                 AdminAnswer::Refused(Refusal::WrongRing { ring: self.owners.peers.ring.id() })
             }
             AdminRequest::Cluster => AdminAnswer::Cluster(self.membership.report().await),
@@ -84,7 +83,7 @@ impl<S: Socket, T: Store> Status<S, T> {
     fn ring(&self) -> RingReport {
         let view = self.membership.views.view();
         let copies = view.goal().copies;
-        // The configured quorums fit only the configured number of copies.
+        // The configured R and W apply only to the configured N.
         let majority = copies / 2 + 1;
         let is_configured = copies == self.config.quorum.n();
         let (r, w) = if is_configured {
@@ -130,8 +129,7 @@ impl<S: Socket, T: Store> Status<S, T> {
         }
     }
 
-    /// The longest time until this server and all others hold the same records, counted from the end of all
-    /// faults. It covers the worst case: this server was empty, or all others were.
+    /// Worst-case time to convergence once all faults have ended: this server was empty, or all others were.
     fn converges_in(&self, totals: &Totals) -> Option<Duration> {
         let noticed = self.config.ping_interval * 2;
         let entries = totals.keys + totals.tombstones;

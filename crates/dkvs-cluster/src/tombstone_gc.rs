@@ -1,31 +1,30 @@
-//! Tombstone GC: forgets tombstones once no older values of their keys are left anywhere.
+//! Tombstone GC: removes a tombstone once it is proven that no older value of its key exists anywhere.
 //!
-//! If a tombstone is removed while an older value of its key is left anywhere, that value comes back. To wait
-//! for a certain age is not enough. So the first owner of a key asks *all* servers of the ring, step by step,
-//! for a proof:
+//! If an older value outlives the tombstone, replication resurrects it. A grace period cannot rule that out, because a
+//! copy, a hint or a message may be arbitrarily old. So the key's first owner collects a proof from *all* servers of
+//! the ring. Each step starts when every server has answered the previous one:
 //!
 //! ```text
-//!   Watch     each server holds only this record of tombstones, or nothing, and no hint; it watches the key
-//!   Fence     work that began earlier may still use an older value; work that begins later cannot
-//!   pause     the earlier work ends, and no server begins its messages any more
-//!   Confirm   each server has seen the end of that work, and has its answer on disk
-//!   Confirm   a message that came before all had confirmed would have ended a watch by now
-//!   count     all servers note that all of them take part, to notice an older copy of a disk [crate::rollback_detection]
-//!   Forget    each server removes the record, if it is still the same; the first owner comes last
+//!   Watch     each server holds exactly this tombstone record or nothing, and no hint; it starts watching the key
+//!   Fence     work started before this point may still carry an older value; later work cannot
+//!   (pause)   the earlier work finishes, and its messages expire
+//!   Confirm   each server has seen that work finish, and has synced its disk
+//!   Confirm   a message that arrived before all had confirmed would have broken a watch by now
+//!   (count)   every server records that all disks took part, for rollback detection
+//!   Forget    each server removes the record if it is unchanged; the first owner goes last
 //! ```
-//! A server's watch ends if anything else is written under the key. Then the round stops for this key.
-//! A step begins when all have answered the one before. docs/decisions/0013 has the argument.
+//! Any other write to the key breaks the watch, and drops the key from the round. The full argument is in
+//! docs/decisions/0013.
 //!
-//! The pause takes a minute, so a round has to take all keys that were deleted during the round before: millions. They
-//! go through the steps in batches, several at a time, and the pause of the first batch runs while later ones are watched.
+//! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
+//! They are pipelined in batches: the first batch's pause runs while later batches are being watched.
 //!
 //! Invariants:
-//! - a proof stays true: once no older value is left, none can appear. So a round may end at any point, and
-//!   the last step may come late or twice;
-//! - a key that is written meanwhile has another record, and keeps it.
+//! - A proof stays true: once no older value exists, none can appear. So a round may stop at any point, and the last
+//!   step may run late or twice.
+//! - A key that is written meanwhile has a different record, and keeps it.
 //!
-//! Keys that a server is given at its start are never forgotten, as the next start would bring them back. Nothing is
-//! forgotten while a server is down.
+//! Nothing is collected while a server is down. Initial keys are never collected, as a restart would restore them.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -53,26 +52,25 @@ use crate::owners::Owners;
 use crate::peers::another_question;
 use crate::rollback_detection;
 
-/// A batch takes no further page of keys once it has this many keys, or bytes. Each step of a batch is one message.
+/// A batch stops growing at this many keys or key bytes. Each step of a batch is one message.
 const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 64 << 10;
 
-/// Batches that are under way at the same time, so that waits for disks and other servers overlap.
+/// Concurrent batches overlap their waits for disks and peers.
 const BATCHES_IN_FLIGHT: usize = 4;
 
-/// Most bytes of the packed keys of a round.
 const ROUND_BYTES_MAX: usize = 512 << 20;
 
-/// Every release watches at least so many keys of a round, or so many bytes of them. A server that refuses a whole batch
-/// beyond that is taken to be full.
+/// Every release can watch at least this many keys, or key bytes, per round. Beyond that, a server that refuses a whole
+/// batch is assumed to be full.
 const WATCHED_KEYS_MIN: usize = 16_384;
 const WATCHED_BYTES_MIN: usize = (1 << 20) - KEY_LEN_MAX;
 
-/// How often a step is tried at a server that is up, and the pause in between. One slow answer must not waste a round.
+/// A step is retried while the server is up, so that one slow reply does not waste a round.
 const STEP_TRIES: u32 = 5;
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 
-/// Why a round could not go on. The keys that it has not forgotten yet stay.
+/// Why a round stopped early. Its remaining tombstones stay.
 #[derive(Debug, thiserror::Error)]
 enum Halt {
     #[error("server {0} does not answer: {1:?}")]
@@ -87,7 +85,7 @@ impl From<StoreError> for Halt {
     }
 }
 
-/// Forgets deleted keys of which this server is the first owner, again and again, until dropped.
+/// Collects the tombstones of the keys whose first owner is this server, until dropped.
 pub(crate) async fn run<S: Socket, T: Store>(
     owners: Rc<Owners<S, T>>,
     views: Rc<Views<T>>,
@@ -116,7 +114,6 @@ pub(crate) async fn run<S: Socket, T: Store>(
     }
 }
 
-/// One round of forgetting.
 struct Round<'a, S: Socket, T> {
     owners: &'a Rc<Owners<S, T>>,
     views: &'a Views<T>,
@@ -124,7 +121,7 @@ struct Round<'a, S: Socket, T> {
     number: u64,
 }
 
-/// Keys with their fingerprints in one allocation, which takes less than half the memory of a list.
+/// Keys and digests in one allocation, which takes less than half the memory of a `Vec<ReapKey>`.
 struct PackedKeys(Bytes);
 
 impl PackedKeys {
@@ -150,7 +147,7 @@ impl PackedKeys {
     }
 }
 
-/// One pass over the list of tombstones, from any place to the end and from the start to that place.
+/// One pass over the tombstone index. It may start anywhere, and wraps around.
 struct Scan {
     first: Option<Bytes>,
     after: Option<Bytes>,
@@ -159,7 +156,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// The keys of the next batch. There are none at the end.
+    /// The next batch; empty at the end.
     async fn next<S: Socket, T: Store>(&mut self, owners: &Owners<S, T>) -> Result<Vec<ReapKey>, StoreError> {
         let (ring, me) = (&owners.peers.ring, owners.peers.me);
         let is_first = |partition| ring.preference_list(partition).first() == Some(&me);
@@ -186,15 +183,14 @@ fn key_bytes(keys: &[ReapKey]) -> usize {
 }
 
 impl<S: Socket, T: Store> Round<'_, S, T> {
-    /// Begins after a place in the list of tombstones, and moves the place on. Returns whether the round was too full
-    /// for all keys.
+    /// Starts at the cursor `after`, and advances it. Returns whether the round filled up before the scan ended.
     async fn run(&self, after: &mut Option<Bytes>) -> Result<bool, Halt> {
         let me = self.owners.peers.me;
         let others: Vec<ServerIndex> = self.owners.peers.others().collect();
         let everybody = [&[me][..], &others].concat();
         let (fenced, is_full) = self.fence_all(&everybody, after).await?;
         let confirm = async |(fenced_at, keys): (Instant, PackedKeys)| {
-            // The eighth is for work that is under way now. Keys with longer work wait for another round.
+            // The extra eighth lets work in flight finish. Keys with slower work wait for another round.
             sleep_until(fenced_at + self.message_life + self.message_life / 8).await;
             let mut keys = keys.unpack();
             for step in [ForgetStep::Confirm, ForgetStep::Confirm] {
@@ -210,7 +206,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         }
         let counted = rollback_detection::count_all(self.owners, self.views).await;
         counted.map_err(|(server, reason)| Halt::NotAnswered(server, reason))?;
-        // This server follows the others batch by batch. Otherwise anti-entropy would hand its tombstones back to them.
+        // This server forgets each batch right after its peers. Otherwise anti-entropy would copy the tombstones back.
         let forget = async |keys: PackedKeys| {
             let keys = self.pass(ForgetStep::Forget, &others, keys.unpack()).await?;
             Ok::<_, Halt>(self.pass(ForgetStep::Forget, &[me], keys).await?.len())
@@ -221,8 +217,8 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok(is_full)
     }
 
-    /// Has deleted keys watched and fenced, until there are no more or the round is full. Returns the batches with the
-    /// times of their fences, and whether it is full.
+    /// Runs `Watch` and `Fence` until the tombstones run out or the round is full. Returns the batches with their fence
+    /// times, and whether the round is full.
     async fn fence_all(
         &self,
         everybody: &[ServerIndex],
@@ -241,7 +237,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             Ok((asked, keys, Instant::now(), end))
         };
         let mut batches = pin!(batches.map_ok(fence).try_buffered(BATCHES_IN_FLIGHT));
-        // Each server leads rounds, and all of them have to fit.
+        // Every server leads a round, and all those rounds share the watch limit.
         let keys_max = WATCHES_MAX / everybody.len();
         let (mut fenced, mut len, mut bytes, mut asked_len, mut asked_bytes) = (Vec::new(), 0, 0, 0, 0);
         while let Some((asked, keys, fenced_at, end)) = batches.try_next().await? {
@@ -265,7 +261,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok((fenced, false))
     }
 
-    /// Takes a step with a batch at some servers. Returns the keys that pass at all of them.
+    /// Runs one step on `servers`. Returns the keys that pass on all of them.
     async fn pass(
         &self,
         step: ForgetStep,
@@ -284,8 +280,8 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok(keys.into_iter().enumerate().filter(at_all).map(|(_, key)| key).collect())
     }
 
-    /// Brings tombstones to servers that are no owners and did not pass. They may have an old copy, since a request once
-    /// asked for more copies, or the servers have changed. Comparisons leave such copies out.
+    /// Sends tombstones to non-owners that failed `Watch`. They may hold a stale copy from a request with a larger N,
+    /// or from before a membership change. Anti-entropy does not cover such copies.
     async fn update_extra_copies(
         &self,
         keys: &[ReapKey],
@@ -301,7 +297,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
                 if stored.fingerprint() != *hash {
                     continue;
                 }
-                // Without a number, the server would take the copy for one that a request has asked for, and keep it.
+                // With `copies: 0` the server would treat this as a requested extra copy, and keep it.
                 let terms = Terms { copies: 1, ..Terms::BACKGROUND };
                 let deadline = Instant::now() + self.message_life / 8;
                 let merging = self.owners.merge(server, key.clone(), stored.record_bytes(), terms, deadline);
@@ -312,7 +308,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         }
     }
 
-    /// Repeats a step while the server is only slow. Each step may come twice.
+    /// Retries a step while the server is merely slow. Steps are idempotent.
     async fn ask_patiently(
         &self,
         server: ServerIndex,
@@ -330,7 +326,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         self.ask(server, step, keys).await
     }
 
-    /// Takes a step with some keys at one server. Returns the places of those that pass.
+    /// Runs one step on one server. Returns the indices of the keys that pass.
     async fn ask(
         &self,
         server: ServerIndex,
@@ -351,8 +347,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     }
 }
 
-/// This server takes a step for `from`. Returns the places of the keys that pass, once its answer is as
-/// durable as the step needs.
+/// Runs a step locally for `from`. Returns the indices of the keys that pass, once that is durable enough.
 pub(crate) async fn take_step<S: Socket, T: Store>(
     owners: &Owners<S, T>,
     from: ServerIndex,

@@ -1,4 +1,4 @@
-//! Exchanges of records that are under way in one round of a comparison.
+//! Limits the concurrent record exchanges of one anti-entropy round.
 
 use std::cell::Cell;
 
@@ -8,10 +8,9 @@ use dkvs_storage::StoreError;
 use futures::stream::{Stream, StreamExt};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Exchanges at the same time. After the other server had no room, records go one by one.
 const RECORDS_AT_ONCE: usize = 32;
 
-/// Why a round could not go on.
+/// Why a round stopped early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Halt {
     #[error("the other server: {0:?}")]
@@ -32,11 +31,10 @@ impl From<StoreError> for Halt {
     }
 }
 
-/// Places for records under way in one round. They close when something fails: the exchanges under way then
-/// end, and nothing more begins.
+/// Permits for exchanges. The first failure closes them: running exchanges finish, and no new one starts.
 pub(crate) struct Records {
     pub(crate) places: Semaphore,
-    /// The only place for a record that travels, once the other server had no room.
+    /// A single permit that serializes transfers once the peer has reported overload.
     narrow: Semaphore,
     pub(crate) is_narrow: Cell<bool>,
 }
@@ -50,7 +48,7 @@ impl Records {
         }
     }
 
-    /// Waits for the only place, if there is just one. Fails when nothing more is to be sent.
+    /// Takes the single permit if transfers are serialized. Fails once the round has halted.
     pub(crate) async fn one_by_one(&self) -> Result<Option<SemaphorePermit<'_>>, OwnerAnswer> {
         if self.places.is_closed() {
             return Err(OwnerAnswer::TimedOut);
@@ -61,7 +59,7 @@ impl Records {
         self.narrow.acquire().await.map(Some).map_err(|_| OwnerAnswer::TimedOut)
     }
 
-    /// Waits for all of them, and tells the first failure.
+    /// Waits for all exchanges, and returns the first failure.
     pub(crate) async fn finish(
         &self,
         mut under_way: impl Stream<Item = Result<(), Halt>> + Unpin,

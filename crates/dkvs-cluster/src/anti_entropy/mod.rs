@@ -1,33 +1,27 @@
-//! Compares this server's records with those of each other server, and makes them equal (DeCandia et al.
-//! 2007, §4.7).
+//! Anti-entropy: pairs of servers compare Merkle trees, and exchange what differs (DeCandia et al. 2007, §4.7).
 //!
-//! Comparison finds the differences that no hint brings: the coordinator was killed, a disk was lost, or the
-//! hints were over their budget. It runs all the time. A round between two equal servers costs one datagram
-//! each way. Otherwise its cost grows with the difference:
+//! Hinted handoff misses a write if the coordinator crashes, a disk is lost, or the hints exceed their budget.
+//! Anti-entropy catches those. A round between equal servers costs one datagram each way. Otherwise the cost grows with
+//! the difference, not with the data:
 //!
 //! ```text
-//!   root ──equal──> agreed                                                one comparison
-//!     └──> children of differing nodes, level by level ──> partitions     16 hashes for each node
-//!             └── pause ──> the same partitions again                     writes under way have ended by now
-//!                   └──> hashes of entries ──> keys that only one has ──> many records in one message
-//!                                         └──> keys that both have    ──> records, merged on both sides
+//!   root hash ──equal──> done
+//!     └──> descend into differing nodes, 16 children each ──> differing partitions
+//!            └── pause ──> recheck them, as writes in flight have landed by now
+//!                  └──> entry hashes ──┬──> key on one side only ──> copied in batches
+//!                                      └──> key on both sides ─────> merged on both
 //! ```
-//! The server that is first in the ring's list begins the regular rounds of a pair. Either server begins an
-//! extra round after its own start, when the other one is up again, and when it could not keep a hint for the
-//! other one.
+//! The server listed first in the ring starts a pair's periodic rounds. Either side starts an extra round after it
+//! starts, when the peer comes back up, and when it had to drop a hint for the peer. Transfers are rate-limited. Under
+//! load, each is followed by a pause longer than its own work, which keeps client latency low.
 //!
-//! Records move at a limited pace. While the servers are busy, each message with records is followed by a
-//! pause that is longer than its own work, so that clients' requests find room between them.
+//! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
+//! after a complete round with each new owner: no record was skipped, and all are on the peer's disk.
 //!
-//! While servers come and go, an old server may leave only when it has compared all that it held with its new
-//! owners. So each pair has to end a whole round: no record was left out, and the other server has all of them on
-//! its disk.
+//! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
+//! So a round may stop at any point, or run twice.
 //!
-//! Invariant: the result of a comparison is only a reason to look again. Each record is read anew, sent and
-//! merged. So an exchange may end at any point, or happen twice.
-//!
-//! It leaves out copies beyond the cluster's n, which requests with a larger N have made, and partitions that
-//! cannot be read.
+//! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 
 mod exchanges;
 mod transfer;
@@ -58,46 +52,42 @@ use crate::anti_entropy::exchanges::{Halt, Records};
 use crate::owners::Owners;
 use crate::peers::another_question;
 
-/// Nodes whose hashes travel in one message.
+/// Merkle node hashes per message.
 const NODES_MAX: usize = 1_024;
 
-/// How long partitions that differ are left alone before they are compared again: a write that is under way
-/// takes less.
+/// Delay before differing partitions are rechecked. Writes in flight land sooner.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a comparison may take to be answered, and how long a record may take to come or go.
+/// Timeouts for a hash comparison and for a record transfer.
 const COMPARE_MAX: Duration = Duration::from_secs(1);
 const RECORD_MAX: Duration = Duration::from_secs(5);
 
-/// Pause before a round that could not be finished is begun again, and after one that changed something.
+/// Delay before the next round, after a failed one and after one that repaired something.
 const RETRY: Duration = Duration::from_secs(1);
 const AFTER_REPAIR: Duration = Duration::from_millis(100);
 
-/// How often a busy server is asked again after that pause. All tries together take longer than most
-/// comparisons. With fewer tries, servers that come in the same rhythm would meet the same visitor each time.
+/// Attempts while the peer is busy with a third server. Together they outlast most rounds. With fewer, servers on the
+/// same schedule would collide every time.
 const VISIT_TRIES: u32 = 10;
 
-/// Partitions whose keys are compared together, and how many such runs at the same time. A run may have a few
-/// equal partitions, which are often empty, between two that differ.
+/// Nearby differing partitions are compared as one run of at most `RUN_MAX`. A run may bridge a gap of a few equal
+/// partitions, which are often empty.
 const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
 
-/// Records that the other server refuses for good, remembered so that they are not sent again and again.
 const UNWANTED_MAX: usize = 1_024;
 
-/// How a round ended.
 enum Ended {
-    /// The two are equal.
+    /// The root hashes match.
     Agreed,
-    /// Something differed, and so many records came or went. The next round checks the result.
+    /// This many records were transferred. The next round verifies the result.
     Repaired(u64),
-    /// One of the two has to read its records first, or is comparing with another server.
+    /// One side is still building its Merkle tree, or is busy with a third server.
     Later,
 }
 
-/// The longest time until two servers are equal, if all entries of this one differ. `None` when comparisons
-/// are switched off.
+/// Worst-case time for a pair to converge, if every entry differs. `None` if anti-entropy is disabled.
 pub(crate) fn takes_at_most(anti_entropy: &AntiEntropy, entries: u64, bytes: u64) -> Option<Duration> {
     let waits = CAPACITY_PAUSE * VISIT_TRIES + CONFIRM_PAUSE;
     let moves = anti_entropy.pace.takes(bytes.saturating_add(entries.saturating_mul(RECORD_LEN as u64)));
@@ -105,8 +95,7 @@ pub(crate) fn takes_at_most(anti_entropy: &AntiEntropy, entries: u64, bytes: u64
     (!interval.is_zero()).then(|| (interval + waits).saturating_add(moves))
 }
 
-/// Compares with one server, again and again, until dropped. The rounds with all servers share `outgoing`. No message
-/// may live longer than `message_max`.
+/// Runs rounds with one peer until dropped. All peers share `outgoing`. `message_max` caps a message's lifetime.
 pub(crate) async fn run<S: Socket, T: Store>(
     owners: Rc<Owners<S, T>>,
     anti_entropy: Rc<AntiEntropy>,
@@ -120,7 +109,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
     if anti_entropy.interval.is_zero() && !is_changing || pair.shared.is_empty() {
         return;
     }
-    // Changes that were applied on the last ring are counted once they are committed.
+    // Writes applied on the previous ring enter the Merkle tree only once they are committed.
     while let Err(error) = owners.replica.all_done(false).await {
         tracing::debug!(?server, %error, "cannot compare now");
         sleep(RETRY).await;
@@ -167,7 +156,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
     }
 }
 
-/// Records that the other server has refused for good, by their fingerprints.
+/// Digests of records that the peer refused permanently, so that they are not sent in every round.
 #[derive(Default)]
 struct Unwanted(BTreeMap<Bytes, EntryHash>);
 
@@ -184,7 +173,6 @@ impl Unwanted {
     }
 }
 
-/// One round with one server.
 struct Round<'a, S: Socket, T> {
     owners: &'a Rc<Owners<S, T>>,
     anti_entropy: &'a AntiEntropy,
@@ -194,7 +182,7 @@ struct Round<'a, S: Socket, T> {
     record_max: Duration,
     records: Records,
     unwanted: &'a RefCell<Unwanted>,
-    /// Whether one of the two servers cannot send or take a record now.
+    /// Whether a record was skipped because one side could not send or accept it.
     has_left_out: Cell<bool>,
 }
 
@@ -207,8 +195,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         }
         let _only_one = self.outgoing.lock().await;
         let exchanged = self.exchange_all().await;
-        // Always tell the other server that the exchange is over. If this message is lost, it stops waiting
-        // after a while.
+        // Always release the peer. If this message is lost, the peer times out.
         let _ = self.ask(Compare::Done).await;
         match exchanged {
             Ok(()) => Ok(Ended::Repaired(self.pair.moved.get() - moved_before)),
@@ -225,7 +212,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         sleep(CONFIRM_PAUSE).await;
         let differing = self.differing(LEAF_LEVEL, &differing).await?;
         self.pair.differing.set(differing.len());
-        // The other server has named them, so they may come in any order.
+        // The peer supplied this list, so it may be unsorted.
         let is_run = |a: &Node, b: &Node| {
             let gap = b.digits().checked_sub(a.digits());
             gap.is_some_and(|gap| gap <= GAP_MAX) && self.pair.shares(partition_of(a), partition_of(b))
@@ -241,7 +228,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         self.records.finish(stream::iter(compared).buffer_unordered(RUNS_AT_ONCE)).await
     }
 
-    /// The partitions that differ, found level by level.
+    /// Walks down the Merkle tree to the leaves that differ.
     async fn descend(&self) -> Result<Vec<Node>, Halt> {
         let mut differing = vec![Node::ROOT];
         for level in 1..=LEAF_LEVEL {
@@ -251,7 +238,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok(differing)
     }
 
-    /// The nodes of a level that differ, among these.
+    /// Those of `nodes` whose hashes differ at the peer.
     async fn differing(&self, level: u8, nodes: &[Node]) -> Result<Vec<Node>, Halt> {
         let replica = &self.owners.replica;
         let mut found = Vec::new();
@@ -266,7 +253,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok(found)
     }
 
-    /// Finds the keys of some partitions whose records differ, and makes them equal.
+    /// Finds and repairs the differing keys in a range of partitions.
     async fn compare_keys(&self, first: Partition, until: Partition) -> Result<(), Halt> {
         let mut after = start_of(first);
         loop {
@@ -300,8 +287,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         }
     }
 
-    /// Asks the other server. Repeats the question while it has no room, and for a while when it compares
-    /// with a third one.
+    /// Asks the peer. Retries for a while if it is overloaded or busy with a third server.
     async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
         let asked = || async {
             let deadline = Instant::now() + COMPARE_MAX;
@@ -329,7 +315,6 @@ impl From<OwnerAnswer> for Halt {
     }
 }
 
-/// The partition of a leaf.
 fn partition_of(leaf: &Node) -> Partition {
     Partition::new(leaf.digits())
 }

@@ -1,5 +1,4 @@
-//! Copies the records in which two servers differ: many in one message where only one server has them, and one by one
-//! where both do.
+//! Transfers differing records: in batches if only one side has the key, and one by one if both do.
 
 use std::time::Duration;
 
@@ -21,18 +20,18 @@ use super::{Halt, Round};
 use crate::owners::{Copy, Owners};
 use crate::peers::another_question;
 
-/// Pause after the other server had no room for a request, and how often one is tried again.
+/// Backoff while the peer is overloaded.
 pub(super) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
 const CAPACITY_TRIES: u32 = 50;
 
-/// The places for records under way that a message with many of them takes.
+/// Exchange permits that one batch takes.
 const MANY: u32 = 4;
 
-/// The cost of a record beside its values, for the pace.
+/// Per-record overhead charged to the rate limit, in bytes.
 pub(super) const RECORD_LEN: usize = 256;
 
 impl<S: Socket, T: Store> Round<'_, S, T> {
-    /// Sends records of keys that the other server does not have.
+    /// Pushes the records that the peer lacks.
     pub(super) async fn send_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
         let mut rest_of_keys = &keys[..];
         while !rest_of_keys.is_empty() {
@@ -46,7 +45,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             drop((place, in_use));
             match merged {
                 Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
-                // One of them is refused for good.
+                // The peer permanently refuses one of them, so send them one by one.
                 None => self.exchange_each(&rest_of_keys[..len]).await?,
             }
             rest_of_keys = &rest_of_keys[len..];
@@ -54,7 +53,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok(())
     }
 
-    /// Fetches records of keys that this server does not have.
+    /// Pulls the records that this server lacks.
     pub(super) async fn bring_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
         let Ok(from) = self.owners.peers.addresses.current(self.server) else { return Ok(()) };
         let mut rest_of_keys = &keys[..];
@@ -88,7 +87,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         self.records.finish(exchanges.collect::<FuturesUnordered<_>>()).await
     }
 
-    /// Brings the merge of the two servers' records to both of them.
+    /// Leaves both servers with the merge of their two records.
     async fn exchange(&self, key: Bytes) -> Result<(), Halt> {
         let _place = self.records.places.acquire().await.map_err(|_| Halt::Over)?;
         let began = Instant::now();
@@ -100,7 +99,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     async fn exchange_now(&self, key: Bytes) -> Result<(), Halt> {
         let Owners { peers, replica, clock } = &**self.owners;
         let _in_use = replica.in_use().begin(&key);
-        // An incomplete record is not sent. But it takes the other server's values.
+        // A record that is incomplete after corruption is never sent, but it still takes the peer's values.
         let ours = replica.fetch(&key).await?;
         let (is_incomplete, fingerprint, ours) =
             (ours.is_incomplete(), ours.fingerprint(), ours.entry().record);
@@ -159,7 +158,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         self.owners.merge_many(self.server, entries.to_vec(), Terms::BACKGROUND, deadline).await.map(drop)
     }
 
-    /// Also returns how many of the keys the answer is about.
+    /// Also returns how many of the keys the reply covers.
     async fn fetch_many(&self, keys: &[Bytes]) -> Result<(Vec<Entry>, usize), OwnerAnswer> {
         let _permit = self.records.one_by_one().await?;
         let deadline = Instant::now() + self.record_max;
@@ -168,8 +167,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         Ok((entries, usize::try_from(keys).unwrap_or(usize::MAX)))
     }
 
-    /// Repeats an attempt while the other server has no room. From then on records go one by one. `None` when
-    /// the other server refuses for good.
+    /// Retries while the peer is overloaded, and serializes later transfers. `None` means a permanent refusal.
     pub(super) async fn patiently<A, F>(&self, attempt: impl Fn() -> F) -> Result<Option<A>, Halt>
     where
         F: Future<Output = Result<A, OwnerAnswer>>,
@@ -194,7 +192,6 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     }
 }
 
-/// The cost of these records for the pace.
 fn cost(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| RECORD_LEN + entry.record.len()).sum()
 }

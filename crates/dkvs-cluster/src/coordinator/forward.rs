@@ -1,7 +1,7 @@
-//! Passes a put to an owner of its key, if this server is none.
+//! Forwards a put to an owner of its key, when this server is not one.
 //!
-//! The put goes to the first owner that shows a sign of life. It goes to a second owner only when the first
-//! will not begin it any more. Otherwise the put could be done twice, and the second time after newer writes.
+//! The put goes to the first owner that responds. It fails over to the next owner only when the first can no longer
+//! start it. Otherwise the put could run twice, the second time after newer writes.
 
 use dkvs_core::quorum::Answer as Part;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
@@ -15,15 +15,14 @@ use tokio::time::Instant;
 use super::{Coordinator, Times, missed};
 use crate::peers::no_answer;
 
-/// The report on a put that no owner has coordinated.
+/// The outcome of a put that no owner coordinated.
 pub(super) struct InVain {
     pub(super) failure: Failure,
     pub(super) end: End,
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
-    /// Passes a put to the owners, beginning with those that answered lately. A sloppy put goes to those
-    /// only.
+    /// Tries the owners that are up first. A sloppy put skips those that are down.
     pub(super) async fn forward(
         &self,
         put: &Put,
@@ -59,7 +58,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 Err(error) => Err(CallError::NoAddress(error)),
             };
             if answer.is_ok() {
-                // Only an answer counts. A call may also fail because the owner waits for other servers.
+                // Only a reply informs the failure detector: a live owner may time out waiting for others.
                 peers.learn(owner, began, None);
             }
             let (reply, maybe_done_before, part) = match answer {

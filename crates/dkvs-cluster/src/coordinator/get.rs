@@ -1,8 +1,9 @@
-//! One get over the owners of a key.
+//! A quorum get with read repair (DeCandia et al. 2007, §4.5 and §5).
 //!
-//! Most gets need no coordinator: the client asks R owners itself, and is done if their fingerprints are
-//! equal. If they differ, or too few owners answer, the client sends the get to a server, which coordinates
-//! it here. [`dkvs_core::quorum::read`] decides the steps.
+//! Most gets need no coordinator: the client asks R owners itself, and is done if their digests match. If they differ,
+//! or too few owners reply, the client sends the get here. The coordinator merges R replies and writes the result back
+//! to stale owners. Unlike Dynamo, it replies only once R owners hold that result. [`dkvs_core::quorum::read`] decides
+//! the steps.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -30,10 +31,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::{Coordinator, READ_BYTES_MAX, Times, missed, number, on_one_ring, stand_ins};
 use crate::owners::{Copy, told};
 
-/// The pause before a get looks again whether a copy was repaired.
+/// Delay before retrying a get that hit a corrupt copy.
 const REPAIR_PAUSE: Duration = Duration::from_millis(10);
 
-/// The result of one step.
 enum Event {
     Fetched(ServerIndex, Result<Record, OwnerAnswer>),
     HintsFetched { owner: ServerIndex, server: ServerIndex, hints: Result<Record, OwnerAnswer> },
@@ -41,8 +41,7 @@ enum Event {
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
-    /// Coordinates a get. If it needs a copy that was found damaged just now, it begins again, because the
-    /// other owners repair that copy within milliseconds.
+    /// Retries briefly if a corrupt copy breaks the quorum, as corruption repair usually takes milliseconds.
     pub(crate) async fn get(self: &Rc<Self>, get: Get) -> Result<ClientAnswer, Failure> {
         let times = self.times(get.timeout_ms);
         let needs_repair = |failure: &Failure| match failure {
@@ -110,7 +109,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }))
     }
 
-    /// Carries out the steps of a get until it can be answered.
+    /// Drives the state machine until the get can be answered.
     async fn agree(
         self: &Rc<Self>,
         key: &Bytes,
@@ -138,8 +137,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     Some(target) => {
                         under_way.push(self.repair(key, server, record::to_vec(target).into(), terms, times));
                     }
-                    // The merge exceeds the layout of a record, so no owner could take it. The get is
-                    // refused.
+                    // The merged record is too large to encode, so no owner could store it. The get is refused.
                     None => return,
                 },
                 ReadStep::Wait => tokio::select! {

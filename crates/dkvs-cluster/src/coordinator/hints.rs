@@ -1,4 +1,4 @@
-//! Keeps the records of puts for owners that have missed them.
+//! Stores a hint for each owner that missed a put. [`crate::hinted_handoff`] delivers them.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,16 +15,14 @@ use super::Coordinator;
 use super::put::Coordinated;
 use crate::owners::read_record;
 
-/// The pause before a failed write of a hint is repeated.
 const HINT_RETRY: Duration = Duration::from_secs(1);
 
-/// The same pause while a client waits, and the number of tries.
+/// The retry delay while a client is waiting.
 const HINT_NOW_RETRY: Duration = Duration::from_millis(20);
 const HINT_TRIES: u32 = 4;
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
-    /// Keeps the record for an owner that has missed it. If the store cannot write the hint now, the task
-    /// tries again until the server stops or the store has failed for good.
+    /// Stores a hint for `owner`. Retries until the server stops or the store fails permanently.
     pub(super) fn keep(
         self: Rc<Self>,
         put: &Coordinated,
@@ -49,7 +47,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         })
     }
 
-    /// The same while a client waits. Only read errors are worth another try.
+    /// Stores a hint while the client waits. Retries only I/O errors, and only a few times.
     pub(super) async fn keep_now(&self, put: &Coordinated, made: &Made, owner: ServerIndex) {
         let mut tries = 1;
         while let Err(error) = self.try_keep(&put.key, &made.record, put.terms, owner).await {

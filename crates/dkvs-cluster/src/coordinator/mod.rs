@@ -1,19 +1,20 @@
-//! Puts and gets, which ask several servers while a client waits.
+//! The coordinator: runs a client's put or get against the owners of a key (DeCandia et al. 2007, §4.5).
 //!
-//! Each is a task that carries out the steps of a state machine in `dkvs_core`, side by side where it can:
+//! A key has N owners. A put succeeds once W of them have committed it, and a get once R of them hold the same record.
+//! With R + W > N the two sets overlap, so a get sees every acknowledged put. A *sloppy* quorum gives up that overlap
+//! for availability: a stand-in may count in place of an unreachable owner (§4.6).
 //!
-//! - [`put`] makes an event here, has the other owners merge the record, and answers when W copies are
-//!   durable;
-//! - [`together`] does the same for all puts of a turn, as long as nothing unusual happens;
-//! - [`get`] asks the owners for their records, and answers when R of them hold the same;
-//! - [`hints`] keeps the record of a put for owners that have missed it;
-//! - [`forward`] gives a put to an owner, if this server is none.
+//! The state machines in [`dkvs_core::quorum`] decide each step. The tasks here send the messages and run the timers:
+//! - [`put`] assigns the write its dot, and replicates the record;
+//! - [`put_batch`] does so for all puts of one tick at once, and is the usual path;
+//! - [`get`] collects the owners' records, and does read repair;
+//! - [`forward`] sends a put to an owner when this server is not one;
+//! - [`hints`] stores the record for owners that missed it.
 //!
-//! When servers come or go, gets are refused, and the client asks again on the new ring. A put that has made its event
-//! goes on there, and counts the copies anew.
+//! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
+//! new ring, and counts its quorum again.
 //!
-//! A request ends a little before its client gives up. So the client still learns which servers did not
-//! answer.
+//! A request times out shortly before its client does, so the client still learns which owners did not reply.
 
 pub(crate) mod put;
 
@@ -46,44 +47,41 @@ use tokio_util::task::TaskTracker;
 use self::put_batch::Arrived;
 use crate::owners::Owners;
 
-/// The part of a request's time that is kept for the report to the client.
+/// A tenth of the timeout is reserved for the reply to the client.
 const REPORT_SHARE: u32 = 10;
 const REPORT_MAX: Duration = Duration::from_millis(100);
 
-/// The part of a request's time that a silent owner has. Then another server may stand in for it, and a put
-/// that was passed on goes to the next owner.
+/// An owner may be silent for a quarter of the time. Then a stand-in may replace it, or a forwarded put fails over.
 const SILENCE_SHARE: u32 = 4;
 const SILENCE_MAX: Duration = Duration::from_millis(250);
 
-/// The pause before a server on another ring is asked again.
 const RING_PAUSE: Duration = Duration::from_millis(10);
 
-/// Bytes of values that all gets together may hold. More gets are refused at once. Otherwise a hundred
-/// readers of the longest value would fill the memory, and none would be answered in time.
+/// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers of
+/// the largest value would exhaust memory and all time out.
 const READ_BYTES_MAX: usize = 64 << 20;
 
-/// State that all requests of a server share.
+/// State shared by all requests on one ring.
 pub(crate) struct Coordinator<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
-    /// The quorum for requests that choose none.
+    /// The default quorum.
     configured: Quorum,
     pub(crate) value_len_max: usize,
     pub(crate) timeout_max: Duration,
-    /// Bytes of values that gets have at hand.
     pub(crate) read_bytes: Budget,
-    /// Bytes held for owners that had not answered when the client was.
+    /// Budget for replication that continues after the client has its reply.
     pub(crate) background_bytes: Budget,
-    /// Requests under way, also after their clients were answered. A stop waits for them.
+    /// Requests in flight, including answered ones that still replicate. Shutdown waits for them.
     pub(crate) tasks: TaskTracker,
-    /// Cancelled when the server stops. Puts then wait for no owner any more, and leave hints.
+    /// Cancelled at shutdown. Puts then stop waiting for owners, and store hints.
     pub(crate) stopping: CancellationToken,
-    /// Puts that have arrived in this turn.
+    /// The puts of the current tick.
     arrived: RefCell<Vec<Arrived>>,
-    /// The requests on the next ring, once the server is on it.
+    /// The coordinator of the next ring, once there is one.
     next: RefCell<Option<Rc<Self>>>,
 }
 
-/// The times at which a request changes its course.
+/// A request's timers. At `impatient` it stops relying on silent owners.
 #[derive(Clone, Copy, Debug)]
 struct Times {
     start: Instant,
@@ -113,7 +111,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// The same on another ring, with the same limits.
+    /// The coordinator for the next ring. It shares this one's budgets and tasks.
     pub(crate) fn follow(&self, owners: Rc<Owners<S, T>>) -> Self {
         Self {
             owners,
@@ -129,7 +127,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// The server has left this ring. Puts go on in `next`.
+    /// Ends this ring. Puts in flight continue in `next`.
     pub(crate) fn go_on_in(&self, next: &Rc<Self>) {
         self.next.replace(Some(next.clone()));
         self.owners.peers.end(next.owners.peers.ring.id());
@@ -142,7 +140,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Times { start, impatient: start + (left / SILENCE_SHARE).min(SILENCE_MAX), deadline: start + left }
     }
 
-    /// The quorums that a request asks for, one for each layout in force. 0 stands for the layout's own number.
+    /// The quorums of a request, one per active layout. 0 selects the layout's default.
     fn quorums(&self, n: u16, r: u16, w: u16) -> Result<Vec<Quorum>, Refusal> {
         let ring = &self.owners.peers.ring;
         let number = |number: u16| (number > 0 || !ring.is_changing()).then_some(usize::from(number));
@@ -150,8 +148,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Ok(self.at_least_configured(quorums.map_err(|error| Refusal::Invalid(error.to_string()))?, r, w))
     }
 
-    /// Where a request has left R or W open, it gets a majority, or the configured number if that is more. The
-    /// configured numbers alone would do only if both layouts had the configured N.
+    /// An unspecified R or W is a majority, or the configured value if that is larger. The configured values alone
+    /// would be safe only if both layouts had the configured N.
     fn at_least_configured(&self, quorums: Vec<Quorum>, r: u16, w: u16) -> Vec<Quorum> {
         let configured = self.configured;
         let raised = |quorum: Quorum| {
@@ -162,8 +160,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         quorums.into_iter().map(raised).collect()
     }
 
-    /// The quorums of a put that goes on after a change of servers. Numbers that the new ring has no room for give
-    /// way to its own.
+    /// The quorums of a put that continues on a new ring. Falls back to the defaults if N or W no longer fit.
     fn quorums_again(&self, (n, w): (u16, u16)) -> Vec<Quorum> {
         let ring = &self.owners.peers.ring;
         let number = |number: u16| (number > 0).then_some(usize::from(number));
@@ -175,15 +172,14 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// The slots of a request: its owners, and in a sloppy one the servers that may stand in for them.
+    /// The owners of a key, plus the candidate stand-ins if the request is sloppy.
     fn slots(&self, key: &[u8], quorums: &[Quorum], is_sloppy: bool) -> Slots {
         let peers = &self.owners.peers;
         Slots::on(&peers.ring, Partition::of_key(key), quorums, is_sloppy.then_some(peers.me))
     }
 }
 
-/// Repeats a question while the other server is on another ring. One of the two has not heard of a change of servers,
-/// and hears of it within milliseconds.
+/// Retries while the peer is on another ring. Gossip brings the stale side up to date within milliseconds.
 async fn on_one_ring<A, F: Future<Output = Result<A, OwnerAnswer>>>(
     deadline: Instant,
     ask: impl Fn() -> F,
@@ -200,8 +196,8 @@ async fn on_one_ring<A, F: Future<Output = Result<A, OwnerAnswer>>>(
     }
 }
 
-/// The report of a request that missed its quorum. It leaves out owners that still had time to answer when
-/// the failures of others settled the outcome: clients would take them for silent.
+/// Reports a missed quorum. If failures decided it before the deadline, owners still pending are omitted: the client
+/// would mistake them for unresponsive.
 fn missed<'a>(
     needed: u16,
     owners: impl Iterator<Item = (ServerIndex, Answer<&'a OwnerAnswer>)>,
@@ -219,12 +215,10 @@ fn missed<'a>(
     Failure::Quorum(QuorumMissed { needed, owners, waited_ms, stand_ins })
 }
 
-/// A number of servers in a message.
 fn number(servers: usize) -> u16 {
     u16::try_from(servers).unwrap_or(u16::MAX)
 }
 
-/// The servers that counted in the place of owners, as clients are told of them.
 fn stand_ins(slots: impl Iterator<Item = (ServerIndex, ServerIndex)>) -> Vec<StandIn> {
     slots.map(|(owner, server)| StandIn { server, owner }).collect()
 }

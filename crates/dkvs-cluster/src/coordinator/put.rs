@@ -1,19 +1,19 @@
-//! One put or delete over the owners of a key (DeCandia et al. 2007, §4.5–4.6).
+//! A quorum put or delete (DeCandia et al. 2007, §4.5–4.6). [`dkvs_core::quorum::write`] decides the steps.
+//!
+//! The coordinator turns the write into an *event*: a sibling with a new dot, in its own record of the key. It then
+//! sends the whole record to the other owners, which merge it.
 //!
 //! ```text
-//!   event here ──> record to the other owners ──> W copies are durable ──┬──> answer
-//!         │                                                              └──> second event, again to all
-//!         └──> own commit, at the same time
+//!   event ──┬──> local commit ───────────────┬──> W copies are durable ──┬──> reply
+//!           └──> merge at the other owners ──┘                           └──> second event, replicated likewise
 //! ```
-//! A put without a context needs the second event if its coordinator had missed values.
+//! A put without a context overwrites all earlier values. If the owners report values that the coordinator had missed,
+//! a second event supersedes those too.
 //!
-//! The record travels while this server's own commit is under way: several disks then write at the same time.
-//! This is safe for two reasons. No server acknowledges before its own commit. And a server that has lost a
-//! commit never gives the same dot to another event.
+//! Replication overlaps the local commit, so the disks write in parallel. This is safe because no server acknowledges
+//! before its own commit, and a server that loses a commit never reuses the dot.
 //!
-//! The task goes on after the answer, until every owner has the record or this server keeps a hint for it. If servers
-//! come or go meanwhile, the record goes to the owners on the new ring, and their copies are counted anew.
-//! [`dkvs_core::quorum::write`] decides the steps.
+//! The task outlives the reply, until every owner has the record or a hint is stored for it.
 
 use std::future::pending;
 use std::rc::Rc;
@@ -47,53 +47,51 @@ use super::{Coordinator, Times, missed, number, on_one_ring, stand_ins};
 use crate::metrics::ClientReply;
 use crate::owners::{Owners, read_record, told};
 
-/// Memory that a call takes beside the key and the values, for its task and its entries in tables.
+/// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
 const CALL_LEN: usize = 1_024;
 
-/// The result of one step.
 enum Event {
     OwnCopy(Result<(), StoreError>),
     Merged(ServerIndex, Result<Vec<Dot>, OwnerAnswer>),
     StoodIn { owner: ServerIndex, server: ServerIndex, merged: Result<Vec<Dot>, OwnerAnswer> },
 }
 
-/// How the work on a put has ended.
+/// How replication on one ring ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Spread {
     /// Every owner has the record, or a hint.
     Done,
-    /// The server is on another ring, where the key has other owners.
+    /// The ring has changed, so the key may have other owners.
     Moved,
 }
 
-/// A put that this server coordinates.
 pub(super) struct Coordinated {
     pub(super) key: Bytes,
     write: ClientWrite,
-    /// The numbers that the client has sent.
+    /// N and W as the client sent them.
     asked: (u16, u16),
-    /// Copies that the put waits for.
+    /// The effective W.
     w: u16,
     is_sloppy: bool,
     pub(super) terms: Terms,
-    /// The hint in which the events are made, if this server does not own the key.
+    /// Set if this server is a stand-in. The events then go into the hint for this owner.
     hint_for: Option<Target>,
     lease: Lease,
-    /// The ring that the client knows. The answer names servers by their numbers there.
+    /// The client's ring. The reply names servers by their indices in it.
     ring: Arc<Ring>,
 }
 
-/// The client, until it is answered.
+/// `None` once the client has its reply.
 type Client = Option<ClientReply>;
 
-/// A put whose event was made. Its record is on the way to the owners.
+/// A put that has been applied locally, and is being replicated.
 pub(super) struct Sent {
     pub(super) put: Coordinated,
     pub(super) made: Made,
     pub(super) write: Write<OwnerAnswer>,
     pub(super) times: Times,
     client: Client,
-    /// Memory for the copies that owners lacked when the client was answered.
+    /// Covers the replication still pending when the client got its reply.
     permit: Option<Permit>,
     _in_use: UnderWay,
 }
@@ -105,7 +103,7 @@ impl Sent {
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
-    /// Coordinates a put, or passes it to an owner.
+    /// Coordinates or forwards a put outside any batch.
     pub(super) async fn put_alone(self: Rc<Self>, put: Put, lease: Lease, reply: ClientReply, times: Times) {
         let mut client = Some(reply);
         if let Err(failure) = self.try_put(put, lease, &mut client, times).await {
@@ -149,14 +147,13 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 .and_then(|()| self.admit(put, lease, (slots, &quorums), hint_for, times, in_use)),
             Err(_) => return Err(self.too_late(number(quorums[0].w()), times)),
         };
-        // The refusal is true for this server only: an owner may have done the put.
+        // A refusal would promise that nothing was written, but an owner may have run the forwarded put.
         let sent = sent.map_err(|refusal| in_vain.unwrap_or(Failure::Refused(refusal)))?;
         self.clone().finish(sent.for_client(client.take()), None).await;
         Ok(())
     }
 
-    /// Admits a put, alone or in a batch: checks it and makes its event. The key's entry must be loaded. A refusal
-    /// means that nothing was written.
+    /// Validates a put and applies it locally. The key must be cached. A refusal means that nothing was written.
     pub(super) fn admit(
         &self,
         put: Put,
@@ -178,7 +175,6 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Ok(Sent { put, made, write, times, client: None, permit: None, _in_use: in_use })
     }
 
-    /// Checks the value, the context and the expiry of a put.
     fn checked(
         &self,
         put: Put,
@@ -218,8 +214,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         missed(w, std::iter::once((self.owners.peers.me, Part::Waiting)), Vec::new(), times)
     }
 
-    /// Goes on with a put until every owner has its record, or a hint. `next` is a step that was decided and not
-    /// taken yet. Owners that were asked and have not answered are asked again.
+    /// Replicates until every owner has the record or a hint, across ring changes. `next` is a step that was decided
+    /// but not yet run. Merges that are still unacknowledged are sent again.
     pub(super) async fn finish(self: Rc<Self>, mut sent: Sent, mut next: Option<WriteStep>) {
         let mut coordinator = self;
         let mut own_copy = coordinator.own_copy(sent.made.commit);
@@ -243,7 +239,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// Carries out the steps of a put until every owner has its record, or a hint.
+    /// Drives the state machine on one ring.
     async fn spread(
         self: &Rc<Self>,
         sent: &mut Sent,
@@ -272,7 +268,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     Ok(second) => {
                         *made = second;
                         under_way = FuturesUnordered::new();
-                        // After a change of servers, the events may be in a hint at an owner of the key.
+                        // After a ring change, the events may be in a hint although this server owns the key.
                         under_way.push(if put.hint_for.is_some() && write.has_owner(peers.me) {
                             self.merge(put, made, peers.me, times)
                         } else {
@@ -285,8 +281,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 },
                 WriteStep::Answer => {
                     if !self.try_answer(sent) {
-                        // There is no room for more background work. So this client waits until the hints are
-                        // written, and sends no new request meanwhile.
+                        // Backpressure: the background budget is spent, so the client waits for the hints.
                         let done = self.done(sent);
                         sent.write.time_is_up();
                         while let WriteStep::Hint(owner) = sent.write.next(|_| false) {
@@ -329,7 +324,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         spread
     }
 
-    /// Answers the client. Returns false if there is no room for the copies that owners still lack.
+    /// Replies to the client, unless the background budget cannot cover the pending replication.
     pub(super) fn try_answer(&self, sent: &mut Sent) -> bool {
         let len = CALL_LEN + sent.put.key.len() + 2 * sent.made.record.len();
         sent.permit = self.background_bytes.try_take(sent.write.awaited().count() * len);
@@ -340,7 +335,6 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         sent.permit.is_some()
     }
 
-    /// The answer to the client.
     fn done(&self, Sent { put, made, write, times, .. }: &Sent) -> ClientAnswer {
         let servers = self.owners.peers.ring.servers();
         let is_same = put.ring.id() == self.owners.peers.ring.id();
@@ -362,7 +356,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         })
     }
 
-    /// Reads the entry in which a put's events are made: the key's record, or the hint for an owner.
+    /// Caches the entry that receives the put's events: the key's record, or the hint for an owner.
     async fn load(&self, key: &Bytes, hint_for: Option<Target>) -> Result<(), ReplicaError> {
         match hint_for {
             None => self.owners.replica.load(key).await,

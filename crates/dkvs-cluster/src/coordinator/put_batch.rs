@@ -1,18 +1,17 @@
-//! Puts that arrive in one turn travel together.
+//! Batches the puts that arrive in one tick of the event loop.
 //!
-//! A message between servers costs far more than one more record in it, and so does a task. So the puts of a turn share
-//! them:
+//! A message or a task costs far more than one more record in it, so the puts of a tick share both:
 //!
 //! ```text
-//!   puts of one turn ──events──┬──> one commit here
-//!                              ├──> owner B: messages with several records each
-//!                              └──> owner C: the same
+//!   puts of one tick ──events──┬──> one local commit
+//!                              ├──> owner B: several records per message
+//!                              └──> owner C: likewise
 //! ```
-//! Each put keeps a [`Write`](dkvs_core::quorum::write::Write) of its own, so the rules are those of a single put. It is
-//! answered as soon as W owners have its record. If anything unusual happens, a put leaves the others and
-//! [goes on alone](Coordinator::finish): an owner fails or is silent, or knows a value that one of the records lacks.
+//! Each put keeps its own [`Write`](dkvs_core::quorum::write::Write), so it obeys the rules of a single put and is
+//! answered as soon as it has W copies. It leaves the batch and [continues alone](Coordinator::finish) if an owner
+//! fails, is silent, or knows a value that one of the records lacks.
 //!
-//! A put whose entry is not in memory waits for the disk, and then travels with the puts of that later turn.
+//! A put that misses the cache waits for the disk, and joins the batch of a later tick.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -37,33 +36,31 @@ use super::{Coordinator, Times};
 use crate::metrics::ClientReply;
 use crate::owners::told;
 
-/// Bytes of records in one message. With its headers, it fits the shortest usual datagram.
+/// Record bytes per message. With the headers, this fits a datagram of the default size.
 const RECORDS_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 120;
 
-/// Bytes of an entry beside its key and its record.
+/// Encoding overhead of an entry.
 const ENTRY_LEN: usize = 4;
 
-/// A put that has arrived in this turn.
 pub(super) struct Arrived {
     put: Put,
     lease: Lease,
     reply: ClientReply,
     times: Times,
-    /// Whether it has waited for the disk to return its key's entry.
+    /// Whether it has already waited for the disk once.
     has_waited: bool,
 }
 
-/// Puts that travel together, each until it is done or goes on alone.
+/// A slot becomes `None` when its put is done or has left the batch.
 type Batch = Vec<Option<Box<Sent>>>;
 
-/// The result of one step, for some puts of the group.
 enum Event {
     OwnCopies(Result<(), StoreError>),
     Merged { owner: ServerIndex, puts: Vec<usize>, merged: Result<Vec<Dot>, OwnerAnswer> },
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
-    /// Takes a put. It begins when all requests of this turn have arrived.
+    /// Queues a put. The batch starts once all requests of this tick are dispatched.
     pub(crate) fn put(self: &Rc<Self>, put: Put, lease: Lease, reply: ClientReply) {
         let times = self.times(put.timeout_ms);
         self.arrive(Arrived { put, lease, reply, times, has_waited: false });
@@ -76,7 +73,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             arrived.len() == 1
         };
         if is_first {
-            // It leaves hints when the server stops.
+            // Not cancelled at shutdown, because it must store hints first.
             drop(self.tasks.spawn_local(self.clone().put_all()));
         }
     }
@@ -91,7 +88,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 None => batches.push((terms, vec![Some(sent)])),
             }
         }
-        // Usually there is one group. It needs no task of its own.
+        // Usually there is one batch, and it can reuse this task.
         let Some((terms, last)) = batches.pop() else { return };
         for (terms, batch) in batches {
             drop(self.tasks.spawn_local(self.clone().replicate_batch(terms, batch)));
@@ -99,14 +96,14 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         self.replicate_batch(terms, last).await;
     }
 
-    /// Reads the entry of a put's key. The disk returns many entries at once, so their puts arrive together again.
+    /// Loads the key and queues the put again. Disk reads complete in groups, so their puts form a batch again.
     async fn read_first(self: Rc<Self>, arrived: Arrived) {
-        // If the disk fails or is slow, the put goes on alone and deals with that.
+        // If the read fails or is slow, the put runs alone and handles that itself.
         let _ = timeout_at(arrived.times.impatient, self.owners.replica.load(&arrived.put.key)).await;
         self.arrive(Arrived { has_waited: true, ..arrived });
     }
 
-    /// Makes the event of a put, if that takes nothing but memory. Other puts wait for the disk, or go on alone.
+    /// Admits a strict put for a cached key that this server owns. Other puts load their key first, or run alone.
     fn begin(self: &Rc<Self>, arrived: Arrived) -> Option<Box<Sent>> {
         let (replica, me, put) = (&self.owners.replica, self.owners.peers.me, &arrived.put);
         let quorums = self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy);
@@ -132,7 +129,6 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// Brings the records of a group to their owners.
     async fn replicate_batch(self: Rc<Self>, terms: Terms, mut batch: Batch) {
         let peers = &self.owners.peers;
         let sent = || batch.iter().flatten();
@@ -170,7 +166,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                         }
                     }
                 }
-                // If several records lacked something, nobody knows which one. So each put asks again.
+                // The reply does not say which record lacked a value. In that case each put asks again alone.
                 Some(Event::Merged { owner, puts, merged: Ok(missed) })
                     if missed.is_empty() || puts.len() == 1 =>
                 {
@@ -187,7 +183,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// Takes the next steps of a put. `merge` has an owner merge its record.
+    /// Advances one put. `merge` queues its record for an owner.
     fn go_on(self: &Rc<Self>, batch: &mut Batch, place: usize, mut merge: impl FnMut(ServerIndex)) {
         while let Some(sent) = &mut batch[place] {
             match sent.write.next(|server| self.owners.peers.is_up(server)) {
@@ -203,7 +199,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// A put leaves the group, and goes on alone with this step.
+    /// Moves a put out of the batch into a task of its own, starting with `next`.
     fn leave(self: &Rc<Self>, sent: &mut Option<Box<Sent>>, next: Option<WriteStep>) {
         if let Some(sent) = sent.take() {
             drop(self.tasks.spawn_local(self.clone().finish(*sent, next)));
@@ -215,7 +211,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Box::pin(async move { Event::OwnCopies(replica.done(commit).await) })
     }
 
-    /// Sends an owner the records of these puts, as many in a message as fit a datagram.
+    /// Sends these puts' records to an owner, packed into datagram-sized messages.
     fn merge_batch(
         &self,
         (batch, puts): (&Batch, &[usize]),

@@ -1,7 +1,5 @@
-//! The gate through which requests enter at the moment.
-//!
-//! There is one [`Dispatcher`] for each ring. Another one takes its place when servers come or go. After a start, requests
-//! wait before the gate until the server knows that its disk is the right one ([`crate::rollback_detection`]).
+//! Switches requests to a new [`Dispatcher`] when the view changes, and holds them back at startup until
+//! [`crate::rollback_detection`] lets the server serve.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -14,10 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Dispatcher;
 
-/// The gate of the present ring.
 pub(crate) struct CurrentDispatcher<S: Socket, T> {
     dispatcher: RefCell<Rc<Dispatcher<S, T>>>,
-    /// Whether requests may enter. After a start they wait for [`crate::rollback_detection`].
+    /// False until rollback detection has finished or timed out.
     is_open: Cell<bool>,
     opened: CancellationToken,
 }
@@ -35,13 +32,13 @@ impl<S: Socket, T: Store> CurrentDispatcher<S, T> {
         self.dispatcher.borrow().clone()
     }
 
-    /// Lets requests enter, also those that wait.
+    /// Releases the waiting requests, and admits all later ones.
     pub(crate) fn open(&self) {
         self.is_open.set(true);
         self.opened.cancel();
     }
 
-    /// Puts another gate in its place. Requests under way go on there.
+    /// Installs the dispatcher of the next ring. Puts in flight continue in its coordinator.
     pub(crate) fn replace(&self, next: Rc<Dispatcher<S, T>>) {
         let before = self.dispatcher.replace(next.clone());
         before.coordinator.go_on_in(&next.coordinator);
@@ -62,7 +59,7 @@ impl<S: Socket, T: Store> Service for CurrentDispatcher<S, T> {
     }
 }
 
-/// Whether a server answers this before it is open: no record comes to other servers by it.
+/// Whether a request is safe before rollback detection ends: it cannot spread a record to other servers.
 fn is_for_closed(request: &Request) -> bool {
     match request {
         Request::Client(_) => false,

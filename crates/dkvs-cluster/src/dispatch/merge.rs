@@ -1,6 +1,6 @@
-//! Merges records that other servers send, one or many in a message.
+//! The receiving side of replication: merges one record or a batch from another server.
 //!
-//! The answer waits for the commit that has the last of them. It names the values that any of the records lacked.
+//! The reply waits for the commit of the last record. It lists the dots of values that any of the records lacked.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -15,7 +15,6 @@ use super::{Dispatcher, answer, check_key};
 use crate::owners::Merging;
 
 impl<S: Socket, T: Store> Dispatcher<S, T> {
-    /// Merges these records, and answers.
     pub(super) fn merge_all(
         self: &Rc<Self>,
         from: SocketAddr,
@@ -30,7 +29,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         if terms.cause == Cause::Put {
             self.owners.replica.pieces.client_asked();
         }
-        // Only background work sends more. It is done piece by piece.
+        // Only background work sends a full piece or more. Such a batch is throttled, so it needs a task.
         if entries.len() < PIECE_LEN && entries.iter().all(|entry| self.owners.replica.is_at_hand(&entry.key))
         {
             return self.merged(self.owners.merge_at_hand(from, &entries, terms, &lease), reply);
@@ -41,7 +40,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         });
     }
 
-    /// Answers when the commit is done.
+    /// Replies once the commit is done.
     pub(super) fn merged(&self, merged: Merging, reply: Responder) {
         match merged {
             Ok(Merged { missed, commit }) => self.owners.replica.after(commit, move |done| {

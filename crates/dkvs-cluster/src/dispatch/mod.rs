@@ -1,14 +1,18 @@
-//! Every request enters here, and is checked once.
+//! The single entry point for requests: checks the caller's role, the ring and the key, then routes the request.
+//!
+//! A server has one thread, so a handler must not block. A request that needs only the cache runs inline, within the
+//! current tick of the event loop. Everything else runs as a task.
 //!
 //! ```text
-//!   read, merge, fetch, ping ──at hand?──> answered within the turn
-//!                                 └─no──> a task waits for the disk, then answers
-//!   put, get, list, comparisons, forgetting ──> a task
+//!   read, merge, fetch ──cached?──┬─yes─> handled inline
+//!                                 └─no──> a task loads the key from disk
+//!   put, get ───────────────────────────> the coordinator
+//!   list, anti-entropy, GC, membership ─> a task
 //! ```
-//! The answer to a merge waits for its commit, whether it leaves by datagram or by stream.
-//!
-//! A [`Dispatcher`] belongs to one ring. When servers come or go, another gate takes its place ([`crate::dispatch::current`]), and
-//! the old one refuses everything. Work that has waited for the disk checks again that its gate is still open.
+//! Invariants:
+//! - A merge is acknowledged only after its commit, over UDP and TCP alike.
+//! - A [`Dispatcher`] serves one ring. A new view replaces it ([`current`]), and the old one refuses work for its ring.
+//!   A task that has waited for the disk therefore checks the ring again.
 
 pub(crate) mod current;
 mod merge;
@@ -44,7 +48,6 @@ use crate::owners::{Merging, Owners};
 use crate::status::Status;
 use crate::tombstone_gc::take_step;
 
-/// Where requests enter one server, while it is on one ring.
 pub(crate) struct Dispatcher<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) coordinator: Rc<Coordinator<S, T>>,
@@ -79,7 +82,6 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
     }
 }
 
-/// Checks what the credential of a caller allows.
 fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
     let needed = match request {
         Request::Client(
@@ -113,7 +115,6 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         }
     }
 
-    /// Checks that a request was made for the ring that this server is on.
     fn check_ring(&self, ring: RingId) -> Result<(), Refusal> {
         self.owners.peers.check_ring(ring)
     }
@@ -126,7 +127,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
     // ---------------------------------------------------------------------------------------------- clients
 
     fn client(self: &Rc<Self>, mut request: ClientRequest, lease: Lease, reply: Responder) {
-        // A client that knows only `servers.txt` may have this server coordinate, as all votes are on this ring then.
+        // A client that knows only `servers.txt` sends the ring id of epoch 0. Accept it for requests that this server
+        // coordinates: the whole quorum is then counted on the current ring.
         if let ClientRequest::Put(Put { ring, forwarded: false, .. }) | ClientRequest::Get(Get { ring, .. }) =
             &mut request
             && Some(*ring) == self.owners.peers.first_id
@@ -204,7 +206,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
     }
 
-    /// The copies of several keys, as far as they are at hand and fit a datagram.
+    /// A batch read from the cache. A miss yields `None`, and the reply ends where the datagram is full.
     fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany) -> Vec<Option<OwnCopy>> {
         let (now, mut copies, mut len) = (self.owners.clock.now(), Vec::with_capacity(keys.len()), 0);
         let contexts = self.owners.peers.endpoint.keys().contexts();
@@ -325,7 +327,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         }
     }
 
-    /// Checks that this server is still on the ring, after work has waited.
+    /// Fails if this server left the ring while a task was waiting.
     fn still(&self) -> Result<(), ReplicaError> {
         self.owners.peers.check().map_err(ReplicaError::Refused)
     }
@@ -343,7 +345,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         Ok(())
     }
 
-    /// Keeps a record for an owner for which this server stands in.
+    /// Sloppy quorum: stores a record as a hint for `owner`.
     async fn stand_in(
         &self,
         address: SocketAddr,
@@ -373,13 +375,12 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         Ok(peers.target(owner))
     }
 
-    /// Does some work in a task, unless the server stops first.
+    /// Spawns a task that is cancelled when the server stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         let stopping = self.coordinator.stopping.clone();
         self.coordinator.tasks.spawn_local(stopping.run_until_cancelled_owned(work));
     }
 
-    /// Answers another server from a task.
     fn later(
         self: &Rc<Self>,
         reply: Responder,
@@ -401,7 +402,7 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// This server's copy, for one that has the copy with this fingerprint.
+/// Conditional fetch: `Same` if the digests match.
 fn copy_for(stored: &Stored, known: EntryHash) -> ReplicaAnswer {
     match stored.is_incomplete() {
         true => ReplicaAnswer::Incomplete(stored.record_bytes()),

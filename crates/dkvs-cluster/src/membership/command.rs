@@ -1,4 +1,4 @@
-//! An operator's commands: each is checked, and becomes the next view.
+//! Validates an operator's command, and turns it into the next view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -20,14 +20,14 @@ use super::disks::Standings;
 use super::{ANSWER_MAX, Membership, Undecided};
 
 impl<S: Socket, T: Store> Membership<S, T> {
-    /// Returns the view, if the operator has seen its epoch.
+    /// Returns the current view, provided that the operator has seen its epoch.
     fn seen(&self, epoch: u64) -> Result<Rc<View>, Refusal> {
         let view = self.views.view();
         if epoch > view.epoch {
-            // This server has not heard of the latest change, or has left. Others know more.
+            // This server's view is stale, or it has left. The client should ask another server.
             return Err(Refusal::WrongRing { ring: self.owners.peers.ring.id() });
         }
-        // The view that names the first disks comes by itself, and changes nothing that the operator has seen.
+        // The automatic view that names the first disks changes nothing that the operator has seen.
         if epoch < view.epoch && !view.is_first_layout() {
             let now = view.epoch;
             let reason = format!("the epoch is {now}, and you have seen {epoch}: look at `cluster status`");
@@ -36,7 +36,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Ok(view)
     }
 
-    /// Carries out an operator's command.
+    /// Starts or redirects a membership change. A command without a goal aborts it.
     pub(crate) async fn command(&self, Change { epoch, goal, lost }: Change) -> AdminAnswer {
         let refused = |reason| AdminAnswer::Refused(Refusal::Invalid(reason));
         let view = match self.seen(epoch) {
@@ -70,7 +70,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         }
     }
 
-    /// Goes on without servers that are lost. The others have no vote on it, and enter the view when they hear of it.
+    /// Forces a view without the lost servers, bypassing Paxos. The survivors adopt it through gossip.
     pub(crate) async fn recover(&self, epoch: u64, lost: &[NameReport]) -> AdminAnswer {
         match self.try_recover(epoch, lost).await {
             Ok(epoch) => AdminAnswer::Changed { epoch },
@@ -94,8 +94,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Ok(epoch)
     }
 
-    /// The next view if the servers change to `goal`. It is the same view if the command only asks to replace
-    /// disks that are replaced already.
+    /// The next view on the way to `goal`. It is unchanged if the command only replaces disks already replaced.
     pub(super) async fn changed(
         &self,
         view: &View,
@@ -133,7 +132,7 @@ fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, String> {
     reports.iter().map(name).collect()
 }
 
-/// Checks that new servers have room for their part of the data.
+/// Checks that each new server has disk space for its share of the data.
 fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), String> {
     let ring = Ring::of(next).map_err(|error| error.to_string())?;
     let new = ring.layouts().last().expect("a ring has a layout");

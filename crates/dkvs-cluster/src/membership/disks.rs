@@ -1,13 +1,13 @@
-//! Which disk each server has in the next view, and the replacement of an empty one.
+//! Assigns each server's disk in the next view, and replaces an empty disk automatically.
 //!
 //! ```text
-//!   C starts empty ──> it hears the view, and serves nobody ──> all others are up: a change gives the old disk up
-//!                      the others fill C, which counts in the new layout only ──> the change ends
+//!   C starts empty ──> C learns the view, and is excluded ──> all others are up: a change retires the old disk
+//!                  ──> anti-entropy fills C, which counts only in the new layout ──> the change ends
 //! ```
-//! This is the change that `cluster replace --lost C C` begins. It waits for that command if a second disk may be lost:
-//! the old disk may then have the only copy of an acknowledged write.
+//! `cluster replace --lost C C` starts the same change by hand. That command is required if a second disk may be lost,
+//! because the old disk may then hold the only copy of an acknowledged write.
 //!
-//! Invariant: a disk enters a view empty, or in epoch 1. So one that was given up brings no value back.
+//! Invariant: a disk enters a view either empty or in epoch 1. So a retired disk cannot resurrect a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,15 +25,14 @@ use tokio::time::{Instant, sleep};
 
 use super::{ANSWER_MAX, LOOK, Membership};
 
-/// A new host name has so many pauses to get an address.
+/// How long to wait for a new host name to resolve.
 const LOOKUP_TRIES: u32 = 20;
 const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 
-/// The answers of servers about their views and disks.
+/// Each server's report of its view and disk.
 pub(super) type Standings = BTreeMap<ServerName, Standing>;
 
 impl<S: Socket, T: Store> Membership<S, T> {
-    /// Gives a server with an empty disk its place again, until dropped.
     pub(super) async fn replace_empty_disks(&self) {
         let peers = &self.owners.peers;
         loop {
@@ -52,7 +51,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let name = peers.name(server);
         let is_ready = |other: ServerIndex, standing: Standing| {
             let is_known = view.disks.get(peers.name(other)) == Some(&standing.disk);
-            // In this view the empty server serves nobody, so it stays empty.
+            // In this view the empty server is excluded, so it stays empty.
             standing.view.epoch == view.epoch
                 && if other == server {
                     !is_known && standing.entries == 0
@@ -73,8 +72,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Ok(())
     }
 
-    /// Asks the servers of the next view for their disks, and completes the view with them. Also returns the answers.
-    /// The servers in `lost` need new disks.
+    /// Fills in `next` with the disk ids of its servers, and returns their reports. Servers in `lost` need new disks.
     pub(super) async fn with_disks(
         &self,
         view: &View,
@@ -120,10 +118,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
     }
 }
 
-/// The disk of a server in the next view. `is_lost` says whether the command gives its present disk up.
-///
-/// # Errors
-/// The reason why the server cannot be in it.
+/// A server's disk in the next view, or why it cannot be a member. `is_lost`: the command retires its current disk.
 fn disk_of(
     view: &View,
     next: &View,
@@ -133,7 +128,7 @@ fn disk_of(
 ) -> Result<DiskId, String> {
     let known = view.disks.get(name);
     let is_settled = view.old.has(name) && !view.lost.contains(name);
-    // This change has brought the server's disk, which may have copies already.
+    // The disk joined in the current change, so it may already hold copies.
     let is_filling = !is_settled && view.goal().has(name);
     let has_known_disk = standing.is_none_or(|standing| known == Some(&standing.disk));
     let stays = if is_lost { is_filling && has_known_disk } else { is_settled || is_filling };
@@ -142,7 +137,7 @@ fn disk_of(
             "{name} speaks only protocol {protocol}, and the cluster uses {}: install the release of the others there",
             view.protocol
         )),
-        // A member may be down, or on the wrong disk, which is the same to this command.
+        // A member may be down or on the wrong disk. Neither blocks the command.
         (_, Some(disk)) if stays => Ok(*disk),
         (Some(Standing { disk, .. }), None) if stays => Ok(*disk),
         (None, _) if stays => Err(format!(

@@ -1,9 +1,8 @@
-//! Spreads views from server to server.
+//! Spreads views by gossip (DeCandia et al. 2007, §4.8.1), on demand instead of periodically.
 //!
-//! A server on another ring refuses requests. Then one of the two has not heard of a change, and they ask each other
-//! for their views. A member takes a newer view only from a server of its own ring that it has asked itself.
-//!
-//! A new server knows nobody, and one on the wrong disk may know the wrong servers. So members tell them the view.
+//! A `WrongRing` refusal shows that one of two servers has a stale view, so they exchange views. A member only pulls:
+//! it accepts a newer view only in reply to its own request to a server of its ring. Members push the view to a new
+//! server, which knows nobody, and to one on the wrong disk, which may know the wrong servers.
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::RingId;
@@ -32,8 +31,8 @@ impl<S: Socket, T: Store> Membership<S, T> {
         }
     }
 
-    /// Asks a server for its standing. This server soon enters the other's view if that is newer. The server that ended
-    /// a change may have left with it, and tell nobody.
+    /// Fetches a peer's standing, and schedules gossip if its view is newer. The server that ended a change may have
+    /// left with it, without telling anyone.
     pub(super) async fn followed(&self, server: ServerIndex) -> Option<Standing> {
         let standing = self.standing_of(server).await?;
         if standing.view.epoch > self.views.view().epoch {
@@ -42,7 +41,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Some(standing)
     }
 
-    /// Exchanges views with another server. Returns its standing.
+    /// Exchanges views with a peer, and returns its standing.
     pub(crate) async fn meet(&self, server: ServerIndex) -> Option<Standing> {
         let peers = &self.owners.peers;
         let standing = self.standing_of(server).await?;
@@ -55,7 +54,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
             peers.has_other_disk(server);
         }
         let is_new = known.is_some() && standing.entries == 0 && !ours.is_first_layout();
-        // Servers that no command has changed have had the same list from the start.
+        // Until the first membership change, all members have the same server list.
         let is_other_list = theirs.is_first_layout() && theirs.old.servers != ours.old.servers;
         let met = if theirs.epoch > ours.epoch && !is_other_disk && !is_other_list {
             self.views.learn(theirs).await.map_err(|error| error.to_string())
@@ -75,7 +74,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Some(standing)
     }
 
-    /// Answers a server that asks for the view. If its own is newer, or it may be on an empty disk, this one asks back.
+    /// Answers a request for the view. Schedules gossip if the caller's view is newer, or its disk may be empty.
     pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, ReplicaError> {
         let (peers, own) = (&self.owners.peers, self.views.view().epoch);
         if (epoch > own || epoch == 0 && own > 0)
@@ -97,7 +96,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 
-    /// Records and hints on this server's disk. Given keys are never forgotten, so they can bring no value back.
+    /// Counts records and hints. Initial keys do not count: GC never collects them, so they resurrect nothing.
     fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
         let (totals, targets) = (replica.totals(), replica.hint_targets());
@@ -105,7 +104,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         (totals.keys + totals.tombstones).saturating_sub(self.given) + hints
     }
 
-    /// Takes the view that a member has told, if this server has nothing to lose by it.
+    /// Accepts a view pushed by a member, provided that this server loses no data by it.
     pub(crate) async fn join(&self, view: &ViewReport) -> Result<ReplicaAnswer, ReplicaError> {
         let invalid = |reason: &str| ReplicaError::Refused(Refusal::Invalid(reason.into()));
         let view = View::try_from(view).map_err(|reason| invalid(&reason))?;
@@ -127,7 +126,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
             }
             let has_no_place = peers.over.is_cancelled() && peers.exclusion.get().is_some();
             if !(has_no_place || is_empty && ours.epoch == 0) {
-                // The stored view stays. The other servers may be the ones that run on the wrong disks.
+                // Keep the stored view: the other servers may be the ones on the wrong disks.
                 self.exclude(Exclusion::OtherDisk);
                 return Err(invalid("the view names another disk"));
             }
@@ -136,7 +135,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Ok(ReplicaAnswer::Alive)
     }
 
-    /// This server has no place on the ring `next`.
+    /// Excludes this server, which is not a member of the ring `next`.
     pub(crate) fn leave(&self, place: Seat, next: RingId) {
         self.owners.peers.end(next);
         self.exclude(match place {
@@ -146,7 +145,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         });
     }
 
-    /// Serves nobody from now on.
+    /// Refuses all work from now on.
     pub(crate) fn exclude(&self, why: Exclusion) {
         let exclusion = &self.owners.peers.exclusion;
         if exclusion.get() != Some(Exclusion::OlderCopy) && exclusion.replace(Some(why)) != Some(why) {

@@ -1,9 +1,8 @@
-//! Before an old server confirms a change, it hands over two things that comparisons leave out.
+//! Before an old server confirms a membership change, it transfers two things that anti-entropy does not cover.
 //!
-//! - **Counts of forgetting.** With them, a new server can recognise an older copy of another server's disk
-//!   ([`crate::rollback_detection`]).
-//! - **Extra copies.** If a put asks for more copies than the cluster's number, its W copies may all be extra ones.
-//!   So each extra copy goes to as many servers of the new layout as the put has asked for.
+//! - **GC counts**, which a new server needs for [`crate::rollback_detection`].
+//! - **Extra copies.** If a put's N exceeds the cluster's, its W copies may all be extra ones. So each extra copy goes
+//!   to as many servers of the new layout as the put asked for.
 
 use std::time::Duration;
 
@@ -20,13 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::owners::{Owners, told};
 
-/// Keys under way at one time. They share their receivers' commits.
+/// Keys in flight. They share group commits at the receivers.
 const KEYS_AT_ONCE: usize = 32;
 
-/// Pause before another attempt.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Returns when all of it is on the disks of the new servers. Each of them has `answer_max` for an answer.
+/// Returns once everything is on the new servers' disks. `answer_max` is the timeout of each call.
 pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &Views<T>, answer_max: Duration) {
     let Owners { peers, replica, .. } = owners;
     if !peers.ring.is_changing() || !peers.ring.layouts()[0].has(peers.me) {
@@ -47,7 +45,7 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
             until_done(|| send(&key, server, copies)).await;
         }
     };
-    // Pages show the writes of the last ring once they are committed.
+    // The scan sees the previous ring's writes only once they are committed.
     until_done(|| replica.all_done(false)).await;
     let (others, mut next) = (placement::partitions_of_others(ring, peers.me), Some(Bytes::new()));
     while let Some(after) = next {

@@ -1,13 +1,21 @@
-//! Brings a change of servers to its end, and keeps this server in the newest view.
+//! Membership changes: adds, removes and replaces servers while the cluster serves (DeCandia et al. 2007, §4.9).
+//!
+//! If servers switched to a new ring one by one, a put on the old owners and a get on the new ones could miss each
+//! other. So a change passes through a *view* with both *layouts*, in which every request needs a quorum in each. Views
+//! are numbered by epoch. The old layout's servers choose each view by single-decree Paxos.
 //!
 //! ```text
-//!   command ──> decide on a view with two layouts ──> all servers enter it
-//!                 old servers compare all that they hold with the new owners ──> they confirm
-//!   all have confirmed ──> decide on a view with the new layout alone
+//!   view e       old layout
+//!      │           an operator's command; Paxos
+//!   view e + 1   old and new layout
+//!      │           anti-entropy copies the data to the new owners; all servers confirm; Paxos
+//!   view e + 2   new layout
 //! ```
-//! A change has no coordinator. The next step follows from the view and from the answers of the servers. The first
-//! old server that is up takes it. If that one stops, the next one goes on, and two at a time do no harm: the vote
-//! gives both the same view.
+//! A change has no fixed leader, because the next step follows from the view and the servers' reports. The first old
+//! server that is up takes that step. If two servers do so at once, Paxos gives both the same view.
+//!
+//! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
+//! transfers what anti-entropy does not cover.
 
 mod command;
 
@@ -45,38 +53,37 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 
-/// Time between two looks for a change that is due.
+/// Polling interval for a change that is due.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Time between two looks at a change under way. Until it ends, a new disk counts in no quorum.
+/// Polling interval during a change. It is short, because a new disk counts in no quorum until the change ends.
 const FINISH_LOOK: Duration = Duration::from_millis(250);
 
-/// The shortest time between two attempts at the first view.
+/// Minimum delay between attempts at the first view.
 const GREETING_PAUSE: Duration = Duration::from_millis(50);
 
-/// A vote without an outcome for so long is taken up by another server, after one to two times this.
+/// A server resumes a stalled Paxos round after one to two times this delay.
 const TAKE_UP_MS: u64 = 5_000;
 const TAKE_UP: Duration = Duration::from_millis(TAKE_UP_MS);
 
-/// How long a server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// The same for a vote, which has to be on the disk first.
+/// Longer than [`ANSWER_MAX`], because a vote must reach the disk first.
 const VOTE_MAX: Duration = Duration::from_secs(5);
 
-/// The time to decide on a view: some voters may have to enter the present one first. The pauses between attempts
-/// differ, so that two rivals do not disturb each other again and again.
+/// Time allowed for deciding a view; some voters may first have to catch up to the current one. Retries are jittered,
+/// so that two proposers do not keep preempting each other.
 const DECIDE_MAX: Duration = Duration::from_secs(20);
 const DECIDE_PAUSE_MS: u64 = 100;
 
-/// Too few old servers have voted.
+/// Too few of the old layout's servers voted.
 #[derive(Debug)]
 struct Undecided {
     agreed: usize,
     voters: usize,
 }
 
-/// This server's part in changes, while it is on one ring.
+/// This server's part in membership changes, on one ring.
 pub(crate) struct Membership<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
@@ -84,24 +91,23 @@ pub(crate) struct Membership<S: Socket, T> {
     pub(crate) metrics: Arc<Metrics>,
     /// The newest protocol that this server speaks.
     pub(crate) protocol: u16,
-    /// The keys that this server was given at its start. A disk with nothing else counts as empty.
+    /// The number of initial keys. A disk with nothing else counts as empty.
     pub(crate) given: u64,
-    /// Another server has asked for the view. It may be the last one that the first view waits for.
+    /// Notified when a peer asks for the view. It may be the last server that the first view waits for.
     pub(crate) greeted: Notify,
-    /// Whether the new servers have all that comparisons leave out; see [`hand_over`].
+    /// Whether [`hand_over`] has finished.
     pub(crate) has_handed_over: Cell<bool>,
 }
 
 impl<S: Socket, T: Store> Membership<S, T> {
-    /// Meets servers on other rings, and ends a change when all have confirmed it, until dropped. It also names
-    /// the first disks, replaces an empty one, and has the cluster use a newer protocol once all servers speak it. No
-    /// record may travel for longer than `message_max`.
+    /// Gossips and completes changes, until dropped. Also names the first disks, replaces empty ones, and upgrades the
+    /// protocol once all servers speak a newer one. `message_max` caps a message's lifetime.
     pub(crate) async fn run(self: Rc<Self>, message_max: Duration) {
         let peers = &self.owners.peers;
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
         self.metrics.is_changing.store(peers.ring.is_changing(), Ordering::Relaxed);
         if peers.ring.epoch() > 0 {
-            // Some of them may not have heard of this view.
+            // Some peers may not know this view yet.
             join_all(peers.others().map(|server| self.meet(server))).await;
         }
         let meet = async {
@@ -119,7 +125,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
             self.metrics.to_compare.store(0, Ordering::Relaxed);
             while self.views.view().upgraded(self.protocol).is_some() {
                 self.try_upgrade().await;
-                // Servers that both think they are first must not wake each other without end.
+                // Two servers that both think they are first must not wake each other in a busy loop.
                 sleep(GREETING_PAUSE).await;
                 let _ = timeout(LOOK, self.greeted.notified()).await;
             }
@@ -131,11 +137,11 @@ impl<S: Socket, T: Store> Membership<S, T> {
         tokio::join!(meet, hand_over, finish, self.replace_empty_disks(), self.take_up_votes());
     }
 
-    /// Ends votes that others have begun. The only server that knew the outcome may be lost.
+    /// Completes Paxos rounds that others started. The only server that knew the outcome may be lost.
     async fn take_up_votes(&self) {
         loop {
             let accepted = self.views.accepted();
-            // Several servers may take up the same vote, and should not do so at the same time.
+            // Jitter keeps several servers from resuming the same round at once.
             sleep(TAKE_UP + Duration::from_millis(self.views.random() % TAKE_UP_MS)).await;
             if let Some(view) = accepted.filter(|view| self.views.accepted().as_ref() == Some(view))
                 && let Err(undecided) = self.decide(view).await
@@ -147,8 +153,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
 
     // --------------------------------------------------------------------------------------------- finishing
 
-    /// Whether the old layout may end, as far as this server knows, and the partitions that it still has to compare
-    /// with new owners.
+    /// Whether this server confirms the change, and how many partitions it must still sync with new owners.
     fn progress(&self) -> (bool, u32) {
         let (peers, replica) = (&self.owners.peers, &self.owners.replica);
         let [old, new] = peers.ring.layouts() else { return (true, 0) };
@@ -165,7 +170,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         (is_done && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
     }
 
-    /// Ends the change if all servers have confirmed, and this one has to do it.
+    /// Ends the change, if it is this server's job and all servers have confirmed.
     async fn try_finish(&self) {
         let (peers, view) = (&self.owners.peers, self.views.view());
         let Some(next) = view.finished() else { return };
@@ -183,7 +188,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         }
     }
 
-    /// Whether this server has to take the next step: it is the first old one that is up.
+    /// Whether the next step is this server's job: it is the first server of the old layout that is up.
     fn is_first(&self) -> bool {
         let peers = &self.owners.peers;
         let old = &peers.ring.layouts()[0];
@@ -191,7 +196,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         olds.find(|&server| server == peers.me || peers.is_up(server)) == Some(peers.me)
     }
 
-    /// Names the disks, or has the cluster use a newer protocol, if all servers answer and this one has to do it.
+    /// Names the disks or upgrades the protocol, if it is this server's job and all servers reply.
     async fn try_upgrade(&self) {
         let view = self.views.view();
         if !self.is_first() {
@@ -206,7 +211,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return };
         let spoken = standings.iter().map(|standing| standing.protocol);
         let Some(mut next) = view.upgraded(spoken.fold(self.protocol, u16::min)) else { return };
-        // In epoch 0 each server has the number of copies from its own settings.
+        // In epoch 0 each server takes N from its own settings, so they may disagree.
         let copies = standings.iter().map(|standing| standing.view.old.copies.into());
         next.old.copies = copies.fold(next.old.copies, usize::max).min(next.old.servers.len());
         let upgraded = match self.with_disks(&view, next, &BTreeSet::new()).await {
@@ -220,8 +225,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
 
     // ---------------------------------------------------------------------------------------------- deciding
 
-    /// Has the old servers decide on the next view. It may be another one than `own`, if somebody else has been
-    /// faster. If it fails, the outcome is unknown.
+    /// Proposes `own` by Paxos. A rival's view may be chosen instead. After an error the outcome is unknown.
     async fn decide(&self, own: View) -> Result<View, Undecided> {
         let peers = &self.owners.peers;
         let old = &peers.ring.layouts()[0];
@@ -262,7 +266,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Err(Undecided { agreed, voters: old.servers() })
     }
 
-    /// Asks all voters, and waits no longer than until enough have agreed.
+    /// Runs one Paxos phase: prepare without a view, accept with one. Returns as soon as enough voters agree.
     async fn ask_voters(
         &self,
         voters: &[ServerIndex],
@@ -292,7 +296,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         answers
     }
 
-    /// Votes for another server.
+    /// The acceptor's side of Paxos.
     pub(crate) async fn vote(
         &self,
         ballot: Ballot,
@@ -305,7 +309,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
 
     // ------------------------------------------------------------------------------------------------ report
 
-    /// How far a change is.
+    /// The progress of a change, for `cluster status`.
     pub(crate) async fn report(&self) -> ClusterReport {
         let (servers, view) = (self.owners.peers.ring.servers(), self.views.view());
         let members = join_all(servers.indices().map(|server| self.state_of(server, &view))).await;
@@ -323,7 +327,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
             return MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) };
         };
         let epoch = standing.view.epoch;
-        // An older copy has the number of the right disk.
+        // A rolled-back disk has the right id, so only its exclusion reveals it.
         let is_older_copy = peers.is_excluded(server) && epoch == view.epoch && standing.entries > 0;
         if is_older_copy || view.disks.get(peers.name(server)).is_some_and(|disk| *disk != standing.disk) {
             MemberState::OtherDisk

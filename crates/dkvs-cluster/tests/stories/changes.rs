@@ -1,4 +1,4 @@
-//! The rules for a change of servers (docs/decisions/0016).
+//! The rules for a membership change (docs/decisions/0016).
 
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ fn a_change_ends_when_the_copies_are_on_the_new_disks() {
             stage.disk('B').hold(Some(Keyspace::Records));
             assert!(!stage.change_ends().await, "B cannot compare");
             stage.disk('B').hold(None);
-            // B syncs for the next view anyway. So its disk counts as it was before A decided.
+            // B syncs for the next view anyway, so check its disk as it was before A decided.
             let mut left = TestDisk::default();
             while dkvs_cluster::view_in(&stage.disk('A')).await.unwrap().unwrap().new.is_some() {
                 left = stage.disk('B').after_power_cut().await;
@@ -134,7 +134,7 @@ fn a_minority_decides_no_view() {
     });
 }
 
-/// The pauses lead to each stage: before the others enter the view, before and after the copying.
+/// The pauses hit each stage: before the others enter the view, and before and after the data is copied.
 #[test]
 fn an_abort_at_any_stage_leaves_the_old_layout_whole() {
     let mut copied = Vec::new();
@@ -304,7 +304,7 @@ fn a_server_confirms_a_deletion_only_when_it_survives_a_power_cut() {
     );
 }
 
-/// Returns a key that was deleted and forgotten, and a copy of C's disk that has its value.
+/// Returns a key whose tombstone was collected, and a backup of C's disk that still has the value.
 async fn forgotten(stage: &Stage) -> (Bytes, TestDisk) {
     let key = key_of("ABC");
     stage.put('A', &key, 3, 3).await.unwrap();
@@ -345,7 +345,7 @@ fn an_old_copy_of_a_disk_stays_closed_in_the_next_view() {
     play(layout(3, "ABC"), async |stage| {
         let (key, copy) = forgotten(stage).await;
         stage.start('C', Some(copy)).await;
-        // C takes the command before it hears about its disk.
+        // C accepts the command before it detects the rollback.
         stage.link('C', "AB", Link::Slow(A_MOMENT));
         assert!(stage.command('C', Some(layout(3, "ABCD")), "").await);
         sleep(LONG).await;

@@ -1,4 +1,4 @@
-//! A server enters each health state for its cause, and leaves it with the cure.
+//! Each fault causes its health state, and the state clears with the fault.
 
 use dkvs::{Health, HealthState};
 use dkvs_metrics::Source;
@@ -7,14 +7,14 @@ use tokio::time::sleep;
 use crate::network::Link;
 use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name, play};
 
-/// The health that a server tells a client, and whether older clients see a problem.
+/// The health that a server reports to a client, and whether older clients see a problem.
 async fn told(stage: &Stage, server: char) -> (Health, bool) {
     let (ring, mut reports) = stage.client().health(LONG).await;
     let report = reports.remove(ring.servers().position(&name(server)).unwrap().as_usize());
     (report.health.unwrap(), report.status.unwrap().poisoned.is_some())
 }
 
-/// Checks the state that a server has found unasked, and the one that it tells.
+/// Checks both the state that a server publishes on its own and the one that it reports when asked.
 async fn is(stage: &Stage, server: char, state: HealthState) {
     assert_eq!(stage.server(server).metrics().health().unwrap().state, state, "{server}");
     let (health, is_poisoned) = told(stage, server).await;
@@ -52,7 +52,7 @@ fn idle_servers_find_a_firewall_and_do_not_take_a_dead_server_for_one() {
         sleep(LONG).await;
         is(stage, 'A', HealthState::Ok).await;
 
-        // The link breaks at each moment between two probes.
+        // Cut the link at every phase of the probe cycle.
         for _ in 0..20 {
             stage.link('A', "B", Link::Cut);
             for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! A network in memory. A story decides about each link.
+//! An in-memory network in which a story controls each link.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -45,14 +45,14 @@ pub(crate) struct Port {
 }
 
 impl Network {
-    /// A port in the place of any earlier one with this address.
+    /// Binds an address, replacing any earlier port on it.
     pub(crate) fn port(self: &Arc<Self>, address: SocketAddr) -> Port {
         let inbox = Arc::<Inbox>::default();
         self.inboxes.lock().unwrap().insert(address, inbox.clone());
         Port { network: self.clone(), address, inbox }
     }
 
-    /// Sets both directions of a link. Streams that are open stay so.
+    /// Sets both directions of a link. Open TCP connections are unaffected.
     pub(crate) fn set(&self, a: SocketAddr, b: SocketAddr, link: Link) {
         self.links.lock().unwrap().extend([((a, b), link), ((b, a), link)]);
     }

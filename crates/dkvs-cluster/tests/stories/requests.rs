@@ -136,7 +136,7 @@ fn puts_beyond_the_window_wait_in_the_client_and_fail_there_without_effect() {
 }
 
 #[test]
-fn a_server_refuses_puts_beyond_its_line_and_the_client_slows_down() {
+fn a_server_refuses_puts_beyond_its_admission_queue_and_the_client_slows_down() {
     play(layout(1, "A"), async |stage| {
         let burst = 4_000;
         let client = stage.client_with(ClientConfig { operations_max: burst, ..ClientConfig::default() });

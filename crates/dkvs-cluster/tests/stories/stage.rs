@@ -1,4 +1,4 @@
-//! The servers of a story, named by letters, and the ways to speak to them.
+//! The servers of a story, named by letters, and helpers that talk to them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,10 +30,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::network::{Link, Network, Port};
 
-/// Enough time for a few messages, and too little for a comparison to copy anything.
+/// Enough time for a few messages, and too little for anti-entropy to copy anything.
 pub(crate) const A_MOMENT: Duration = Duration::from_millis(100);
 
-/// Enough time for a change to end, or for a deletion to be forgotten.
+/// Enough time for a membership change or a round of tombstone GC.
 pub(crate) const LONG: Duration = Duration::from_secs(30);
 
 /// The letters of the client library, and of the port that sends single requests.
@@ -93,7 +93,7 @@ impl Stage {
         self.servers.borrow_mut().insert(server, running.into());
     }
 
-    /// Starts a server again. It then has no entry in memory.
+    /// Restarts a server, which empties its cache.
     pub(crate) async fn restart(&self, server: char) {
         self.start(server, Some(self.disk(server).copy().await)).await;
         sleep(10 * A_MOMENT).await;
@@ -111,7 +111,6 @@ impl Stage {
         self.disks.borrow()[&server].clone()
     }
 
-    /// Sets the links between one port and some others.
     pub(crate) fn link(&self, one: char, others: &str, link: Link) {
         others.chars().for_each(|other| self.network.set(address(one), address(other), link));
     }
@@ -126,7 +125,7 @@ impl Stage {
         holders
     }
 
-    /// A client that knows the first layout. It takes the place of any earlier one.
+    /// A client that knows the first layout. It replaces any earlier client.
     pub(crate) fn client(&self) -> Client<Port> {
         self.client_with(ClientConfig::default())
     }
@@ -148,7 +147,7 @@ impl Stage {
         Ring::of(&self.view(at).await).unwrap()
     }
 
-    /// Gives a server an operator's command; without a goal, to abort. Returns whether it was decided.
+    /// Sends an operator's command; no goal means abort. Returns whether it was decided.
     pub(crate) async fn command(&self, at: char, goal: Option<Layout>, lost: &str) -> bool {
         let lost = lost.chars().map(|server| NameReport(name(server).to_string())).collect();
         let change = Change { epoch: self.view(at).await.epoch, goal: goal.as_ref().map(Into::into), lost };
@@ -162,7 +161,7 @@ impl Stage {
         sleep(A_MOMENT).await;
     }
 
-    /// Whether the change under way comes to its end, as A sees it.
+    /// Whether the current change finishes, as A sees it.
     pub(crate) async fn change_ends(&self) -> bool {
         sleep(LONG).await;
         self.view('A').await.new.is_none()
@@ -173,7 +172,6 @@ impl Stage {
         assert!(self.change_ends().await);
     }
 
-    /// Has a server coordinate a put.
     pub(crate) async fn put(&self, at: char, key: &Bytes, n: u16, w: u16) -> Result<(), Failure> {
         let put = Put {
             ring: self.ring(at).await.id(),
@@ -193,7 +191,6 @@ impl Stage {
         self.coordinate(at, ClientRequest::Put(put)).await
     }
 
-    /// Has a server coordinate a get.
     pub(crate) async fn get(&self, at: char, key: &Bytes, n: u16, r: u16) -> Result<(), Failure> {
         let get =
             Get { ring: self.ring(at).await.id(), key: key.clone(), n, r, timeout_ms: 2_000, sloppy: false };
@@ -205,7 +202,7 @@ impl Stage {
         if let Answer::Client(ClientAnswer::Failed(failure)) = answer { Err(failure) } else { Ok(()) }
     }
 
-    /// Asks a server in the name of another one on this ring. `None` if it does not answer.
+    /// Sends a request as if from a peer on this ring. `None` if there is no reply.
     pub(crate) async fn ask(&self, at: char, ring: &Ring, ask: Ask) -> Option<ReplicaAnswer> {
         let to = index(ring, at);
         let from = ring.servers().indices().find(|&server| server != to).unwrap_or(to);
@@ -215,7 +212,7 @@ impl Stage {
         Some(answer)
     }
 
-    /// Has a server keep the only copy of a value for an owner.
+    /// Stores the only copy of a value at `at`, as a hint for `owner`.
     pub(crate) async fn stand_in(&self, at: char, owner: char, key: &Bytes) {
         let ring = self.ring(at).await;
         let (owner, durability, cause) = (index(&ring, owner), Durability::Fsync, Cause::Put);
@@ -245,7 +242,6 @@ pub(crate) fn key_of(servers: &str) -> Bytes {
     keys.find(|key| ring.owners_of_key(key, wanted.len()) == wanted).unwrap()
 }
 
-/// The request to merge a value of this key.
 pub(crate) fn merge(key: &Bytes) -> Ask {
     Ask::Merge { key: key.clone(), record: record_of(key), durability: Durability::Memory, cause: Cause::Put }
 }

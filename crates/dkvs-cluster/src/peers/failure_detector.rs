@@ -1,0 +1,123 @@
+//! The failure detector: this server's local opinion of which peers are up (DeCandia et al. 2007, §4.8.3).
+//!
+//! Ordinary traffic is the evidence: a reply shows that a peer is up, and a timeout counts against it. Only silent
+//! peers are pinged. [`dkvs_core::membership::failure_detector`] has the rules.
+//!
+//! The opinion decides the order in which peers are asked, and defers work for those that are down. It never changes
+//! the owners of a key, and a reply from a peer that seemed down still counts.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::membership::failure_detector::{CallEnd, News, Reason, View};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallError, Socket};
+use dkvs_proto::message::replica::Ask;
+use tokio::time::{Instant, sleep_until};
+
+use super::Peers;
+
+impl<S: Socket> Peers<S> {
+    pub(crate) fn is_up(&self, server: ServerIndex) -> bool {
+        self.detector.borrow().is_up(server)
+    }
+
+    /// Sorts servers so that those that are up come first.
+    pub(crate) fn by_liveness(&self, servers: &[ServerIndex]) -> Vec<ServerIndex> {
+        self.detector.borrow().by_liveness(servers)
+    }
+
+    /// A peer's state as `status` shows it, and how long it has lasted.
+    pub(crate) fn shown(&self, server: ServerIndex) -> (View, Duration) {
+        let now = self.now();
+        let view = self.detector.borrow().view(server).shown(now);
+        (view, now.saturating_sub(view.since))
+    }
+
+    /// Records the outcome of a call that started at `began`.
+    pub(crate) fn learn(&self, server: ServerIndex, began: Duration, failure: Option<&CallError>) {
+        self.note(server, began, outcome(failure));
+    }
+
+    /// Records that a peer replied with a different disk than the view names.
+    pub(crate) fn has_other_disk(&self, server: ServerIndex) {
+        self.note(server, self.now(), CallEnd::Excluded);
+    }
+
+    /// Whether a peer is running but refuses all work.
+    pub(crate) fn is_excluded(&self, server: ServerIndex) -> bool {
+        self.detector.borrow().view(server).reason == Reason::Excluded
+    }
+
+    pub(super) fn note(&self, server: ServerIndex, began: Duration, end: CallEnd) {
+        let news = self.detector.borrow_mut().learn(server, began, end, self.now());
+        match news {
+            Some(News::Up { away }) => {
+                self.work(server).hinted_handoff.notify_one();
+                self.work(server).compare.notify_one();
+                if let Some(away) = away {
+                    let (server, away_s) = (self.name(server), away.as_secs());
+                    // Same level as "is down" below, so that a log has both messages or neither.
+                    tracing::warn!(%server, away_s, "another server is up again");
+                }
+            }
+            Some(News::Down(reason)) => {
+                let (server, reason) = (self.name(server), self.in_words(server, reason));
+                tracing::warn!(%server, reason, "another server is down: this one keeps the writes that it misses");
+            }
+            None => {}
+        }
+    }
+
+    /// The start time of a call, for [`Peers::learn`].
+    pub(crate) fn begin(&self) -> Duration {
+        self.now()
+    }
+
+    /// The reason for a peer's state, phrased to follow its name.
+    pub(crate) fn in_words(&self, server: ServerIndex, reason: Reason) -> String {
+        match self.addresses.current(server) {
+            Ok(_) => reason.to_string(),
+            Err(error) => format!("{reason} ({error})"),
+        }
+    }
+
+    /// Pings a server whenever it has been silent for an interval, until dropped.
+    pub(crate) async fn watch(self: Rc<Self>, server: ServerIndex) {
+        loop {
+            let heard = self.detector.borrow().view(server).heard;
+            let due = self.start + heard + self.ping_interval;
+            if Instant::now() < due {
+                sleep_until(due).await;
+                continue;
+            }
+            let next = Instant::now() + self.ping_interval;
+            // The failure detector learns from the call itself, so the answer does not matter.
+            let _ = self.ask(server, Ask::Ping, next).await;
+            if !self.is_up(server) {
+                self.addresses.look_again(server);
+            }
+            sleep_until(next).await;
+        }
+    }
+}
+
+pub(super) fn outcome(failure: Option<&CallError>) -> CallEnd {
+    match failure {
+        None | Some(CallError::Malformed(_) | CallError::Restarted | CallError::LongAnswer) => {
+            CallEnd::Answered
+        }
+        Some(CallError::NoStream { port, .. }) => CallEnd::NoStream { port: *port },
+        Some(
+            CallError::TimedOut
+            | CallError::NoAddress(_)
+            | CallError::Silent(_)
+            | CallError::Absent(_)
+            | CallError::Broken(_)
+            | CallError::Ended,
+        ) => CallEnd::Unanswered,
+        Some(
+            CallError::Full | CallError::Overloaded { .. } | CallError::TooLong { .. } | CallError::Closed,
+        ) => CallEnd::SaysNothing,
+    }
+}
