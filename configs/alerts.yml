@@ -1,4 +1,4 @@
-# Alerts for Prometheus, on the metrics of the HTTP door. Each description ends with the cure.
+# Prometheus alerts on the metrics of the HTTP front end. Each description ends with the remedy.
 #
 #   rule_files: [alerts.yml]
 #
@@ -13,7 +13,7 @@ groups:
         annotations:
           summary: "Prometheus gets no metrics of DKVS"
           description: >-
-            All servers are down, or Prometheus does not reach their HTTP doors. No other alert can fire meanwhile.
+            All servers are down, or Prometheus does not reach their HTTP ports. No other alert can fire meanwhile.
             Look at the page "Targets" of Prometheus, and start the servers again.
 
       - alert: DkvsServerDown
@@ -23,7 +23,7 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} is down"
           description: >-
-            No other server has reached {{ $labels.peer }} for 5 minutes. The others keep its writes meanwhile.
+            No other server has reached {{ $labels.peer }} for 5 minutes. The others keep hints for it.
             Look at its log, and start it again.
 
       - alert: DkvsPeerUnreachable
@@ -116,10 +116,10 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.server }} keeps more and more writes for {{ $labels.peer }}"
+          summary: "{{ $labels.server }} keeps more and more hints for {{ $labels.peer }}"
           description: >-
-            The writes that {{ $labels.peer }} has missed have grown for an hour. At hint_bytes_max, comparisons
-            take over, which is slower. Start {{ $labels.peer }} again, or check the network between the two.
+            The writes that {{ $labels.peer }} has missed have grown for an hour. At hint_bytes_max, anti-entropy
+            takes over, which is slower. Start {{ $labels.peer }} again, or check the network between the two.
 
       - alert: DkvsCopiesDiffer
         expr: >-
@@ -128,10 +128,10 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.server }} and {{ $labels.peer }} do not become equal"
+          summary: "{{ $labels.server }} and {{ $labels.peer }} do not converge"
           description: >-
-            No comparison has found the two servers equal for twice the time that it should take.
-            Give comparisons more room: raise repair_bytes_per_s_max, or add processors if the servers are busy.
+            Anti-entropy has not found the two servers equal for twice the time that it should take.
+            Speed it up: raise repair_bytes_per_s_max, or add CPUs if the servers are busy.
 
       - alert: DkvsDiskFull
         expr: dkvs_disk_free_bytes < dkvs_disk_free_bytes_min
@@ -149,7 +149,7 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "Over 1% of the requests fail at the door {{ $labels.door }}"
+          summary: "Over 1% of the requests fail at the front end {{ $labels.door }}"
           description: >-
             Too few servers answer in time, so reads fail, and the outcome of writes is unknown.
             Start the servers that are down. If all are up, they are overloaded: add servers.
@@ -160,5 +160,5 @@ groups:
         annotations:
           summary: "{{ $labels.server }} cannot repair {{ $value }} record(s)"
           description: >-
-            Records on the disk of {{ $labels.server }} are damaged, and the other owners have not repaired them for
-            an hour. Start the other owners, and replace the disk if more records become damaged.
+            Records on the disk of {{ $labels.server }} are corrupt, and the other owners have not repaired them for
+            an hour. Start the other owners, and replace the disk if more records become corrupt.

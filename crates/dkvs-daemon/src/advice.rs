@@ -1,4 +1,4 @@
-//! What an operator can do about a storage error.
+//! Remedies for storage errors, appended to their messages.
 
 use dkvs_storage::{DataDirError, StoreError};
 

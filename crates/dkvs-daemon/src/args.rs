@@ -1,4 +1,4 @@
-//! The command line. A flag may override a setting of the configuration file; [`Flags`] has all of these.
+//! The command line. [`Flags`] holds the options that override the configuration file.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use dkvs_core::ring::servers::ServerName;
 
 use crate::config::{Config, DurabilityLevel, LogFormat, TlsChoice};
 
-/// Servers of a local cluster. With the usual quorums, three is the fewest that tolerate a failure.
+/// Size of a local cluster: the smallest that tolerates a failure with majority quorums.
 const SERVERS_DEFAULT: u16 = 3;
 /// Each server has its own threads and open files.
 const SERVERS_MAX: i64 = 64;
@@ -47,15 +47,15 @@ Examples:
   dkvs-server --config dkvs.toml --log info
           One server with the settings of a file, and with more log messages
   dkvs-server check --data-dir dkvs-data/127.0.0.1-1234
-          Look for damage in the data of a stopped server; exit status 1 if there is any
+          Look for corruption in the data of a stopped server; exit status 1 if there is any
   dkvs-server keygen cluster.key
           Make the key of a cluster; each server needs a copy and --cluster-key cluster.key
   dkvs-server keygen --client shop --role write
           Print the credential of the client shop, for its environment variable DKVS_CREDENTIAL
 
-servers.txt has one line IP PORT COUNT for each server. IP:PORT COUNT works, too. A server with twice the COUNT gets about twice the keys. \
-A zone may follow, such as a rack: the copies of a key go to different zones. Start all servers with the same list. \
-Later, 'dkvs-client cluster' adds and removes servers.
+servers.txt has one line IP PORT COUNT for each server. IP:PORT COUNT works, too. A server with twice the COUNT \
+gets about twice the keys. A zone may follow, such as a rack: the copies of a key go to different zones. \
+Start all servers with the same list. Later, 'dkvs-client cluster' adds and removes servers.
 
 Stop a server with Ctrl-C or SIGTERM. SIGHUP has it read its cluster key, revoked clients and certificate again.
 
@@ -67,8 +67,8 @@ Exit status:
 
 /// The command line as written.
 #[derive(Parser, Debug)]
-#[command(name = "dkvs-server", version, about = ABOUT, override_usage = USAGE, after_help = EXAMPLES, max_term_width = 100)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(name = "dkvs-server", version, about = ABOUT, override_usage = USAGE, after_help = EXAMPLES)]
+#[command(max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     /// Run the server with this address or host name, exactly as in servers.txt
     #[arg(value_name = "IP", requires = "port", conflicts_with_all = ["servers", "base_port"])]
@@ -107,8 +107,8 @@ pub(crate) struct Args {
 /// Commands that do not run a server.
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Look for damage in the data of a stopped server. Changes no record, but removes writes that a crash has
-    /// left incomplete, as the next start would
+    /// Look for corruption in the data of a stopped server. Changes no record, but removes writes that a crash has left
+    /// incomplete, as the next start would
     Check {
         /// The server's data directory
         #[arg(long, value_name = "DIR")]
@@ -125,7 +125,7 @@ enum Command {
     Man,
 }
 
-/// The work of `keygen`. Without options it makes a new file.
+/// Options of `keygen`. Without any, it creates a new key.
 #[derive(clap::Args, Debug, PartialEq)]
 pub(crate) struct Keygen {
     /// The file with the secrets of the cluster. A new key is written to it if it does not exist, and printed without
@@ -180,7 +180,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     pub(crate) cluster_key: Option<PathBuf>,
 
-    /// Encrypt the doors with the certificate in this PEM file
+    /// Encrypt the Redis and HTTP front ends with the certificate in this PEM file
     #[arg(long, value_name = "FILE", help_heading = "Security", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
 
@@ -188,11 +188,11 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE", help_heading = "Security", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
 
-    /// Let other machines reach doors without encryption, because a proxy or a private network protects them
+    /// Let other machines reach front ends without encryption, because a proxy or a private network protects them
     #[arg(long, value_enum, value_name = "off", help_heading = "Security", conflicts_with = "tls_cert")]
     pub(crate) tls: Option<TlsChoice>,
 
-    /// Let other machines reach servers and doors without a cluster key. Anybody on the network can then read and
+    /// Let other machines reach servers and front ends without a cluster key. Anybody on the network can then read and
     /// write all data
     #[arg(long, action = ArgAction::SetTrue, help_heading = "Security")]
     pub(crate) insecure: bool,
@@ -223,21 +223,21 @@ pub(crate) struct Flags {
 
     /// Let Redis clients connect here; off for none [default: 127.0.0.1:6379 or the next free port for a local
     /// cluster, none for one server]
-    #[arg(long, value_name = "IP:PORT", help_heading = "Doors")]
+    #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) redis: Option<String>,
 
     /// Let Redis clients delete all keys with FLUSHALL [default: yes for a local cluster, no for one server]
-    #[arg(long, action = ArgAction::SetTrue, help_heading = "Doors")]
+    #[arg(long, action = ArgAction::SetTrue, help_heading = "Front ends")]
     pub(crate) redis_flush: bool,
 
     /// Serve the live page, metrics and keys by HTTP here; off for none [default: 127.0.0.1:8080 or the next free port
     /// for a local cluster, none for one server]
-    #[arg(long, value_name = "IP:PORT", help_heading = "Doors")]
+    #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) http: Option<String>,
 
     /// Also serve HTTP under this name, for example that of a proxy; can be repeated [default: only IP addresses,
     /// localhost and the names of the ring's servers]
-    #[arg(long = "http-host", value_name = "NAME", help_heading = "Doors")]
+    #[arg(long = "http-host", value_name = "NAME", help_heading = "Front ends")]
     pub(crate) http_hosts: Vec<String>,
 
     /// Level of log messages on stderr: off, error, warn, info, debug, trace, or TARGET=LEVEL,... [default:
@@ -281,31 +281,26 @@ impl Flags {
         set_option(&mut config.w, self.w.as_ref());
         set(&mut config.log_format, self.log_format.as_ref());
         set_option(&mut config.threads, self.threads.as_ref());
-        // `log` is not here, because RUST_LOG comes between the flag and the file; see `logging`.
+        // `log` is left to `logging`, because RUST_LOG ranks between the flag and the file.
         config.insecure |= self.insecure;
         set_option(&mut config.redis_flush, self.redis_flush.then_some(&true));
         config.memory = self.memory || (config.memory && self.data_dir.is_none());
     }
 }
 
-/// The task that the command line gives.
+/// What the command line asks for.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Plan {
     /// Run a cluster in this process.
     Local(LocalPlan),
-    /// Run one server.
     Single(SinglePlan),
     /// Check the data in this directory.
     Check(PathBuf),
-    /// Make secrets or a credential.
     Keygen(Keygen),
-    /// Print completions for this shell.
     Completions(Shell),
-    /// Print the man page.
     Man,
 }
 
-/// A cluster in this process.
 #[derive(Debug, PartialEq)]
 pub(crate) struct LocalPlan {
     pub(crate) servers: u16,
@@ -313,19 +308,18 @@ pub(crate) struct LocalPlan {
     pub(crate) base_port: u16,
 }
 
-/// One server.
 #[derive(Debug, PartialEq)]
 pub(crate) struct SinglePlan {
-    /// Its name; `None` if the configuration file has it.
+    /// `None` if the configuration file names the server.
     pub(crate) name: Option<ServerName>,
-    /// Its initial keys and values.
+    /// Initial keys and values.
     pub(crate) pairs: Vec<(Bytes, Bytes)>,
-    /// Servers of the cluster that it joins.
+    /// Seed servers of the cluster to join.
     pub(crate) join: Option<String>,
 }
 
 impl Args {
-    /// Makes the checks that clap cannot make.
+    /// Validates what clap cannot.
     pub(crate) fn into_plan(self) -> Result<(Flags, Plan), clap::Error> {
         match self.command {
             Some(Command::Check { data_dir }) => return Ok((self.flags, Plan::Check(data_dir))),
@@ -389,7 +383,7 @@ fn pairs(arguments: Vec<OsString>) -> Result<Vec<(Bytes, Bytes)>, clap::Error> {
     Ok(pairs)
 }
 
-/// Returns the start of a key, in quotes, for a message.
+/// Quotes the start of a key for an error message.
 pub(crate) fn excerpt(key: &[u8]) -> String {
     const SHOWN_MAX: usize = 40;
     let text = String::from_utf8_lossy(key);

@@ -1,6 +1,6 @@
-//! The text on stdout after a start: the servers, their data, and commands to try next.
+//! The startup banner on stdout: the servers, their data, and commands to try next.
 //!
-//! It is printed once, when all servers listen. A program that starts the server can wait for its last line.
+//! It is printed once all servers listen, so a script can wait for its last line.
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write as _};
@@ -15,12 +15,11 @@ use dkvs_storage::{Durability, Start};
 
 use crate::stderr;
 
-/// The contents of the banner.
 pub(crate) struct Banner {
     /// The headline, such as "a local cluster of 3 servers".
     pub(crate) what: String,
     pub(crate) servers: Vec<Row>,
-    /// How to reach the doors, and how to get a credential. Each is a line.
+    /// One line each: how to reach the front ends, and how to get a credential.
     pub(crate) hints: Vec<String>,
     pub(crate) quorum: Quorum,
     pub(crate) durability: Durability,
@@ -30,7 +29,6 @@ pub(crate) struct Banner {
     pub(crate) note: Option<String>,
 }
 
-/// One server.
 pub(crate) struct Row {
     pub(crate) name: ServerName,
     pub(crate) listen: SocketAddr,
@@ -40,7 +38,7 @@ pub(crate) struct Row {
 }
 
 impl Banner {
-    /// Prints the banner and logs each server. If stdout is closed, the server runs all the same.
+    /// Prints the banner and logs each server. A closed stdout is not an error.
     pub(crate) fn print(&self) {
         for row in &self.servers {
             let (name, listen, start) = (&row.name, row.listen, row.start);
@@ -50,7 +48,7 @@ impl Banner {
         print(self);
     }
 
-    /// Prints that the stop was clean.
+    /// Reports a clean stop.
     pub(crate) fn print_stopped(&self) {
         let data = if self.in_memory() {
             "the data was in memory and is gone"
@@ -78,7 +76,7 @@ impl Banner {
     }
 }
 
-/// Prints behind the log's lines. Stdout may be the same pipe as stderr, so this waits for no reader that has stalled.
+/// Prints after the queued log lines. Stdout may share a pipe with stderr, so the wait for the reader is bounded.
 fn print(text: impl Display) {
     stderr::flush();
     let (text, (printing, printed)) = (text.to_string(), mpsc::channel::<()>());
@@ -145,8 +143,7 @@ impl Row {
     }
 }
 
-/// Returns the command that starts the client. If cargo started this server, the client is probably not on
-/// the path, and cargo starts it too.
+/// The command that starts the client. Under cargo, the client is probably not on the path.
 fn client_command() -> &'static str {
     match (std::env::var_os("CARGO"), cfg!(debug_assertions)) {
         (None, _) => "dkvs-client",
@@ -155,7 +152,7 @@ fn client_command() -> &'static str {
     }
 }
 
-/// Returns the flag that leads the client to this server. The first server of a local cluster needs none.
+/// The flag that points the client at this server. The client's default address needs none.
 fn client_flag(row: &Row) -> String {
     match row.name.to_string() {
         name if name == "127.0.0.1:1234" => String::new(),

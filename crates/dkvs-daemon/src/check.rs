@@ -1,4 +1,4 @@
-//! `dkvs-server check`: looks for damage in the data of a stopped server.
+//! `dkvs-server check`: scans the data of a stopped server for corruption.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -12,7 +12,7 @@ use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
 use crate::advice::{advice, store_advice};
 use crate::migrate;
 
-/// Most findings in the list. Any more are only counted.
+/// Further findings are counted but not listed.
 const LISTED_MAX: u64 = 1_000;
 
 /// Checks the data and prints the findings.
@@ -21,7 +21,7 @@ pub(crate) fn run(data_dir: &Path) -> ExitCode {
         Ok(summary) if summary.findings == 0 => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            // If stderr is closed, the exit status must do.
+            // If stderr is closed, only the exit status reports the error.
             let _ = writeln!(io::stderr(), "error: {error:#}");
             ExitCode::FAILURE
         }
@@ -41,8 +41,7 @@ fn look(path: &Path) -> anyhow::Result<Summary> {
         Start::Clean => "stopped cleanly",
         Start::New | Start::Unclean => "not stopped cleanly, or copied",
     };
-    // If stdout is closed, the check goes on: the exit status counts, and the directory must be closed
-    // properly.
+    // A closed stdout must not abort the check: the exit status matters, and the directory must be closed.
     let _ = writeln!(out, "{}: data of {owner}, {stop}", path.display());
     let mut listed = 0;
     let tell = |finding: Finding| {
@@ -59,7 +58,7 @@ fn look(path: &Path) -> anyhow::Result<Summary> {
     drop(store);
     dir.discard_staging()?;
     if start == Start::Clean {
-        // Opening the directory has removed or outdated this mark.
+        // Opening the directory invalidated the clean-shutdown mark.
         dir.mark_clean()?;
     }
     match print(&summary, began, &mut out) {

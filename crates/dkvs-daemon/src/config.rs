@@ -1,10 +1,9 @@
 //! The configuration file.
 //!
-//! It is flat: each setting has a key, and the key ends in the setting's unit. `configs/dkvs.toml` in the
-//! project explains every key, and a test compares it with this file. An unknown key is an error, because a
-//! setting without effect would go unnoticed.
+//! The file is flat, and each key ends in its unit. `configs/dkvs.toml` documents every key, and a test keeps it in
+//! sync with [`Config`]. Unknown keys are errors, so that a typo cannot go unnoticed.
 //!
-//! Ranges are checked in [`crate::settings`], for settings from the file, from flags and from defaults alike.
+//! [`crate::settings`] checks the ranges, whether a value comes from the file, a flag or a default.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ use dkvs_net::EndpointConfig;
 use dkvs_storage::{DiskConfig, Durability};
 use serde::Deserialize;
 
-/// Least similarity, from 0 to 1, at which a known key is suggested for an unknown one.
+/// Minimum Jaro-Winkler similarity for suggesting a known key in place of an unknown one.
 const LIKENESS_MIN: f64 = 0.75;
 
 /// The settings of a configuration file. `configs/dkvs.toml` explains them.
@@ -113,15 +112,14 @@ impl From<DurabilityLevel> for Durability {
     }
 }
 
-/// `tls`: whether doors may do without encryption.
+/// `tls`: the operator's consent to unencrypted front ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum TlsChoice {
-    /// Other machines may reach a door that encrypts nothing
+    /// Other machines may reach a front end without encryption
     Off,
 }
 
-/// `log_format`: the format of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
@@ -198,7 +196,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads a file. Its relative paths start at the directory of the file.
+    /// Reads a file. Relative paths in it are resolved against its directory.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let unreadable = || format!("cannot read the configuration file {}", path.display());
         check_path("--config", path, Path::new(""))?;
@@ -257,8 +255,8 @@ impl Config {
     }
 }
 
-/// Refuses a path that was meant for a shell, such as `~/dkvs`. If it exists in `directory` as it is written, it stays
-/// in use: a server may have its data there.
+/// Rejects a path that a shell should have expanded, such as `~/dkvs`. The literal path is accepted if it exists in
+/// `directory`, because a server may already have its data there.
 pub(crate) fn check_path(name: &str, path: &Path, directory: &Path) -> anyhow::Result<()> {
     match text::unexpanded(path) {
         Some(error) if !directory.join(path).exists() => bail!("{name} is {path:?}, and {error}"),
@@ -266,7 +264,7 @@ pub(crate) fn check_path(name: &str, path: &Path, directory: &Path) -> anyhow::R
     }
 }
 
-/// The end of the message about a wrong line, for mistakes that are hard to see in an editor.
+/// Explains a parse error whose cause is hard to see in an editor.
 fn likely_cause(line: &str) -> &'static str {
     if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
         "; the line has typographic quotation marks: write \" instead"
@@ -284,7 +282,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Serde names Rust's types, which users need not know.
+/// Replaces the Rust type names in serde's message.
 fn in_plain_words(message: &str) -> String {
     let message = message.trim_end().replace('\n', "; ");
     let types = ["u16", "u32", "u64", "usize"];
@@ -293,8 +291,8 @@ fn in_plain_words(message: &str) -> String {
         .fold(message, |text, name| text.replace(&format!("expected {name}"), "expected a whole number"))
 }
 
-/// Finds the unknown key in serde's message, and suggests another one. Serde offers both only as text. If its
-/// wording ever changes, users see its own message instead.
+/// Extracts the unknown key from serde's message and suggests a known one. Serde offers both only as text, so if its
+/// wording changes, users see its own message instead.
 fn unknown_key(message: &str) -> Option<(&str, String)> {
     let (key, known) = message.strip_prefix("unknown field `")?.split_once('`')?;
     let likeness = |candidate: &str| strsim::jaro_winkler(candidate, &key.replace('-', "_").to_lowercase());
@@ -349,7 +347,7 @@ mod tests {
     #[test]
     fn the_annotated_file_names_every_key_and_its_default() {
         assert_eq!(Config::parse(ANNOTATED, "annotated").unwrap(), Config::default());
-        // A default that depends on other settings stands in a comment, `# key = example`.
+        // A default that depends on other settings appears as a comment, `# key = example`.
         let uncommented: String = ANNOTATED.lines().map(|line| uncomment(line) + "\n").collect();
         Config::parse(&uncommented, "uncommented").unwrap();
 

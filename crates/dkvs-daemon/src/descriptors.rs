@@ -1,7 +1,7 @@
-//! Divides the file descriptors of the process, so that connections never take those that storage needs.
+//! Budgets the process's file descriptors, so that connections cannot starve storage.
 //!
-//! A store that cannot open a file stops taking writes. So each store has a reserve, and so has the process. Every kind
-//! of connection has a limit, and the limits together fit what is left.
+//! A store that cannot open a file stops taking writes. Each store and the process itself therefore have a reserve, and
+//! the connection limits are scaled to fit the rest.
 
 use crate::config::Config;
 
@@ -12,22 +12,21 @@ const STORE_RESERVE: usize = 192;
 const SERVER_RESERVE: usize = 8;
 
 /// Descriptors of the process: standard streams, signals, listeners and event loops of front ends, name lookups, and
-/// files that are read again.
+/// files reloaded on SIGHUP.
 const PROCESS_RESERVE: usize = 64;
 
-/// Connections that a server or a front end opens to servers, unless `streams_max` is larger.
+/// Limit on the outgoing connections of a server or a front end, unless `streams_max` is larger.
 const OUTGOING_MIN: usize = 1_024;
 
 /// Each kind of connection gets this many before the rest is divided in proportion.
 const BASIC: usize = 32;
 
-/// No limit is lowered below this, because a server could not work.
+/// No limit drops below this, because a server needs some connections to work.
 const FLOOR: usize = 8;
 
-/// The most connections of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionLimits {
-    /// To each server, in the servers' own protocol.
+    /// To each server, in the native protocol.
     pub(crate) incoming: usize,
     /// From each server and each front end to servers.
     pub(crate) outgoing: usize,
@@ -90,7 +89,7 @@ impl Process {
         limits
     }
 
-    /// The most descriptors that are open with these limits.
+    /// Peak number of open descriptors under these limits.
     fn needs(self, ConnectionLimits { incoming, outgoing, redis, http }: ConnectionLimits) -> usize {
         let server = SERVER_RESERVE + usize::from(self.has_stores) * STORE_RESERVE + incoming + outgoing;
         let front_end = |is_open, connections| usize::from(is_open) * (connections + outgoing);
@@ -100,7 +99,7 @@ impl Process {
             + front_end(self.has_http, http)
     }
 
-    /// Lowers the limits until they need no more than is allowed, or reach the [`FLOOR`].
+    /// Lowers the limits until they fit in `allowed` descriptors, or reach [`FLOOR`].
     fn fit(self, wanted: ConnectionLimits, allowed: usize) -> ConnectionLimits {
         let needed = self.needs(wanted);
         if needed <= allowed {
@@ -123,7 +122,7 @@ fn raise_limit(needed: usize) -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return usize::MAX };
     let mut asked = (needed as u64).min(maximum.unwrap_or(u64::MAX));
-    // macOS refuses more than a limit of its own, which it does not report as the hard one.
+    // macOS enforces a lower cap than the hard limit that it reports.
     while asked > current && setrlimit(Resource::Nofile, Rlimit { current: Some(asked), maximum }).is_err() {
         asked -= asked.div_ceil(8);
     }

@@ -1,7 +1,7 @@
-//! The doors of this process: listeners for clients that speak another protocol.
+//! Starts the Redis and HTTP front ends.
 //!
-//! Each door has a thread of its own. It calls the servers by their normal ports, like any other client, also
-//! the servers of this process.
+//! Each front end runs on its own thread. It is an ordinary client of the cluster, and reaches even the servers of this
+//! process through their ports.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -21,13 +21,12 @@ use crate::listen;
 use crate::settings::Settings;
 use crate::stderr;
 
-/// The value of a setting that closes a door.
+/// The value of `redis` or `http` that disables the front end.
 const OFF: &str = "off";
 
-/// How many ports a local cluster tries for a door.
+/// How many consecutive ports a local cluster tries for a front end.
 const PORT_TRIES: u16 = 100;
 
-/// The protocols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Redis,
@@ -43,7 +42,7 @@ impl Protocol {
         }
     }
 
-    /// The port in a local cluster, if it is free.
+    /// The first port that a local cluster tries.
     fn port(self) -> u16 {
         match self {
             Self::Redis => 6_379,
@@ -52,20 +51,20 @@ impl Protocol {
     }
 }
 
-/// The names of this process's servers, with their numbers for monitoring.
+/// The servers of this process, each with its metrics.
 type ServerMetrics = Vec<(ServerName, Arc<dyn Source>)>;
 
-/// The parts from which a door is made.
+/// What a front end needs to start.
 #[derive(Clone)]
 struct Setup {
     /// The addresses of the servers in this process.
     servers: String,
     client: ClientConfig,
-    /// The credentials that clients may have.
+    /// The keys that verify clients' credentials.
     credentials: Keys,
     tls: Option<Tls>,
     metrics: ServerMetrics,
-    /// The numbers of other doors, and of the log.
+    /// Metrics of the Redis front end and of the log queue.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
     http_hosts: Vec<String>,
@@ -86,13 +85,13 @@ impl Setup {
     }
 }
 
-/// The ports of doors that are still closed.
+/// Bound listeners of front ends that have not started yet.
 pub(crate) struct Ports {
     listeners: Vec<(Protocol, TcpListener)>,
     is_local: bool,
 }
 
-/// Open doors. They close when this is dropped.
+/// Running front ends. Dropping this stops them.
 pub(crate) struct FrontEnds(Vec<FrontEnd>);
 
 struct FrontEnd {
@@ -102,8 +101,7 @@ struct FrontEnd {
 }
 
 impl Ports {
-    /// Binds the ports in the configuration. A local cluster has both doors unless they are switched off, and
-    /// takes the next free port if one is in use.
+    /// Binds the configured ports. A local cluster enables both front ends by default, on the first free ports.
     pub(crate) async fn bind(config: &Config, is_local: bool) -> anyhow::Result<Self> {
         let mut ports = Vec::new();
         for (protocol, setting) in [(Protocol::Redis, &config.redis), (Protocol::Http, &config.http)] {
@@ -118,12 +116,11 @@ impl Ports {
         Ok(Self { listeners: ports, is_local })
     }
 
-    /// Whether there is a port for this protocol.
     pub(crate) fn has(&self, protocol: Protocol) -> bool {
         self.listeners.iter().any(|(bound, _)| *bound == protocol)
     }
 
-    /// Opens the doors to the cluster of these servers, which run in this process.
+    /// Starts the front ends, with the servers of this process as their seeds.
     pub(crate) async fn open(
         self,
         servers: &[SocketAddr],
@@ -160,14 +157,14 @@ impl Ports {
             let front_end = FrontEnd::open(protocol, listener, setup.clone()).await;
             front_ends
                 .0
-                .push(front_end.with_context(|| format!("cannot open the {} door", protocol.name()))?);
+                .push(front_end.with_context(|| format!("cannot open the {} front end", protocol.name()))?);
         }
         Ok(front_ends)
     }
 }
 
 impl FrontEnds {
-    /// A line for each door that says how to reach it.
+    /// One banner line per front end, saying how to reach it.
     pub(crate) fn hints(&self) -> Vec<String> {
         self.0.iter().map(|front_end| front_end.hint.clone()).collect()
     }
@@ -231,7 +228,7 @@ impl Drop for FrontEnd {
     }
 }
 
-/// The settings of the Redis door. A local cluster is for trials, so its keys may be deleted all at once.
+/// `FLUSHALL` is allowed by default only in a local cluster, which is meant for experiments.
 fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
     let config = &settings.config;
     dkvs_redis::Config {
@@ -268,7 +265,7 @@ fn listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     Ok(listener)
 }
 
-/// An address at which this machine reaches a server that listens on all interfaces.
+/// Maps a wildcard address to loopback.
 fn reachable(server: SocketAddr) -> SocketAddr {
     let ip = match server.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),

@@ -1,4 +1,4 @@
-//! Adds new servers to a cluster that runs already, as `dkvs-client cluster add` does.
+//! Adds new servers to a running cluster, as `dkvs-client cluster add` does.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +8,14 @@ use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
 
 use crate::settings::Settings;
 
-/// Other servers may join at the same time. Then only one of the commands fits the present servers, and the others have
-/// to be given again.
+/// Concurrent joins race for the same epoch. One membership change wins, and the others retry.
 const TRIES: u32 = 16;
 
-/// Adds the servers that are not in the cluster yet. Returns how many that were, and the view that they are in. `known`
-/// names servers of the cluster. Without `nodes`, a new server gets as many as most others have.
+/// Adds the servers that are not members yet, and returns their number and the resulting view. `known` lists seed
+/// servers. Without `nodes`, a new server gets the most common number of virtual nodes.
 ///
 /// # Errors
-/// When the cluster does not answer, or refuses.
+/// The cluster does not answer, or refuses the membership change.
 pub(crate) async fn join(
     known: &str,
     servers: impl Iterator<Item = &ServerName> + Clone,
@@ -40,7 +39,7 @@ pub(crate) async fn join(
         for name in &new {
             goal = cluster::add(&goal, (*name).clone(), nodes, None)?;
         }
-        // A small cluster has fewer copies only because it is small.
+        // If N is the default for the cluster's size, it grows with the cluster.
         if present.copies == Layout::new(present.servers.clone()).copies {
             goal.copies = Layout::new(goal.servers.clone()).copies;
         }

@@ -1,4 +1,4 @@
-//! `dkvs-server keygen`: makes the secrets of a cluster, and credentials from them.
+//! `dkvs-server keygen`: creates and rotates the cluster key, and derives credentials from it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +14,6 @@ const FILE_DEFAULT: &str = "cluster.key";
 
 const NEXT: &str = "Next: copy it to every server, and have the server read it: pkill -HUP dkvs-server";
 
-/// Does what the command line asks for.
 pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
     let Keygen { file: named, client, role, open, add, first, drop } = plan;
     let file = named.as_deref().unwrap_or(Path::new(FILE_DEFAULT));
@@ -54,7 +53,7 @@ pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
             "{shown} has no secret {number}, or uses it: --use another one first"
         );
         replace(file, &secrets)?;
-        // The file does not tell whether somebody still has a credential from it.
+        // The file cannot tell whether a client still uses the dropped secret.
         return print(&format!(
             "{shown} has no secret {number} any more. Look at dkvs-client status first: if it still shows secret \
              {number}, some callers would be refused. {NEXT}\n"
@@ -63,7 +62,7 @@ pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a new file of secrets. An existing one stays: all credentials of its cluster depend on it.
+/// Creates a key file. It never overwrites one, because all of a cluster's credentials depend on it.
 fn create(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
     let shown = path.display();
     let mut file = match private().create_new(true).open(path) {
@@ -75,11 +74,11 @@ fn create(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
         opened => opened.with_context(|| format!("cannot create {shown}"))?,
     };
     let written = file.write_all(secrets.text().as_bytes()).and_then(|()| file.sync_all());
-    // Half a file would make the next attempt fail.
+    // A partial file would make the next attempt fail.
     written.inspect_err(|_| drop(fs::remove_file(path))).with_context(|| format!("cannot write {shown}"))
 }
 
-/// Whether the output goes to this file, which is empty, as in `keygen FILE > FILE`.
+/// Whether stdout is redirected to this empty file, as in `keygen FILE > FILE`.
 #[cfg(unix)]
 fn is_stdout(path: &Path) -> bool {
     let (Ok(file), Ok(out)) = (rustix::fs::stat(path), rustix::fs::fstat(io::stdout())) else { return false };
@@ -91,10 +90,10 @@ fn is_stdout(_: &Path) -> bool {
     false
 }
 
-/// Writes a file of secrets in one step, so that no crash leaves half of it.
+/// Replaces a key file atomically.
 fn replace(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
     let write = || -> io::Result<()> {
-        // A symbolic link stays, because servers may read the file behind it.
+        // Replace the target of a symbolic link, because servers may read the target directly.
         let path = fs::canonicalize(path)?;
         let new = path.with_extension("new");
         let mut file = create_private(&new)?;
@@ -120,7 +119,7 @@ fn private() -> OpenOptions {
     options
 }
 
-/// Prints a secret. If the output goes to a file, as in `> cluster.key`, nobody else can read it from now on.
+/// Prints a secret. If stdout is a file, as in `> cluster.key`, it is first restricted to its owner.
 fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     make_private(&out).context("cannot protect the output")?;

@@ -1,7 +1,7 @@
-//! The DKVS server. It reads its configuration, starts one or more servers, and runs until a signal.
+//! The body of `dkvs-server`: reads the configuration, starts one or more servers, and runs until a signal.
 //!
-//! Without a server's name it starts a [`local`] cluster in one process, and with a name a [`single`] server.
-//! Both return a list of [`running`] servers and a [`banner`] that describes them.
+//! Given a server's name or a configuration file, it starts that one server. Otherwise it starts a local cluster in one
+//! process.
 //!
 //! ```text
 //!   args ──┐                      ┌─> local  ─┐
@@ -10,14 +10,14 @@
 //!                                                      stop, mark the data directory clean <─ signals <──┘
 //! ```
 //!
-//! All ports are bound before a data directory is touched, so a failed start leaves no traces. The banner
-//! appears when all servers listen, and then clients may send. SIGHUP has the process [`reload`] its keys.
+//! All ports are bound before a data directory is touched, so a port conflict leaves nothing on disk. The banner
+//! appears once all servers listen. SIGHUP reloads the cluster key, the revoked clients and the certificate.
 //!
-//! `dkvs-server check` looks for damage in the data of a stopped server, and `dkvs-server keygen` makes secrets and
-//! credentials. They run no server.
+//! Two subcommands run no server: `check` scans the data of a stopped server for corruption, and `keygen` creates
+//! secrets and credentials.
 //!
-//! Exit status: 0 after a clean stop, 1 after a failure, 2 for a wrong command line, 130 if a second signal
-//! cut the stop short.
+//! Exit status: 0 after a clean stop, 1 after a failure, 2 for a usage error, 130 if a second signal cut the stop
+//! short.
 
 mod args;
 
@@ -75,7 +75,7 @@ use crate::reload::Reload;
 use crate::running::Running;
 use crate::settings::Settings;
 
-/// The hint to clients of a cluster with a key.
+/// The banner line for a cluster with a key.
 const KEY_HINT: &str = "key     clients need a credential: dkvs-server keygen --client NAME --role ROLE";
 
 const _: () = assert!(KEY_LEN_MAX == 32_768, "the help says how long a key may be");
@@ -105,7 +105,6 @@ pub fn main() -> ExitCode {
     status
 }
 
-/// The servers to run.
 enum Servers {
     Local(LocalPlan),
     Single(SinglePlan),
@@ -158,18 +157,18 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     result
 }
 
-/// Tokio would catch the panic of a task, and the server would go on.
+/// Aborts the process on any panic. Tokio would catch a task's panic and leave the server running.
 fn end_at_any_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        // The report blocks if stderr is full.
+        // The report blocks if stderr is full, so a watchdog thread aborts regardless.
         let _ = std::thread::Builder::new().spawn(|| {
             std::thread::sleep(2 * stderr::STALL_MAX);
             std::process::abort();
         });
         report(panic);
         stderr::flush();
-        // After a panic the state in memory may be wrong. It is safer to end: a restart loses nothing.
+        // In-memory state may be inconsistent now. Aborting is safe, because a restart recovers from the WAL.
         std::process::abort();
     }));
 }

@@ -1,4 +1,4 @@
-//! Binds a server's port. Errors say how to solve the problem.
+//! Binds a server's port, and refuses to expose an unprotected server or front end to the network.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::config::{Config, TlsChoice};
 pub(crate) fn bind(address: SocketAddr, remedy: &str) -> anyhow::Result<Bound> {
     match Bound::new(address) {
         Ok(port) => Ok(port),
-        // Users can solve the errors in these two guards.
+        // The operator can fix these two errors, so their messages say how.
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             bail!("{address} is in use: stop the program that has it, or {remedy}")
         }
@@ -25,7 +25,7 @@ pub(crate) fn bind(address: SocketAddr, remedy: &str) -> anyhow::Result<Bound> {
     }
 }
 
-/// Refuses to let other machines reach a server without a key, unless the operator accepts that.
+/// Refuses a non-loopback address without a cluster key, unless `insecure` is set.
 pub(crate) fn check_server(address: SocketAddr, config: &Config) -> anyhow::Result<()> {
     if address.ip().to_canonical().is_loopback() || config.cluster_key.is_some() {
         return Ok(());
@@ -40,7 +40,7 @@ pub(crate) fn check_server(address: SocketAddr, config: &Config) -> anyhow::Resu
     Ok(())
 }
 
-/// Refuses to let other machines reach a door without a key or without encryption, unless the operator accepts that.
+/// Refuses a non-loopback address without a cluster key or without TLS, unless the operator opts out.
 pub(crate) fn check_front_end(address: SocketAddr, config: &Config) -> anyhow::Result<()> {
     if address.ip().to_canonical().is_loopback() {
         return Ok(());
@@ -52,7 +52,7 @@ pub(crate) fn check_front_end(address: SocketAddr, config: &Config) -> anyhow::R
              data: dkvs-server keygen > cluster.key, copy the file to every server, and start each with --cluster-key \
              cluster.key (or with --insecure, for a laboratory)"
         );
-        tracing::warn!(%address, "anybody on the network can read and write all data through this door");
+        tracing::warn!(%address, "anybody on the network can read and write all data through this front end");
     } else if config.tls_cert.is_none() {
         ensure!(
             config.tls == Some(TlsChoice::Off),
@@ -78,7 +78,6 @@ pub(crate) async fn address(listen: &str) -> anyhow::Result<SocketAddr> {
     Ok(address)
 }
 
-/// Looks up the address of a server.
 pub(crate) async fn resolve_name(name: &ServerName) -> anyhow::Result<SocketAddr> {
     let found = resolve(&name.host().to_string(), name.port()).await;
     found.with_context(|| format!("cannot find the address of {name}"))

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!   dkvs-data/local/
-//!     RING              the first servers; they have to be among those that start
+//!     RING              the initial servers, which every later start must include
 //!     127.0.0.1-1234/   a data directory for each server
 //!     127.0.0.1-1235/
 //!     127.0.0.1-1236/
 //! ```
-//! More servers than before grow the cluster. Each new one starts alone, and is then added like any other server.
+//! Starting with more servers grows the cluster: each new one starts alone, then joins by a membership change.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,8 +32,7 @@ use crate::running::{Data, Running, directory_name};
 use crate::settings::Settings;
 use crate::single::RING_FILE_DEFAULT;
 
-/// Virtual nodes of each server. With 64, the shares of a few servers differ by some tenths, and the ring is
-/// still short enough to read.
+/// Virtual nodes per server. With 64, shares differ by a few tenths, and the ring is still short enough to read.
 const NODES: u32 = 64;
 
 const DATA_DIR_DEFAULT: &str = "./dkvs-data/local";
@@ -43,7 +42,6 @@ const PORT_TRIES: usize = 64;
 
 const REMEDY: &str = "choose other ports with --base-port";
 
-/// Starts all servers of the cluster.
 pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
     let ports = bind(plan)?;
     let addresses: Vec<SocketAddr> = ports.iter().map(Bound::local_addr).collect();
@@ -68,7 +66,7 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
         let is_new = first.servers().position(&entry.name).is_none();
         let ring =
             if is_new { Arc::new(Ring::new(ServerList::new(vec![entry.clone()])?)) } else { first.clone() };
-        // The directory may later serve a single server, which compares its ring with this one.
+        // The directory may later be started as a single server, which checks its ring against this one.
         data_dir.iter().try_for_each(|path| remembered::remember(path, ring.servers()))?;
         let me = ring.servers().position(&entry.name).context("each server is on its own ring")?;
         let on_ring = |address: &&SocketAddr| {
@@ -105,7 +103,7 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
     ))
 }
 
-/// Adds the servers that are not in the cluster yet. Returns a note for people if there were any.
+/// Adds the servers that are not members yet. Returns a note for the banner if there were any.
 async fn grow(servers: &ServerList, settings: &Settings) -> anyhow::Result<Option<String>> {
     let names = servers.iter().map(|entry| &entry.name);
     let first = names.clone().next().context("a cluster has a server")?.to_string();
@@ -118,7 +116,7 @@ fn entry(address: SocketAddr) -> anyhow::Result<ServerEntry> {
     Ok(ServerEntry::new(ServerName::new(&address.ip().to_string(), address.port())?, NODES))
 }
 
-/// Binds consecutive ports. So the first port is enough to ask for the same ones again.
+/// Binds consecutive ports, so that `--base-port` alone can reproduce them.
 fn bind(plan: &LocalPlan) -> anyhow::Result<Vec<Bound>> {
     if plan.base_port != 0 {
         return bind_run(plan.base_port, plan.servers);
@@ -154,7 +152,7 @@ fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Opens the data of all servers at the same time.
+/// Opens the data of all servers concurrently.
 async fn open_all(
     servers: &ServerList,
     settings: &Settings,
@@ -174,7 +172,7 @@ async fn open_all(
     Ok(data.into_iter().map(|(_, data)| data).collect())
 }
 
-/// Warns about a `servers.txt` of another cluster. Clients started in this directory use it.
+/// Warns if `servers.txt` describes another cluster, because clients started in this directory would use it.
 fn other_list(servers: &ServerList) -> Option<String> {
     let text = fs::read_to_string(RING_FILE_DEFAULT).ok()?;
     let is_this_ring = parse(&text, RING_FILE_DEFAULT).is_ok_and(|listed| listed == *servers);
@@ -186,8 +184,7 @@ fn other_list(servers: &ServerList) -> Option<String> {
     })
 }
 
-/// Claims the directory `root` for this cluster, and returns its first servers. Fails if a server with data would not
-/// start.
+/// Claims `root` for this cluster and returns its initial servers. Fails if `servers` omits one that has data.
 fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
     match remembered::recall(root)? {
         Some(first)
@@ -233,7 +230,7 @@ fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
     Ok(servers.clone())
 }
 
-/// The first servers, and those that came later.
+/// The initial servers, plus those added later that have a directory in `root`.
 fn with_data(root: &Path, first: &ServerList) -> anyhow::Result<ServerList> {
     let mut all: Vec<ServerEntry> = first.iter().cloned().collect();
     for found in fs::read_dir(root).with_context(|| format!("cannot read {}", root.display()))? {
@@ -254,7 +251,7 @@ fn describe(servers: &ServerList) -> String {
     }
 }
 
-/// Returns the flags that start this cluster, in parentheses; nothing if no flags can.
+/// The flags that start this cluster, in parentheses. Empty if its ports are not consecutive.
 fn command(servers: &ServerList) -> String {
     let ports: Vec<u16> = servers.iter().map(|entry| entry.name.port()).collect();
     let consecutive = ports.windows(2).all(|pair| pair[0].checked_add(1) == Some(pair[1]));

@@ -1,11 +1,10 @@
-//! The log for operators, on stderr.
+//! Sets up logging to stderr.
 //!
-//! The level comes from the `--log` flag, else from `RUST_LOG`, else from the configuration file, else it is
-//! `warn`. A healthy server logs nothing at that level.
+//! The filter comes from `--log`, then `RUST_LOG`, then the configuration file, and defaults to `warn`. A healthy
+//! server logs nothing at that level.
 //!
-//! Each part of the setting must be a level or `TARGET=LEVEL`. The filter's own parser would take the typing
-//! error `inof` for the name of a module. A level alone applies to DKVS. The storage engine logs each file
-//! that it opens, so it stays at `warn` unless it is named (`fjall=info`).
+//! Each directive must be a level or `TARGET=LEVEL`, because `EnvFilter` would take the typo `inof` for a module. The
+//! storage engine logs every file it opens, so a bare level leaves it at `warn`; name it for more (`fjall=info`).
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -20,7 +19,6 @@ use crate::stderr;
 const ENVIRONMENT: &str = "RUST_LOG";
 const LEVEL_DEFAULT: &str = "warn";
 
-/// Starts the log of this process.
 pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     let environment = env::var(ENVIRONMENT).ok().filter(|text| !text.is_empty());
     let (source, text) = match (flag, &environment, &config.log) {
@@ -33,12 +31,12 @@ pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     if source != ENVIRONMENT {
         check(source, text)?;
     }
-    // Filters may name the program, whose body is this crate.
+    // Filters may name the binary, but its code logs under this crate's name.
     let filter = EnvFilter::try_new(with_quiet_engine(text).replace("dkvs_server", "dkvs_daemon"))
         .map_err(|error| anyhow!("{source} is {text:?}: {error}"))?;
     stderr::start().context("cannot start to log")?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| stderr::Queued);
-    // The subscriber would report its own errors past the queue, and block or panic there.
+    // The subscriber's own errors would bypass the queue, and could block or panic on stderr.
     let builder = builder.log_internal_errors(false);
     let started = match config.log_format {
         LogFormat::Human => builder.with_ansi(io::stderr().is_terminal()).try_init(),
@@ -47,7 +45,7 @@ pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     started.map_err(|error| anyhow!("cannot start to log: {error}"))
 }
 
-/// Adds limits for the storage engine, if the level alone would make it log too much.
+/// Caps the storage engine at `warn` if the filter is a bare, more verbose level.
 fn with_quiet_engine(text: &str) -> String {
     match text.parse::<LevelFilter>() {
         Ok(level) if level > LevelFilter::WARN => format!("{text},fjall=warn,lsm_tree=warn"),

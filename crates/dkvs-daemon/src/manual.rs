@@ -1,4 +1,4 @@
-//! Files that belong to an installation: completions for shells, and the man page.
+//! Prints shell completions and the man page.
 
 use std::io::{self, Write};
 
@@ -7,14 +7,12 @@ use clap_complete::Shell;
 
 use crate::args::Args;
 
-/// Prints the completions for a shell.
 pub(crate) fn completions(shell: Shell) -> io::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), "dkvs-server", &mut script);
     io::stdout().write_all(&script)
 }
 
-/// Prints the man page.
 pub(crate) fn man() -> io::Result<()> {
     let mut page = Vec::new();
     clap_mangen::Man::new(Args::command()).render(&mut page)?;

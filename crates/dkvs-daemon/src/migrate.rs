@@ -1,4 +1,4 @@
-//! Brings a data directory of format 1 up to date, before its server starts.
+//! Migrates a data directory from format 1 before its server starts.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use crate::advice::{advice, store_advice};
 use crate::config::millis;
 
-/// Migrates the directory if it has format 1. Returns how much the server may trust it afterwards. This blocks.
+/// Migrates the directory if it has format 1, and returns the kind of start to assume afterwards. Blocks.
 pub(crate) fn run(dir: &mut DataDir, start: Start) -> anyhow::Result<Start> {
     let Some(old) = open(dir)? else { return Ok(start) };
     let (path, began) = (dir.path().display().to_string(), Instant::now());
@@ -29,7 +29,7 @@ pub(crate) fn open(dir: &DataDir) -> anyhow::Result<Option<LegacyStore>> {
     dir.legacy_store().map_err(|error| anyhow!("{error}{}", advice(&error)))
 }
 
-/// Copies the old store into a new one beside it, and returns the path of that. After an error there is none.
+/// Copies the old store into a staging directory beside it, and returns its path. A failed copy is discarded.
 pub(crate) fn stage(dir: &DataDir, old: LegacyStore) -> anyhow::Result<PathBuf> {
     let path = dir.begin_staging().map_err(|error| anyhow!("{error}{}", advice(&error)))?;
     let copy = async {

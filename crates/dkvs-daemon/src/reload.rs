@@ -1,6 +1,6 @@
-//! SIGHUP: reads the secrets, the revoked clients and the certificate again, while the servers run.
+//! SIGHUP: reloads the cluster key, the revoked clients and the certificate without a restart.
 //!
-//! All other settings need a restart. If a file is wrong, the present keys stay in force, and the log says what to do.
+//! All other settings need a restart. If a file is invalid, the old keys stay in force and the log says why.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,6 @@ use dkvs_core::utc;
 use crate::config::Config;
 use crate::settings::{Settings, accepted};
 
-/// The files to read again.
 pub(crate) struct Reload {
     /// The configuration file, which names the revoked clients.
     pub(crate) config: Option<PathBuf>,
@@ -17,7 +16,7 @@ pub(crate) struct Reload {
 }
 
 impl Reload {
-    /// Reads them, and logs what is in force now. These lines are warnings, so that the default log has them.
+    /// Reloads, and logs what is now in force. It logs at `warn`, so that the default level shows it.
     pub(crate) fn run(&self) {
         match self.replace_keys() {
             Ok(true) => self.warn_if_open(),
@@ -35,7 +34,7 @@ impl Reload {
             Ok(()) => tracing::warn!(
                 path = %path.display(),
                 expires = tls.expires().map(utc::format),
-                "the certificate of the doors was read again"
+                "the certificate of the front ends was read again"
             ),
             Err(error) => tracing::error!(
                 %error,
@@ -44,7 +43,7 @@ impl Reload {
         }
     }
 
-    /// Reminds the operator of the last step to the first key.
+    /// Warns that the move to a cluster key is unfinished: callers without a credential are still accepted.
     pub(crate) fn warn_if_open(&self) {
         let keys = self.settings.keys();
         if keys.has_secrets() && keys.is_open() {
@@ -55,7 +54,7 @@ impl Reload {
         }
     }
 
-    /// Returns whether there are keys.
+    /// Returns `false` if no cluster key is configured.
     fn replace_keys(&self) -> anyhow::Result<bool> {
         let mut config = self.settings.config.clone();
         if let Some(path) = &self.config {

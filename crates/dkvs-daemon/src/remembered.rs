@@ -1,13 +1,13 @@
-//! Remembers the ring on which a directory's data was written.
+//! Records the ring under which a directory's data was written.
 //!
-//! The ring says which servers own a key. On another ring, reads look for keys on servers that do not have
-//! them. So each data directory keeps a copy of its ring, and the server compares the two at its next start.
+//! On a different ring, reads would ask servers that do not hold the keys. So each data directory keeps a copy of its
+//! ring, and the server checks it at the next start.
 //!
 //! ```text
 //!   RING   the servers, in the form of a servers.txt
 //! ```
 //!
-//! A server does not start on data of another ring. Nothing here moves the data to its new owners.
+//! A server refuses to start on a mismatch. Moving data to new owners takes a membership change.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -17,7 +17,6 @@ use anyhow::{Context, anyhow};
 use dkvs_core::ring::servers::{ServerEntry, ServerList, Zone, parse};
 use dkvs_storage::sync_dir;
 
-/// The name of the copy.
 pub(crate) const FILE: &str = "RING";
 /// The copy is written under this name and then renamed.
 pub(crate) const TEMPORARY: &str = "RING.tmp";
@@ -48,8 +47,8 @@ pub(crate) fn recall(directory: &Path) -> anyhow::Result<Option<ServerList>> {
     })
 }
 
-/// Writes the ring to `directory`, which must exist. A crash leaves the old copy or the new one. The new copy
-/// is durable when this function returns, because without it the directory could not be recognised.
+/// Atomically writes the ring to `directory`, which must exist. The copy is durable on return, because later starts
+/// recognise the directory by it.
 pub(crate) fn remember(directory: &Path, servers: &ServerList) -> anyhow::Result<()> {
     if recall(directory)?.as_ref() == Some(servers) {
         return Ok(());
@@ -64,7 +63,7 @@ pub(crate) fn remember(directory: &Path, servers: &ServerList) -> anyhow::Result
     write().with_context(|| format!("cannot write {}", directory.join(FILE).display()))
 }
 
-/// Describes the changes from the ring `before` to `now`. Returns `None` if no key can have other owners.
+/// Describes how `now` differs from `before`. `None` if every key keeps its owners.
 pub(crate) fn difference(before: &ServerList, now: &ServerList) -> Option<String> {
     let missing_in = |list: &ServerList, other: &ServerList| {
         let missing = list.iter().filter(|entry| other.position(&entry.name).is_none());

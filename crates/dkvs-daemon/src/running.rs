@@ -1,7 +1,7 @@
-//! A running server with its data, from opening the data to the clean stop.
+//! The life cycle of one server, from opening its data to a clean stop.
 //!
-//! A stop has a fixed order: requests end, the store is closed, and then the data directory is marked clean.
-//! If a step fails, the mark is missing, and the next start trusts the data less.
+//! A stop drains requests, closes the store, and then marks the data directory clean. If any step fails, the mark is
+//! missing and the next start counts as unclean.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,6 @@ use crate::signals::{Asked, Signals};
 
 /// The opened data of a server.
 pub(crate) enum Data {
-    /// In a directory.
     Disk { dir: DataDir, store: DiskStore, start: Start },
     /// In memory, lost when the process ends.
     Memory,
@@ -37,7 +36,7 @@ pub(crate) enum Data {
 impl Data {
     /// Opens the directory at `path` for the server called `owner`, and the store in it.
     pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
-        // Reading the log may take a second, so use another thread.
+        // Replaying the WAL may take a second.
         spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await?
     }
 
@@ -62,7 +61,7 @@ impl Data {
         Ok(Self::Disk { dir, store, start })
     }
 
-    /// The servers in which this one goes on, if they have changed since the first start.
+    /// The membership view in the store, if it holds one.
     pub(crate) async fn view(&self) -> anyhow::Result<Option<View>> {
         match self {
             Self::Disk { store, .. } => dkvs_cluster::view_in(store).await.map_err(|error| {
@@ -73,7 +72,7 @@ impl Data {
         }
     }
 
-    /// Closes data that nobody has used, and leaves it as it was.
+    /// Closes data that no server has run on, and restores its clean-shutdown mark.
     pub(crate) async fn close(self) -> anyhow::Result<()> {
         let Self::Disk { dir, store, start } = self else { return Ok(()) };
         store.close().await?;
@@ -101,7 +100,7 @@ impl Data {
     }
 }
 
-/// Returns the name of a server's directory. Some systems do not allow colons.
+/// The name of a server's data directory. It avoids colons, which some file systems forbid.
 pub(crate) fn directory_name(name: &ServerName) -> String {
     format!("{}-{}", name.host(), name.port()).replace(':', "_")
 }
@@ -109,12 +108,11 @@ pub(crate) fn directory_name(name: &ServerName) -> String {
 /// A server that takes requests.
 pub(crate) struct Running {
     server: Hosted<Port, AnyStore>,
-    /// It stays locked. `None` in memory.
+    /// Holds the directory's lock. `None` in memory.
     dir: Option<DataDir>,
 }
 
 impl Running {
-    /// Starts a server on `port` with this data.
     pub(crate) async fn start(
         port: Bound,
         data: Data,
@@ -137,18 +135,16 @@ impl Running {
         Ok(Self { server: started.map_err(failed)?, dir })
     }
 
-    /// The server's address.
     pub(crate) fn local_addr(&self) -> SocketAddr {
         self.server.local_addr()
     }
 
-    /// Tells a joining server the view of its cluster.
+    /// Gives a joining server its cluster's view.
     pub(crate) async fn join(&self, view: View) -> anyhow::Result<()> {
         let joined = self.server.with(move |server| async move { server.join(&view).await }).await;
         Ok(joined.context("the server's thread has ended")??)
     }
 
-    /// The server's numbers for monitoring.
     pub(crate) fn metrics(&self) -> Arc<dyn Source> {
         self.server.metrics().clone()
     }
@@ -165,15 +161,15 @@ impl Running {
     }
 }
 
-/// Prints the banner, waits for a signal to stop, and stops all servers at the same time. Returns the first error
-/// after all stops have ended.
+/// Prints the banner, waits for a stop signal, and stops all servers concurrently. Returns the first error once all
+/// have stopped.
 pub(crate) async fn until_signal(
     servers: Vec<Running>,
     front_ends: FrontEnds,
     banner: &Banner,
     reload: &Reload,
 ) -> anyhow::Result<()> {
-    // Until now a signal killed the process. During a start that is safe, and faster than a clean stop.
+    // Until here, a signal kills the process. During startup that is safe, and faster than a clean stop.
     let mut signals = Signals::install().context("cannot listen for signals")?;
     banner.print();
     while signals.next().await == Asked::Reload {

@@ -26,9 +26,9 @@ use dkvs_tls::Tls;
 use crate::config::{Config, check_path, millis};
 use crate::descriptors::ConnectionLimits;
 
-/// Largest number of anything. More would be a typing error.
+/// Upper bound on counts. A larger value is surely a typo.
 const COUNT_MAX: usize = 1 << 24;
-/// Longest time of any setting: a day.
+/// Upper bound on durations: one day.
 const MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// Checked settings, made from a [`Config`].
@@ -38,17 +38,17 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// The engine's settings; `None` to keep data in memory.
     pub(crate) store: Option<DiskConfig>,
-    /// Longest wait for current requests during a stop.
+    /// How long a stop waits for requests in flight.
     pub(crate) stop_grace: Duration,
-    /// The certificate of the doors; `None` if they encrypt nothing.
+    /// The front ends' certificate; `None` without TLS.
     pub(crate) tls: Option<Tls>,
-    /// The limits of connections. They are lower than configured if the process has too few descriptors.
+    /// Lower than configured if the process has too few file descriptors.
     pub(crate) connections: ConnectionLimits,
     endpoint: EndpointConfig,
 }
 
 impl Settings {
-    /// Checks every number.
+    /// Checks all ranges, and loads the cluster key and the certificate.
     pub(crate) fn new(mut config: Config) -> anyhow::Result<Self> {
         // Shells leave the ~ in --data-dir=~/dkvs alone.
         config.paths().try_for_each(|(key, path)| check_path(key, path, Path::new("")))?;
@@ -106,19 +106,19 @@ impl Settings {
         })
     }
 
-    /// The keys of the servers. Their doors accept the same credentials.
+    /// The servers' keys. The front ends accept the same credentials.
     pub(crate) fn keys(&self) -> &Keys {
         &self.endpoint.keys
     }
 
-    /// The keys with which a door of this process calls the servers. No client can have this name, so nobody can
-    /// revoke it.
+    /// The keys with which this process's front ends call servers. Their name is not a valid client name, so it cannot
+    /// be revoked.
     pub(crate) fn front_end_keys(&self) -> Keys {
         self.endpoint.keys.of_client_beside(Role::Admin, "(door)")
     }
 
-    /// Like [`Settings::server`], for a server that starts alone, to be added to a cluster. Its R and W apply once
-    /// the cluster has N copies.
+    /// Like [`Settings::server`], for a server that starts alone and then joins a cluster. The configured R and W apply
+    /// once the cluster has N replicas.
     pub(crate) fn server_alone(
         &self,
         ring: &Arc<Ring>,
@@ -133,7 +133,7 @@ impl Settings {
         Ok(ServerConfig { quorum: later.unwrap_or(alone.quorum), ..alone })
     }
 
-    /// The default quorum of a server that goes on in this view.
+    /// The default quorum under `view`. Falls back to majorities if the configured R or W no longer fit N.
     pub(crate) fn quorum_in(&self, view: &View) -> anyhow::Result<Quorum> {
         let (copies, Config { n, r, w, .. }) = (view.goal().copies, &self.config);
         if n.is_some_and(|n| n != copies) {
@@ -188,7 +188,7 @@ impl Settings {
     }
 }
 
-/// Reads the secrets of the cluster, if it has any, and the names of the clients that are not accepted.
+/// Reads the cluster's secrets and the names of revoked clients. `None` without a cluster key.
 pub(crate) fn accepted(config: &Config) -> anyhow::Result<Option<(Secrets, BTreeSet<String>)>> {
     let Some(path) = &config.cluster_key else {
         ensure!(config.revoked.is_empty(), "revoked names clients, but there is no cluster_key to call with");
@@ -200,7 +200,6 @@ pub(crate) fn accepted(config: &Config) -> anyhow::Result<Option<(Secrets, BTree
     Ok(Some((Secrets::read(path)?, revoked)))
 }
 
-/// Reads the certificate of the doors, if they have one.
 fn tls(config: &Config) -> anyhow::Result<Option<Tls>> {
     match (&config.tls_cert, &config.tls_key) {
         (None, None) => Ok(None),
@@ -214,7 +213,7 @@ fn tls(config: &Config) -> anyhow::Result<Option<Tls>> {
     }
 }
 
-/// Checks a name in `http_hosts`. Browsers send the port after the name, and the door ignores it.
+/// Validates a name in `http_hosts`. It takes no port, because the front end ignores the port in `Host`.
 fn check_host(name: &str) -> anyhow::Result<()> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
     ensure!(
@@ -230,8 +229,7 @@ fn within<T: PartialOrd + Display>(name: &str, value: T, allowed: RangeInclusive
     Ok(())
 }
 
-/// A system clock before 1970 reads as 1970. That is harmless, since servers never turn their own clocks
-/// back.
+/// A system clock before 1970 reads as 1970. That is harmless, because a server's hybrid clock never goes back.
 fn wall_clock() -> WallClock {
     Arc::new(|| SystemTime::now().duration_since(UNIX_EPOCH).map(millis).unwrap_or(0))
 }

@@ -1,24 +1,22 @@
-//! Signals. The first SIGINT or SIGTERM starts a clean stop, and the second ends the process at once. SIGHUP has the
-//! process read its keys again. A closing terminal sends it, too, and that does no harm.
+//! Signal handling. The first SIGINT or SIGTERM starts a clean stop, and the second exits at once. SIGHUP reloads the
+//! keys, which is harmless when a closing terminal sends it.
 
 use std::io;
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Exit status of an interrupted process: 128 and the number of SIGINT.
+/// The conventional status after an interrupt: 128 + SIGINT.
 const STATUS_INTERRUPTED: i32 = 130;
 
-/// The request of a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     Stop,
-    /// To read the keys again.
     #[cfg_attr(not(unix), expect(dead_code, reason = "only Unix has such a signal"))]
     Reload,
 }
 
-/// SIGINT (Ctrl-C), SIGTERM and SIGHUP. They no longer kill the process.
+/// Handlers for SIGINT (Ctrl-C), SIGTERM and SIGHUP. Once installed, these signals no longer kill the process.
 #[cfg(unix)]
 pub(crate) struct Signals {
     hangup: Signal,
@@ -36,7 +34,6 @@ impl Signals {
         })
     }
 
-    /// Waits for the next signal.
     pub(crate) async fn next(&mut self) -> Asked {
         tokio::select! {
             _ = self.hangup.recv() => Asked::Reload,
@@ -56,7 +53,6 @@ impl Signals {
         Ok(Self)
     }
 
-    /// Waits for the next signal.
     pub(crate) async fn next(&mut self) -> Asked {
         if tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
@@ -66,7 +62,7 @@ impl Signals {
 }
 
 impl Signals {
-    /// Ends the process at the next signal to stop, even during a clean stop.
+    /// Exits at the next stop signal, even in the middle of a clean stop.
     pub(crate) fn exit_at_next(mut self) {
         tokio::spawn(async move {
             while self.next().await != Asked::Stop {}

@@ -30,7 +30,6 @@ const DATA_DIRS_DEFAULT: &str = "./dkvs-data";
 /// A single server owns every key, with any number of virtual nodes.
 const NODES_ALONE: u32 = 1;
 
-/// Starts the server.
 pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
     let config = &settings.config;
     let name = plan.name.map_or_else(|| configured_name(config), Ok)?;
@@ -39,13 +38,13 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         config.data_dir.clone().unwrap_or_else(default)
     });
     let (mut ring, mut source) = match (&plan.join, &config.ring_file) {
-        // A server that joins learns the others from them.
+        // A joining server learns the membership from its seeds.
         (Some(_), None) => (alone(&name)?, Source::Alone),
         (_, file) => read_ring(&name, file.as_deref())?,
     };
     let unlisted = find(&name, &ring, &source).err();
     if let Some(unlisted) = unlisted {
-        // A server that was added later knows the others from its data.
+        // A server that was added later has the membership in its data.
         if !data_dir.as_ref().is_some_and(|path| path.is_dir()) {
             return Err(unlisted);
         }
@@ -55,7 +54,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     check_values(&plan.pairs, config.value_len_max)?;
     let addresses = Addresses::look_up(&ring).await;
     let ring = Arc::new(Ring::new(ring));
-    // Then the cluster has its own number of copies.
+    // In that case N comes from the cluster, not from the settings.
     let may_join = !matches!(source, Source::File(..))
         && (plan.join.is_some() || data_dir.as_ref().is_some_and(|path| path.is_dir()));
     let (mut server_config, mut quorum) = if may_join {
@@ -94,7 +93,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         _ => Data::Memory,
     };
     let view = data.view().await?;
-    // Until a command changes the servers, another list is a mistake.
+    // Before the first membership change, a different server list is a mistake.
     if let Some(path) = data.path()
         && view.as_ref().is_none_or(|view| view.is_first_layout() && plan.join.is_none())
         && let Err(reason) = check_ring(path, &name, ring.servers(), &source)
@@ -136,7 +135,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         let names = banner.servers.iter().map(|row| &row.name);
         let (_, view) = join::join(cluster, names, None, settings).await?;
         banner.quorum = settings.quorum_in(&view)?;
-        // A member has told it already, if it has records by now.
+        // If the server already holds records, a member has given it the view.
         if let Err(error) = server.join(view).await {
             tracing::debug!(%error, "the server hears of its cluster from a member");
         }
@@ -165,14 +164,14 @@ fn configured_name(config: &Config) -> anyhow::Result<ServerName> {
     text.parse().with_context(|| format!("{key} is {text:?}"))
 }
 
-/// The source of the list of servers.
+/// Where the server list came from.
 enum Source {
     File(PathBuf, usize),
     /// There is no file, so the server is alone.
     Alone,
-    /// The file lacks this server, for this reason.
+    /// The file does not list this server. Holds the error message.
     Unlisted(String),
-    /// The server's own data: the servers have changed since its first start.
+    /// The membership view in the server's own data.
     Data(View),
 }
 
@@ -247,7 +246,7 @@ fn check_values(pairs: &[(Bytes, Bytes)], value_len_max: usize) -> anyhow::Resul
     Ok(())
 }
 
-/// Whether the ring surely has a server on another machine than `name`.
+/// Whether the ring is known to have a server on a different machine from `name`.
 fn has_other_machines(ring: &Ring, name: &ServerName, addresses: &Addresses) -> bool {
     let servers = ring.servers();
     servers.indices().any(|server| {

@@ -1,7 +1,7 @@
-//! A queue in front of stderr, so that a reader that has stalled blocks no server.
+//! A bounded queue in front of stderr, so that a stalled reader cannot block a server.
 //!
-//! A thread of its own writes the lines. While the queue is full, new lines are dropped and counted. The process
-//! calls [`flush`] before it ends, which waits only for a reader that still reads.
+//! A dedicated thread writes the lines. While the queue is full, new lines are dropped and counted. Before it exits,
+//! the process calls [`flush`], which gives up on a stalled reader.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use dkvs_metrics::{Metric, Source, Value};
 
-/// No line is added to a queue with this many bytes.
+/// New lines are dropped while the queue holds this many bytes.
 const QUEUE_LEN_MAX: usize = 1 << 20;
 
 /// A reader that takes no line for this time has stalled.
@@ -36,15 +36,14 @@ pub(crate) struct Metrics;
 
 struct Queue {
     lines: VecDeque<Vec<u8>>,
-    /// Bytes that are not written yet, with the line that is being written.
+    /// Unwritten bytes, including the line being written.
     len: usize,
-    /// Since when the oldest of them is due. `None` until the writer has started.
+    /// When the writer last made progress, or the queue last became non-empty. `None` until the writer starts.
     moved_at: Option<Instant>,
     /// Dropped lines that the log does not mention yet.
     unreported: u64,
 }
 
-/// Starts the thread that writes the lines.
 pub(crate) fn start() -> io::Result<()> {
     thread::Builder::new().name("log".into()).spawn(write_lines)?;
     queue().moved_at = Some(Instant::now());
@@ -63,14 +62,14 @@ pub(crate) fn flush() {
     }
 }
 
-/// Writes the last words of the process behind the queued lines, even if the queue is full.
+/// Writes the process's final message after the queued lines, even if the queue is full.
 pub(crate) fn last_line(text: &str) {
     let (line, mut queue) = (format!("{text}\n").into_bytes(), queue());
     if queue.moved_at.is_some() {
         queue.push(line);
     } else {
         drop(queue);
-        // If stderr is closed, the exit status must do.
+        // If stderr is closed, only the exit status reports the error.
         let _ = io::stderr().write_all(&line);
     }
 }
@@ -109,7 +108,7 @@ impl Queue {
         ADDED.notify_one();
     }
 
-    /// The lines to report as dropped. There are none until the queue has capacity for the report.
+    /// Takes the count of dropped lines, but only once the queue has space for the warning about them.
     fn take_unreported(&mut self) -> u64 {
         if self.len < QUEUE_LEN_MAX / 2 { std::mem::take(&mut self.unreported) } else { 0 }
     }

@@ -1,7 +1,7 @@
-//! The credential of a request, and the role that its page needs.
+//! Authenticates a request by its bearer credential, and checks the role that its path needs.
 //!
-//! A browser does not send this header by itself, as it would send a cookie. So no page of another site can use
-//! somebody's credential.
+//! Unlike a cookie, a browser never sends `Authorization: Bearer` on its own, so other sites cannot forge requests with
+//! a user's credential.
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
@@ -17,7 +17,7 @@ const SCHEME: &str = "Bearer";
 fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role> {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     match path {
-        // Neither the page nor the description holds anything about the cluster.
+        // The live page and the OpenAPI document are static, and probes must work without a credential.
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
         "/metrics" | "/v1/ring" => Some(Role::Read),
@@ -26,11 +26,8 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
     }
 }
 
-/// Checks that a request has a credential of the necessary role. Without one, a caller may do everything while
-/// `keys` are open.
-///
-/// # Errors
-/// The refusal.
+/// Checks that a request has a credential with the necessary role, or returns the refusal to send. While `keys` are
+/// open, a caller without a credential may do everything.
 pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>> {
     let is_on_this_machine = request.extensions().get().is_some_and(Caller::is_on_this_machine);
     let Some(needed) = needed(request.method(), request.uri().path(), is_on_this_machine) else {

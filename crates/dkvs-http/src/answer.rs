@@ -1,4 +1,4 @@
-//! Answers that report a failure, and values on their way to the client.
+//! Error responses, and a response body that counts against the memory budget.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use serde_json::json;
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
 
-/// Bytes that the connection takes at a time, so that a slow client's answer keeps its place in the budget.
+/// Values are sent in chunks of this size, so that a slow client's response holds its permit to the end.
 const PIECE_LEN: usize = 64 << 10;
 
 /// Reports a failure in JSON. `kind` is the same word as in the answers of `dkvs-client --json`.
@@ -28,8 +28,7 @@ pub(crate) fn failed(status: StatusCode, kind: &str, error: &str) -> Response {
     answer
 }
 
-/// Reports an error of the client library. The status code tells whether something was written, see
-/// docs/http.md.
+/// Maps a client library error to a response. The status code tells whether anything was written; see docs/http.md.
 pub(crate) fn error(error: &dkvs::Error) -> (Outcome, Response) {
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
     let (outcome, status, kind) = match error {
@@ -57,14 +56,14 @@ pub(crate) fn add_context(answer: &mut Response, context: &dkvs::Context) {
     }
 }
 
-/// A value that takes a part of the door's memory until it is sent.
+/// A response body that holds a permit for its bytes until it is sent.
 pub(crate) struct Value {
     rest: Bytes,
     _permit: Permit,
 }
 
 impl Value {
-    /// Returns `None` if other values have taken all memory.
+    /// Returns `None` if the budget is exhausted.
     pub(crate) fn new(value: Bytes, budget: &Budget) -> Option<Self> {
         let permit = budget.try_take(value.len())?;
         Some(Self { rest: value, _permit: permit })

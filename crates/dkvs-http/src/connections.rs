@@ -1,7 +1,7 @@
-//! Connections: how many there may be, and how long each may waste time.
+//! The accept loop, with the connection limit and timeouts.
 //!
-//! A connection without progress is closed, whether its client sends no request, stops in the middle of one, or
-//! does not read the answer. Hyper has a limit only for the head of a request.
+//! Hyper's timeout covers only the head of a request. This module also closes a connection whose client stalls in the
+//! middle of a body or does not read the response.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -25,29 +25,29 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Connections at the same time. Browsers open six each, and Prometheus one.
+/// The default limit on concurrent connections. A browser opens six, and Prometheus one.
 pub const CONNECTIONS_MAX: usize = 1_024;
 
-/// The answer to a connection beyond that.
+/// The response to a connection over the limit.
 const NO_CAPACITY: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
-/// The head of a request must arrive within this time, and the next request on an idle connection too.
+/// Deadline for the head of a request. It is also the keep-alive timeout.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Bytes of the head of a request. The longest key takes 98,304 when each byte is escaped.
+/// Limit on the head of a request. The longest key takes 98,304 bytes when fully escaped.
 const HEAD_LEN_MAX: usize = 256 << 10;
 
 /// A connection without progress is closed after this time, or up to twice as late.
 const STILL_MAX: Duration = Duration::from_secs(30);
 
-/// Time for requests to end when the door closes.
+/// Grace period for requests in flight at shutdown.
 const CLOSE_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The pause after a failure to accept. Usually the process has run out of descriptors.
+/// Backoff after `accept` fails, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Finds clients whose machines are gone.
+/// Detects dead peers.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
 
@@ -73,7 +73,7 @@ pub(crate) async fn serve(
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let (stream, caller) = match accepted {
             Ok((stream, from)) => (stream, Caller(from.ip())),
-            // A load balancer's health check resets its connection. That says nothing about the next one.
+            // Load balancers reset their health-check connections. That needs no backoff.
             Err(error)
                 if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) =>
             {
@@ -92,7 +92,7 @@ pub(crate) async fn serve(
                 let (tls, router, stop) = (tls.clone(), router.clone(), stop.clone());
                 drop(tasks.spawn(connection(stream, caller, tls, router, place, stop)));
             }
-            // The connection closes all the same if this cannot be sent.
+            // Best effort: the connection closes either way.
             None => drop(stream.try_write(NO_CAPACITY)),
         }
     }
@@ -142,7 +142,7 @@ async fn connection(
     drop(place);
 }
 
-/// Returns when no bytes have moved for a while.
+/// Returns once no bytes have moved for a whole [`STILL_MAX`].
 async fn still(moved: &AtomicU64) {
     loop {
         let before = moved.load(Ordering::Relaxed);
@@ -153,7 +153,7 @@ async fn still(moved: &AtomicU64) {
     }
 }
 
-/// A stream that counts the bytes it moves.
+/// A TCP connection that counts the bytes read and written.
 struct Watched {
     stream: TcpStream,
     moved: Arc<AtomicU64>,
@@ -222,7 +222,7 @@ mod tests {
     /// Sends a request, and returns the status line and the open connection.
     async fn ask(to: std::net::SocketAddr) -> (String, TcpStream) {
         let mut stream = TcpStream::connect(to).await.unwrap();
-        // The door may close a connection that it has no place for before this arrives.
+        // A connection over the limit may be closed before this arrives.
         let _ = stream.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
         let mut answer = [0; 12];
         stream.read_exact(&mut answer).await.unwrap();

@@ -1,12 +1,10 @@
-//! Keeps web pages of other sites out.
+//! Defends against cross-site requests and DNS rebinding.
 //!
-//! The door listens on loopback, but browsers on the same machine run code from everywhere. That code can send
-//! requests here, in two ways:
-//! - *Directly.* The browser says from which site a request comes (`Origin`, `Sec-Fetch-Site`). Requests of
-//!   other sites are refused. No answer has CORS headers, so other sites could not read it anyway.
-//! - *Under another name* (DNS rebinding). A site lets its own name point to this machine, and is then the same
-//!   site for the browser. Such a request has the foreign name in `Host`. So only IP addresses, `localhost` and
-//!   the names of the cluster's servers are accepted there, and the names that the operator has set.
+//! Listening on loopback is not enough, because a browser on the same machine runs code from any site:
+//! - *Cross-site requests.* A foreign `Origin` is refused, and so is a write with a foreign `Sec-Fetch-Site`. No
+//!   response has CORS headers, so other sites could not read it anyway.
+//! - *DNS rebinding.* A site points its own name at this machine, so the browser sees the same origin. That name
+//!   shows in `Host`, which must be an IP address, `localhost`, a server's name, or listed in `http_hosts`.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -23,8 +21,8 @@ use crate::{FrontEnd, access};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Headers of every answer. A stored value must not run as a page or script of this site, and no other site may
-/// show an answer in itself.
+/// Added to every response. They keep a stored value from running as a page or script of this origin, and other sites
+/// from embedding a response.
 const HEADERS: [(HeaderName, HeaderValue); 5] = [
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
@@ -36,7 +34,7 @@ const HEADERS: [(HeaderName, HeaderValue); 5] = [
     ),
 ];
 
-/// The names by which this door may be called.
+/// The names that are allowed in `Host`.
 struct Hosts<'a> {
     servers: &'a ServerList,
     /// Further names, such as that of a proxy.
@@ -60,16 +58,13 @@ impl Hosts<'_> {
                 .any(|server| matches!(server.name.host(), Host::Name(known) if **known == *name))
     }
 
-    /// Checks that no other web site has sent the request.
-    ///
-    /// # Errors
-    /// The reason for the refusal.
+    /// Checks that no other web site sent the request, or returns the reason to refuse it.
     fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), String> {
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = text(header::HOST).unwrap_or_default();
         if !self.allow(host) {
             return Err(format!(
-                "the Host {host:?} is not a name of this door: add it to http_hosts, or call the door by its IP \
+                "the Host {host:?} is not a name of this server: add it to http_hosts, or call it by its IP \
                  address, as localhost, or by a server's name in servers.txt"
             ));
         }
@@ -77,22 +72,20 @@ impl Hosts<'_> {
             let site = origin.split_once("://").map(|(_, site)| site);
             if !site.is_some_and(|site| site.eq_ignore_ascii_case(host)) {
                 return Err(format!(
-                    "pages of {origin} may not use this door: call it from a program instead"
+                    "pages of {origin} may not use this server: call it from a program instead"
                 ));
             }
         }
         let is_read = matches!(*method, Method::GET | Method::HEAD);
         let is_own = matches!(text(SEC_FETCH_SITE), None | Some("same-origin" | "none"));
         if !is_read && !is_own {
-            return Err(
-                "pages of other sites may not write here: call this door from a program instead".into()
-            );
+            return Err("pages of other sites may not write here: call this server from a program".into());
         }
         Ok(())
     }
 }
 
-/// Refuses requests from other web sites and without the necessary credential, and adds the headers of every answer.
+/// Middleware: applies the cross-site and credential checks, and adds the security headers.
 pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Request, next: Next) -> Response {
     let ring = front_end.client.ring();
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };

@@ -1,7 +1,7 @@
-//! `/health` and `/ready`: probes of the servers in this process.
+//! `/health` and `/ready`: liveness and readiness probes for the servers in this process.
 //!
-//! Neither depends on other servers. Otherwise one failure would make a supervisor restart healthy servers, and
-//! a rolling update would stop itself.
+//! By default, neither depends on other servers. Otherwise one failure would make a supervisor restart healthy servers,
+//! and a rolling update would block itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,22 +20,22 @@ use crate::FrontEnd;
 use crate::answer::failed;
 
 /// A healthy server answers within this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The pause before a server that gave no answer is asked again. Some failures take no time.
+/// Pause between retries, because some failures return at once.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// 200 unless a restart may help a server of this process. One that waits for its operator needs none.
+/// 200 unless a restart may help a server of this process. A server that waits for its operator passes.
 pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
         let start = Instant::now();
-        // An answer shows that the server's thread runs, and so that its state is current.
+        // An answer proves that the server's event loop runs, so its health state is current.
         while let Err(error) = front_end.client.status(name).await {
-            // The door cannot ask a server that has left the cluster.
+            // The client cannot reach a server that has left the cluster.
             if front_end.client.ring().servers().position(name).is_none() || has_left(&**source) {
                 break;
             }
-            if start.elapsed() >= PATIENCE {
+            if start.elapsed() >= ANSWER_TIME_MAX {
                 return Err(format!("{error}; restart it"));
             }
             sleep(PAUSE).await;
@@ -45,8 +45,7 @@ pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
     answer(join_all(front_end.servers.iter().map(check)).await)
 }
 
-/// 200 if all servers of this process should get traffic, and with `?quorum` also if enough servers are up for every
-/// key.
+/// 200 if all servers of this process should get traffic. With `?quorum`, every key must also have a quorum up.
 pub(crate) async fn ready(State(front_end): State<Arc<FrontEnd>>, uri: Uri) -> Response {
     let mut settings = uri.query().unwrap_or_default().split('&');
     let needs_quorum = settings.any(|setting| setting.split('=').next() == Some("quorum"));
@@ -63,13 +62,13 @@ fn has_left(server: &dyn Source) -> bool {
     server.health().is_some_and(|health| health.state == HealthState::Left)
 }
 
-/// Describes the health of a server whose state does not pass.
+/// Fails with a description of the server's health unless its state `passes`.
 fn require(name: &ServerName, server: &dyn Source, passes: fn(HealthState) -> bool) -> Result<(), String> {
     let health = server.health().filter(|health| !passes(health.state));
     health.map_or(Ok(()), |health| Err(health.describe(name)))
 }
 
-/// Whether each key has enough owners that are up, whichever servers are down.
+/// Checks that every key has a quorum, assuming the worst case: all down servers own the same key.
 fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
     let quorum = front_end.client.quorum(None, None, None).map_err(|error| error.to_string())?;
     let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down).count();

@@ -1,4 +1,4 @@
-//! `/v1/status`, `/v1/ring` and `/v1/explain/{key}`: questions about the cluster, answered in JSON.
+//! `/v1/status`, `/v1/ring` and `/v1/explain/{key}`: the state of the cluster, as JSON.
 //!
 //! Servers and copies have the same fields as in `dkvs-client status --json` and `explain --json`.
 
@@ -22,14 +22,12 @@ use crate::answer::error;
 use crate::keys::key_in;
 use crate::{FrontEnd, json};
 
-/// A longer list of nodes is left out. Nobody could see them on a screen.
+/// `/v1/ring` omits the virtual nodes if there are more than this, which no screen could show.
 const NODES_SHOWN_MAX: usize = 16_384;
 
-/// A server that does not answer within this time is shown as down. The live page asks again before it believes
-/// that.
+/// A server that does not answer within this time is reported as down. The live page asks again to confirm.
 const STATUS_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// Partitions of the ring.
 const PARTITIONS: f64 = 65_536.0;
 
 fn name(ring: &Ring, server: ServerIndex) -> Option<String> {
@@ -42,7 +40,7 @@ fn ms(time: Duration) -> u64 {
 
 // ---------------------------------------------------------------------------------------------------- status
 
-/// Asks all servers at once, and waits a short time for those that are down.
+/// Queries all servers concurrently, with a short timeout.
 pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value> {
     let (ring, reports) = front_end.client.health(STATUS_TIME_MAX).await;
     let change = if ring.is_changing() { change(&front_end.client).await } else { Value::Null };
@@ -56,7 +54,7 @@ pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value
     }))
 }
 
-/// How far the change of the servers is; null if that is not known, or it has just ended.
+/// Progress of the membership change; null if it is unknown or has just ended.
 async fn change(client: &Client) -> Value {
     let Ok(Ok(status)) = timeout(STATUS_TIME_MAX, client.cluster()).await else { return Value::Null };
     if status.view.new.is_none() {
@@ -159,7 +157,7 @@ fn peer_json(ring: &Ring, peer: &Peer) -> Option<Value> {
 // ------------------------------------------------------------------------------------------------------ ring
 
 pub(crate) async fn ring(State(front_end): State<Arc<FrontEnd>>) -> Response {
-    // An idle door has not heard of a change. Without an answer, the ring that it knows will do.
+    // An idle front end may have missed a membership change. If the refresh fails, serve the ring it has.
     let _ = timeout(STATUS_TIME_MAX, front_end.client.refresh()).await;
     let id = front_end.client.ring().id();
     let mut last = front_end.ring.lock().unwrap_or_else(PoisonError::into_inner);
@@ -172,8 +170,8 @@ pub(crate) async fn ring(State(front_end): State<Arc<FrontEnd>>) -> Response {
     json(text)
 }
 
-/// The ring in JSON. `share` is the part of all keys of which a server is the first owner, and `owned` the part
-/// of which it is an owner at all.
+/// The ring as JSON. `share` is the fraction of keys for which a server heads the preference list, and `owned` the
+/// fraction for which it is any of the N owners.
 fn ring_json(client: &Client) -> String {
     let ring = client.ring();
     let n = client.quorum(None, None, None);
@@ -214,7 +212,7 @@ fn ring_json(client: &Client) -> String {
 
 // --------------------------------------------------------------------------------------------------- explain
 
-/// Shows the copy of each owner, and hints that other servers keep of the key. No copy is repaired.
+/// Shows each owner's replica of the key, and the hints that other servers hold for it. Triggers no read repair.
 pub(crate) async fn explain(State(front_end): State<Arc<FrontEnd>>, uri: Uri) -> Response {
     let key = match key_in(&uri, "/v1/explain/") {
         Ok(key) => key,
@@ -248,7 +246,7 @@ pub(crate) async fn explain(State(front_end): State<Arc<FrontEnd>>, uri: Uri) ->
     )
 }
 
-/// Whether all owners hold the same record; `None` if one did not answer, or its record is damaged.
+/// Whether all owners hold the same record; `None` if one did not answer, or its record is corrupt.
 fn agree(owners: &[(ServerIndex, Result<KeyReport, dkvs::Error>)]) -> Option<bool> {
     let whole = owners.iter().map(|(_, report)| report.as_ref().ok().filter(|report| !report.is_damaged));
     let hashes: Option<BTreeSet<_>> = whole.map(|report| Some(report?.hash)).collect();

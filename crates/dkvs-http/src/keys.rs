@@ -31,18 +31,18 @@ use tokio::time::Instant;
 use crate::FrontEnd;
 use crate::answer::{CONTEXT, Value, add_context, error, failed};
 
-/// The settings of a get. An unknown one is an error, because a setting without effect would go unnoticed.
+/// Query parameters of a get. Unknown ones are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Reading {
     n: Option<usize>,
     r: Option<usize>,
     sloppy: Option<bool>,
-    /// Present if the client wants the last of several values.
+    /// If present, return the latest sibling instead of a 300.
     latest: Option<String>,
 }
 
-/// The settings of a put.
+/// Query parameters of a put or a delete.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Writing {
@@ -53,7 +53,7 @@ pub(crate) struct Writing {
     ttl: Option<f64>,
 }
 
-/// A request that ends early, with its answer.
+/// A response, with the outcome to count in the metrics.
 type Early = (Outcome, Response);
 
 fn refused(status: StatusCode, kind: &str, reason: &str) -> Early {
@@ -64,7 +64,7 @@ fn usage(reason: &str) -> Early {
     refused(StatusCode::BAD_REQUEST, "usage", reason)
 }
 
-/// The key in the path, which may have any bytes: slashes too, escaped or not.
+/// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
 pub(crate) fn key_in(uri: &Uri, prefix: &str) -> Result<Bytes, dkvs::Error> {
     let escaped = uri.path().strip_prefix(prefix).unwrap_or_default();
     let key: Bytes = percent_decode_str(escaped).collect::<Vec<u8>>().into();
@@ -145,7 +145,7 @@ async fn try_get(
     Ok((outcome, answer))
 }
 
-/// Whether a precondition is `*`, which any value matches. `None` if the request does not have it.
+/// Whether a precondition header is `*`, which matches any value. `None` if the header is absent.
 fn is_any(headers: &HeaderMap, precondition: HeaderName) -> Option<bool> {
     headers.get(precondition).map(|tags| tags == "*")
 }
@@ -212,7 +212,7 @@ async fn try_put(
     let _permit = front_end.value_bytes.try_take(len).ok_or_else(no_capacity)?;
     let value = match to_bytes(body, len_max).await {
         Ok(value) => value,
-        // A client that has left gets no answer. So this is about the length.
+        // The other cause is a disconnected client, which sees no response anyway.
         Err(_) => return Err(too_long()),
     };
     let mut put = front_end.client.put(key, value);
@@ -268,8 +268,7 @@ async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Re
     Ok((Outcome::Ok, answer))
 }
 
-/// Refuses a write that asks for a condition or a range. To ignore either would destroy a value that the client
-/// means to keep.
+/// Refuses conditional and partial writes. Ignoring such a header would destroy a value that the client means to keep.
 fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
     let has = |name: &&str| headers.contains_key(*name);
     if let Some(name) = ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(has) {
@@ -286,8 +285,8 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
     Ok(())
 }
 
-/// The context in the request. An empty one says that the client has seen no value; none at all, that the write
-/// replaces all values.
+/// The request's causal context. An empty context means that the client has seen no value. Without the header, the
+/// write replaces all values.
 fn context(front_end: &FrontEnd, key: &[u8], headers: &HeaderMap) -> Result<Option<Context>, Early> {
     let Some(header) = headers.get(CONTEXT) else { return Ok(None) };
     let context: Option<Context> = header.to_str().ok().and_then(|text| text.parse().ok());

@@ -1,4 +1,4 @@
-//! The HTTP door: scripts, probes, Prometheus and browsers reach a DKVS cluster.
+//! The HTTP front end of DKVS, for scripts, probes, Prometheus and browsers.
 //!
 //! ```text
 //!   connection ──> guard ──┬─> keys       get, put and delete, as bytes
@@ -7,15 +7,15 @@
 //!                          ├─> metrics    Prometheus
 //!                          └─> page       the live page
 //! ```
-//! - `guard` keeps other web pages out, which run in the browser of somebody who can reach this door.
-//! - `access` asks for credentials in a cluster with a key.
-//! - `keys` holds the rules by which an outcome becomes a status code.
+//! - `guard` refuses cross-site requests and DNS rebinding.
+//! - `access` checks credentials in a cluster with a key.
+//! - `keys` maps outcomes to status codes.
 //!
-//! Invariants: every request ends in time, and values under way have a budget of memory. Nothing a client sends
-//! ends the process.
+//! Invariants: every request ends in bounded time, values in flight count against a memory budget, and no input crashes
+//! the process.
 //!
-//! The door is a client of the cluster like any other. It needs no server of its process, except for their
-//! [metrics](dkvs_metrics) and the probes.
+//! The front end is an ordinary client of the cluster. It uses the servers of its own process only for their
+//! [metrics](dkvs_metrics) and for the probes.
 
 mod connections;
 
@@ -57,24 +57,24 @@ use crate::page::Page;
 
 pub use connections::CONNECTIONS_MAX;
 
-/// Bytes of values that all requests together may hold. It has room for a few of the longest.
+/// Budget for the values of all requests in flight. It is raised if two of the longest values would not fit.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// The parts of its process that the door uses.
+/// The front end's settings, and its handles to the rest of the process.
 #[derive(Debug)]
 pub struct Config {
     /// A client of the cluster.
     pub client: Client,
-    /// The servers of this process, with their numbers. Probes and metrics are about them.
+    /// The servers of this process, which the probes and metrics report on.
     pub servers: Vec<(ServerName, Arc<dyn Source>)>,
-    /// The numbers of other doors.
+    /// Further metrics to export, such as those of the Redis front end.
     pub front_ends: Vec<Arc<dyn Source>>,
-    /// Names by which clients may call the door, such as that of a proxy. They may always use an IP address,
-    /// `localhost` and the names of the cluster's servers.
+    /// Extra names to allow in `Host`, such as that of a proxy. IP addresses, `localhost` and the names of the
+    /// cluster's servers are always allowed.
     pub hosts: Vec<String>,
     /// The longest value that a put may have, in bytes.
     pub value_len_max: usize,
-    /// The credentials that clients may have. They need none if these keys are [open](Keys::open).
+    /// The keys that verify clients' credentials. Clients need none if the keys are [open](Keys::open).
     pub credentials: Keys,
     /// The certificate. Without one, connections are not encrypted.
     pub tls: Option<Tls>,
@@ -95,7 +95,7 @@ struct FrontEnd {
     connections: Budget,
     requests: Requests,
     page: Page,
-    /// The last answer to `/v1/ring`, and its ring. To make one takes milliseconds.
+    /// Caches the response to `/v1/ring`, which takes milliseconds to build.
     ring: Mutex<Option<(RingId, String)>>,
 }
 
@@ -147,7 +147,7 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .with_state(front_end)
 }
 
-/// An answer that is JSON already.
+/// Responds with text that is already JSON.
 fn json(text: impl IntoResponse) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }

@@ -1,12 +1,11 @@
-//! `/metrics`: numbers for Prometheus, in its own text format or as OpenMetrics.
+//! `/metrics`, in the Prometheus text format or as OpenMetrics.
 //!
 //! ```text
 //!   counted by servers' threads ──> Source ──┐
 //!   the servers' status ──> gauges ──────────┼──> families, sorted by name ──> text
-//!   this door, and the process ──────────────┘
+//!   this front end, and the process ─────────┘
 //! ```
-//! A process may have several servers. So a server's own numbers have the label `server`, with its name from
-//! `servers.txt`.
+//! A process may host several servers, so each server's metrics carry its name in the label `server`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,7 +47,7 @@ pub(crate) async fn metrics(State(front_end): State<Arc<FrontEnd>>, headers: Hea
     }
 }
 
-/// Metrics by their names. Those of one name belong together in the text.
+/// Metrics grouped by name, as the text format requires.
 #[derive(Debug, Default)]
 struct Families(BTreeMap<String, Vec<Metric>>);
 
@@ -60,10 +59,10 @@ impl Families {
             let name = server.to_string();
             let answers = Metric::new(
                 "server_answers",
-                "Whether the server answers this door: 1 or 0.",
+                "Whether the server answers this front end: 1 or 0.",
                 Value::Gauge(f64::from(u8::from(status.is_ok()))),
             );
-            // The state of a server that does not answer may be stale. One that has left is not asked.
+            // A silent server's state may be stale, so omit it unless the server is excluded from the cluster.
             let state = source.health().map(|health| health.state);
             let state = state.filter(|state| status.is_ok() || state.is_excluded());
             let mut gauges = status.map(|status| gauges(front_end, &status)).unwrap_or_default();
@@ -132,7 +131,7 @@ fn health_gauges(present: HealthState) -> impl Iterator<Item = Metric> {
     states.chain([flag("takes_writes", "Whether the server accepts puts: 1 or 0.", present.takes_writes())])
 }
 
-/// The numbers in a server's status.
+/// The metrics derived from a server's status.
 fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(value));
     let counter = |name, help, value| Metric::new(name, help, Value::Counter(to_f64(value)));
@@ -171,7 +170,7 @@ fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
     ];
     let disk_free = status.disk_free.map(to_f64);
     metrics.extend(disk_free.map(|free| gauge("disk_free_bytes", "Free bytes on the disk.", free)));
-    // Without comparisons there is no such time, and no alert about it.
+    // With anti-entropy off there is no convergence bound, and so no alert on it.
     metrics.extend(status.converges.map(|time| {
         let help = "Longest time after the end of all faults until all servers hold the same records.";
         gauge("converges_seconds", help, time.as_secs_f64())
@@ -196,7 +195,7 @@ fn peer_gauges(peer: &Peer, status: &Status) -> [Metric; 6] {
         gauge("hint_bytes", "Bytes of these writes.", to_f64(peer.hint_bytes)),
         gauge(
             "agreed_age_seconds",
-            "Time since a comparison found the two servers equal, or since the start if none did.",
+            "Time since anti-entropy found the two servers equal, or else since the start.",
             agreed.as_secs_f64(),
         ),
         gauge(
@@ -206,7 +205,7 @@ fn peer_gauges(peer: &Peer, status: &Status) -> [Metric; 6] {
         ),
         Metric::new(
             "compared_records_copied",
-            "Records that comparisons have copied between the two servers.",
+            "Records that anti-entropy has copied between the two servers.",
             Value::Counter(to_f64(peer.records_moved)),
         ),
     ]

@@ -1,4 +1,4 @@
-//! `/`: the live page, one file that asks for nothing but this door's own JSON.
+//! `/`: the live page, a single file that fetches only this front end's JSON.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::FrontEnd;
 
 const HTML: &str = include_str!("page.html");
 
-/// The page, and the rules by which browsers run it.
+/// The page's Content Security Policy.
 #[derive(Debug)]
 pub(crate) struct Page {
     policy: String,
@@ -30,7 +30,7 @@ impl Page {
     }
 }
 
-/// The hash of the one element with this name. The browser runs no script and applies no style with another.
+/// The CSP hash of the page's only `element`. The browser rejects any other script or style.
 fn hash(element: &str) -> String {
     let (start, end) = (format!("<{element}>"), format!("</{element}>"));
     let inside =

@@ -1,19 +1,18 @@
-//! The numbers that Prometheus has of every process, under the names it expects. Only Linux tells them.
+//! The standard Prometheus `process_*` metrics. They come from `/proc`, so only Linux has them.
 
 use std::fs;
 
 use dkvs_metrics::{Metric, Value};
 
-/// Ticks of processor time in a second. Linux shows all times in this unit, whatever its own clock is.
+/// `USER_HZ`: the unit of times in `/proc`, whatever the kernel's own tick rate.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Places in `/proc/self/stat`, counted from the state, which follows the name in brackets.
+/// Field indices in `/proc/self/stat`, counted from the state, which follows the parenthesised name.
 const USER_TICKS: usize = 11;
 const SYSTEM_TICKS: usize = 12;
 const START_TICKS: usize = 19;
 const VIRTUAL_BYTES: usize = 20;
 
-/// Lists the numbers that the system tells.
 pub(crate) fn metrics() -> Vec<Metric> {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> =
@@ -28,7 +27,7 @@ pub(crate) fn metrics() -> Vec<Metric> {
         |name, help, value: Option<f64>| value.map(|value| Metric::new(name, help, Value::Gauge(value)));
     [
         cpu()
-            .map(|s| Metric::new("process_cpu_seconds", "Processor time of the process.", Value::Counter(s))),
+            .map(|s| Metric::new("process_cpu_seconds", "CPU time used by this process.", Value::Counter(s))),
         gauge("process_start_time_seconds", "Start of the process, in seconds since 1970.", start()),
         gauge("process_resident_memory_bytes", "Memory of the process in RAM.", resident()),
         gauge("process_virtual_memory_bytes", "Address space of the process.", field(VIRTUAL_BYTES)),

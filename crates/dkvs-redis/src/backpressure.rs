@@ -1,11 +1,11 @@
-//! Paces reads and writes of long values by their bytes.
+//! Backpressure for long values: limits the bytes of reads and writes in flight.
 //!
-//! A command or a pipeline starts hundreds of operations at once. With long values, most of them would time out while
-//! they wait for each other. So they wait here, where their timeouts have not begun.
+//! A command or a pipeline can start hundreds of operations at once. With long values, most would time out while queued
+//! behind each other. So they wait here, before their timeouts start.
 //!
-//! The length of a value is unknown until it is read. A few reads at a time simply fetch it. The others ask for
-//! [short values only](Get::if_short), and wait for the budget if theirs is long. So short values never wait behind
-//! long ones. Long values also wait while clients have not taken those before them: see [`crate::reply_memory`].
+//! A value's length is unknown until it is read. A few reads at a time fetch it outright. The rest ask for [short
+//! values only](Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long
+//! ones. Long reads also wait while [`crate::reply_memory`] is overdrawn.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::failure::Failure;
 use dkvs_metrics::{Budget, LenEstimate};
 
-/// Bytes of the reads under way, and of the writes.
+/// Budget for reads in flight. Writes have another of the same size.
 const BYTES_MAX: usize = 16 << 20;
 
 /// Each operation counts as at least this long.
@@ -26,13 +26,13 @@ const LEN_MIN: usize = BYTES_MAX / 32;
 /// A read of unknown length counts as this long.
 const UNKNOWN_LEN: usize = BYTES_MAX / 4;
 
-/// Values up to this length are written at once. Hundreds of them are no more than the budget.
+/// Writes up to this length bypass the budget. Even hundreds of them would not exceed it.
 const SHORT_LEN: usize = 32 << 10;
 
-/// An operation with a long value has this many times the usual timeout.
+/// Timeout multiplier for an operation with a long value.
 const TIMEOUTS: u32 = 5;
 
-/// How often such an operation is sent while the servers have no capacity for it, and the pause in between.
+/// Attempts at such an operation while the servers are unavailable, and the pause between them.
 const TRIES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -49,7 +49,7 @@ pub(crate) struct Backpressure {
 }
 
 impl Backpressure {
-    /// For a client whose operations have this timeout.
+    /// `timeout` is the client's usual timeout.
     pub(crate) fn new(timeout: Duration, replies: Budget) -> Arc<Self> {
         Arc::new(Self {
             reads: Budget::new(BYTES_MAX),
@@ -73,14 +73,14 @@ impl Backpressure {
         match first {
             Ok(Some(got)) => return Ok(got),
             Ok(None) => {}
-            // A server that has to read many long values from its disk may be too late even to say that they are long.
+            // A server that is reading many long values from disk may time out before it can report the length.
             Err(Error::Unavailable(_)) if self.has_long_since(began) => {}
             Err(error) => return Err(error.into()),
         }
         let get = get.timeout(self.timeout);
         let send = || async {
             let _permit = {
-                // The length is estimated at the head of the queue, when the reads before have shown theirs.
+                // Estimate the length at the head of the queue, when the earlier reads have refined the estimate.
                 let _head = self.read_queue.lock().await;
                 let permit = self.reads.take(self.recent_len.get().max(LEN_MIN)).await;
                 if let Err(failure) = crate::reply_memory::admit(&self.replies).await {
@@ -90,7 +90,7 @@ impl Backpressure {
             };
             get.clone().await.inspect(|got| self.saw(Some(got))).map(Ok)
         };
-        // Boxed, so that short reads need no memory for it.
+        // Boxed, to keep the future of a short read small.
         Box::pin(persist(send)).await?
     }
 
@@ -122,7 +122,7 @@ impl Backpressure {
     }
 }
 
-/// Repeats an operation that has certainly had no effect.
+/// Retries an operation as long as it has certainly had no effect.
 async fn persist<A, F: Future<Output = Result<A, Error>>>(send: impl Fn() -> F) -> Result<A, Error> {
     for _ in 1..TRIES {
         match send().await {

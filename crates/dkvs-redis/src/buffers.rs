@@ -1,4 +1,4 @@
-//! The bytes that wait at a connection: replies that the client has not taken, and requests behind them.
+//! A connection's buffers: unsent replies, and the requests read ahead behind them.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -11,10 +11,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use crate::protocol::{Reply, Version};
 use dkvs_metrics::{Budget, Permit};
 
-/// Longer values are not copied into the output. So clients that ask for the same value share its memory.
+/// Longer values are referenced instead of copied, so clients that read the same value share its memory.
 pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
 
-/// The most pieces in one write.
+/// Limit on the slices in one vectored write.
 const PIECES_MAX: usize = 32;
 
 /// The backlog grows by this many bytes.
@@ -30,7 +30,7 @@ pub(crate) struct Output {
     tail: BytesMut,
 }
 
-/// Requests that were read while the client took no replies. They are not decoded yet.
+/// Undecoded requests, read while the client was not reading its replies.
 #[derive(Default)]
 pub(crate) struct Backlog(VecDeque<(BytesMut, Permit)>);
 
@@ -56,12 +56,12 @@ impl Output {
         }
     }
 
-    /// Appends the head of a list. The elements follow.
+    /// Appends an array header. The elements follow.
     pub(crate) fn begin_array(&mut self, len: usize) {
         Reply::begin_array(len, &mut self.tail);
     }
 
-    /// Frees the buffers of an output that is empty, unless they are small.
+    /// Frees the buffers unless they are small. The output must be empty.
     pub(crate) fn shrink(&mut self, kept_len: usize) {
         if self.tail.capacity() > kept_len || self.pieces.capacity() > 0 {
             *self = Self::default();
@@ -116,7 +116,7 @@ impl Output {
 }
 
 impl Backlog {
-    /// The memory that it takes, in bytes.
+    /// Allocated bytes.
     pub(crate) fn len(&self) -> usize {
         self.0.len() * CHUNK_LEN
     }

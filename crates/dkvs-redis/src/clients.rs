@@ -1,4 +1,4 @@
-//! The connections, for `CLIENT LIST` and for limits.
+//! The registry of connections, for `CLIENT LIST`, timeouts and the connection limit.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,21 +12,19 @@ use dkvs_auth::{Credential, Keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The name of a client that has none.
+/// The user name of a client without a credential.
 pub(crate) const DEFAULT_USER: &str = "default";
 
-/// A client that has sent a part of a request, or does not take its replies, has this time to go on. One that needs
-/// a credential has this time to show it.
+/// Time allowed for a client to finish a partial request, to read its replies, or to authenticate.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// All connections.
 #[derive(Default)]
 pub(crate) struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     accepted: AtomicU64,
 }
 
-/// A connection, as others see it.
+/// A connection's entry in the registry.
 pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) address: SocketAddr,
@@ -37,7 +35,7 @@ pub(crate) struct Client {
     about: Mutex<About>,
 }
 
-/// The parts of a connection that change.
+/// The mutable part of a [`Client`].
 #[derive(Clone)]
 pub(crate) struct About {
     /// The credential with which the client has authenticated itself.
@@ -47,25 +45,25 @@ pub(crate) struct About {
     pub(crate) library_version: Bytes,
     /// The last command.
     pub(crate) command: &'static str,
-    /// The version of the protocol.
+    /// The RESP version.
     pub(crate) version: u8,
-    /// The bytes of the present request, if it asks for this description.
+    /// Length of the current request, set only by `CLIENT INFO` and `CLIENT LIST`.
     pub(crate) request_len: usize,
     /// The number of commands queued by `MULTI`.
     pub(crate) queued: Option<usize>,
     pub(crate) state: State,
-    /// The last change of the state.
+    /// When `state` was last set.
     pub(crate) changed: Instant,
 }
 
-/// The party whose turn it is.
+/// Which side the connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// The client may send its next request, whenever it likes.
+    /// Between requests.
     Idle,
-    /// The client has to send the rest of a request, or to take its replies.
+    /// The client owes the rest of a request, or has to read its replies.
     Stalled,
-    /// The door works.
+    /// The front end is running commands.
     Busy,
 }
 
@@ -123,7 +121,7 @@ impl Clients {
         }
     }
 
-    /// Closes the connections that have been silent for too long, and notes the credentials of the others.
+    /// Closes connections that have timed out, and records which secrets the clients use.
     pub(crate) fn check(&self, idle_max: Option<Duration>, credentials: &Keys) {
         let open = Credential::open();
         for client in self.lock().values() {
@@ -163,7 +161,7 @@ impl Client {
         (about.state, about.changed, about.request_len) = (state, Instant::now(), 0);
     }
 
-    /// The line of `CLIENT LIST`. It has the fields of Redis; those without a meaning here are zero.
+    /// The `CLIENT LIST` line. It has all of Redis's fields; those without a meaning here are zero.
     pub(crate) fn describe(&self) -> String {
         let about = self.about();
         let About { name, library, library_version, command, version, request_len, queued, changed, .. } =

@@ -1,8 +1,7 @@
-//! Errors in the words of Redis.
+//! Redis error replies.
 //!
-//! Client libraries look at the first word. After `TRYAGAIN` and `CLUSTERDOWN` many repeat the command by
-//! themselves. So a write whose outcome is unknown has a first word that none of them knows: the program has to
-//! decide.
+//! Client libraries act on the first word, and many retry automatically after `TRYAGAIN` or `CLUSTERDOWN`. A write with
+//! an unknown outcome therefore starts with `UNKNOWN`, which no library retries: the application decides.
 
 use std::borrow::Cow;
 
@@ -11,7 +10,7 @@ use dkvs_metrics::Outcome;
 
 use crate::protocol::Reply;
 
-/// The reason why a command has failed. It begins with the word for programs.
+/// The text of an error reply. Its first word is the error code.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failure(Cow<'static, str>);
 
@@ -34,7 +33,7 @@ impl Failure {
         Self(text.into())
     }
 
-    /// An error without a kind of its own.
+    /// A generic `ERR`.
     pub(crate) fn other(text: impl std::fmt::Display) -> Self {
         Self(format!("ERR {text}").into())
     }
@@ -52,7 +51,7 @@ impl Failure {
         Self::other(format_args!("invalid expire time in '{command}' command"))
     }
 
-    /// The refusal of a command that has to read and change a key in one step.
+    /// The refusal of a command that needs an atomic read-modify-write.
     pub(crate) fn needs_register(command: &str) -> Self {
         Self::other(format_args!(
             "{command} needs a consistent key: use database 1 once this server has it (database 0 keeps \
@@ -60,7 +59,7 @@ impl Failure {
         ))
     }
 
-    /// The failure of a command that has changed other keys before, or may have.
+    /// Marks the failure of a multi-key command that has already changed other keys, or may have.
     pub(crate) fn after_others(self) -> Self {
         if self.0.starts_with(UNKNOWN) {
             self
@@ -116,7 +115,7 @@ impl From<&Error> for Failure {
     }
 }
 
-/// Nothing was written.
+/// The error text for a missed quorum that wrote nothing.
 fn unavailable(report: &QuorumReport) -> String {
     match report.kind {
         _ if report.has_full_disk() => format!("OOM {report}"),

@@ -1,7 +1,7 @@
-//! Decides which commands of a pipeline may run side by side.
+//! Decides which commands of a pipeline may run concurrently.
 //!
-//! Commands with the same key keep their order. That includes reads: of two that travel apart, the later one could
-//! find the older value.
+//! Commands on the same key keep their order. That includes reads: if two went out as separate requests, the later one
+//! could see the older value.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -18,8 +18,8 @@ pub(crate) struct Footprint {
     access: Access,
     /// Hashes of the keys. A collision only makes a command wait.
     keys: SmallVec<[u64; 2]>,
-    /// The [generation](crate::coalesce::Reads::generation) in which it begins. `None` for a command that takes
-    /// several keys, because it reads them later.
+    /// The [generation](crate::coalesce::Reads::generation) in which the command starts. `None` for a multi-key
+    /// command, which issues its reads later.
     generation: Option<u64>,
 }
 
@@ -31,7 +31,7 @@ impl Footprint {
         Self { access, keys, generation: (spec.places.last >= 0).then_some(0) }
     }
 
-    /// Notes the generation in which the command would begin now.
+    /// Records the generation in which the command would start now.
     pub(crate) fn begin_in(&mut self, generation: u64) {
         self.generation = self.generation.map(|_| generation);
     }

@@ -1,4 +1,4 @@
-//! The parts of the door that all connections share.
+//! The settings and state that all connections share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::metrics::Metrics;
 use crate::store::Store;
 use dkvs_metrics::Budget;
 
-/// The settings of the door.
+/// The settings of the Redis front end.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The most connections at the same time.
@@ -23,15 +23,15 @@ pub struct Config {
     pub idle_max: Option<Duration>,
     /// Memory for long requests, in bytes.
     pub request_bytes_max: usize,
-    /// Memory for replies that wait for their clients, and for the requests behind them, in bytes.
+    /// Memory for unsent replies and for the requests read ahead behind them, in bytes.
     pub reply_bytes_max: usize,
-    /// The credentials that clients may have. They need none if these keys are [open](Keys::open).
+    /// The keys that verify clients' credentials. Clients need none if the keys are [open](Keys::open).
     pub credentials: Keys,
     /// The certificate. Without one, connections are not encrypted.
     pub tls: Option<Tls>,
     /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
     pub flush: bool,
-    /// Where the door counts its requests and connections.
+    /// Where the front end counts its requests and connections.
     pub metrics: Arc<Metrics>,
 }
 
@@ -93,7 +93,7 @@ impl FrontEnd {
         self.commands.load(Ordering::Relaxed)
     }
 
-    /// Looks at all connections, and at the number of commands. The door calls it once a second.
+    /// Runs once a second: closes connections that have timed out, and updates the command rate.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         let commands = self.commands();
@@ -101,7 +101,7 @@ impl FrontEnd {
         self.commands_per_s.store(commands - before, Ordering::Relaxed);
     }
 
-    /// The number of commands in the last second, about.
+    /// The approximate number of commands in the last second.
     pub(crate) fn commands_per_s(&self) -> u64 {
         self.commands_per_s.load(Ordering::Relaxed)
     }

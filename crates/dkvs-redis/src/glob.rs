@@ -1,13 +1,11 @@
-//! Patterns of `KEYS` and `SCAN`.
+//! Glob patterns for `KEYS` and `SCAN`.
 //!
-//! `*` stands for any bytes, `?` for one byte, `[a-c]` for one of these bytes, `[^a]` for any other, and a
-//! backslash takes away the meaning of the next byte. Mistakes such as a missing `]` mean what they mean in
-//! Redis.
+//! `*` matches any bytes, `?` one byte, `[a-c]` one byte of a class, and `[^a]` one byte outside it. A backslash
+//! escapes the next byte. Malformed patterns, such as one without its `]`, behave as in Redis.
 
 /// Whether the whole text matches the pattern.
 ///
-/// If a byte does not match, only the last `*` has to take one byte more. So the time is at most the product of
-/// both lengths, for any pattern.
+/// A mismatch backtracks only to the last `*`, so the time is at most the product of the two lengths.
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut rest, mut tail) = (pattern, text);
     let mut last_star: Option<(&[u8], &[u8])> = None;
@@ -26,7 +24,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     rest.iter().all(|byte| *byte == b'*')
 }
 
-/// Whether the pattern matches just one text, which is the pattern itself.
+/// Whether the pattern has no special characters, and so matches only itself.
 pub(crate) fn is_plain(pattern: &[u8]) -> bool {
     !pattern.iter().any(|byte| b"*?[\\".contains(byte))
 }
@@ -45,7 +43,7 @@ fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     }
 }
 
-/// Looks for the byte in a class, behind its `[`. Also returns the pattern after the class.
+/// Matches a byte against the class that follows a `[`. Also returns the pattern after the class.
 fn class(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut rest) = match pattern {
         [b'^', rest @ ..] => (true, rest),

@@ -1,18 +1,16 @@
-//! The Redis door: Redis clients read and write the keys of a DKVS cluster.
+//! The Redis front end of DKVS: lets Redis clients read and write the keys of a cluster.
 //!
 //! ```text
-//!   client ──> connection ──> commands ──> gathered ──> store ──> cluster
+//!   client ──> connection ──> commands ──> coalesce ──> store ──> cluster
 //!                 │  protocol: bytes <─> requests and replies
 //!                 └─ session: the state of the connection
 //! ```
-//! A command does what it does in Redis 7.2, as far as a store without a leader can. A key may have *siblings*:
-//! values that clients wrote at the same time. Redis clients see the last one. `docs/redis.md` in the project
-//! lists all commands and all differences.
+//! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a key leave *siblings*,
+//! of which Redis clients see the latest. Commands that need an atomic read-modify-write, such as `INCR`, are refused.
+//! `docs/redis.md` lists all commands and all differences.
 //!
-//! The door is a client of the cluster like any other. It knows nothing of how servers store a key, and keeps no
-//! data itself, so it can be closed at any time. In a cluster with a key it asks each client for a credential, and
-//! allows it the commands of its role. Commands that have to read and change a key in one step, such
-//! as `INCR`, are refused: a key with siblings cannot count.
+//! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
+//! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.
 
 mod backpressure;
 mod buffers;
@@ -53,22 +51,22 @@ use crate::session::Session;
 use crate::store::Cluster;
 use dkvs_metrics::Budget;
 
-/// Time between two looks at all connections. [`FrontEnd::tick`] also counts the commands of a second.
+/// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause after a connection could not be accepted, for example because the process has too many open files.
+/// Backoff after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Finds clients whose machines are gone, and keeps idle connections in the tables of NATs and load balancers.
+/// Detects dead peers, and keeps idle connections alive in NATs and load balancers.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(20));
 
-/// Time that commands have to end after a stop.
+/// Grace period for commands in flight at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Serves Redis clients on `listener` until `stop` is cancelled. Then it answers the requests that have arrived.
 ///
-/// Run it on a current-thread runtime: the order of a pipeline's reads relies on tasks taking turns.
+/// Run it on a current-thread runtime: the order of a pipeline's reads relies on tasks never running in parallel.
 pub async fn serve<S: Socket>(
     listener: TcpListener,
     client: Client<S>,
@@ -90,7 +88,7 @@ pub async fn serve<S: Socket>(
                     Ok(None) => refuse(stream),
                     Err(error) => tracing::debug!(client = %address, %error, "a Redis client has left at once"),
                 },
-                // A load balancer's health check resets its connection. That says nothing about the next one.
+                // Load balancers reset their health-check connections. That needs no backoff.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a Redis client");
@@ -108,7 +106,7 @@ pub async fn serve<S: Socket>(
     let _ = timeout(STOP_GRACE, ended).await;
 }
 
-/// Adds a connection. There is no session if there are too many.
+/// Registers a connection. `None` if the connection limit is reached.
 fn open(front_end: &Arc<FrontEnd>, stream: &TcpStream, address: SocketAddr) -> io::Result<Option<Session>> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE)?;
@@ -116,7 +114,7 @@ fn open(front_end: &Arc<FrontEnd>, stream: &TcpStream, address: SocketAddr) -> i
     Ok(client.map(|client| Session::new(client, front_end.clone())))
 }
 
-/// Tells the client why, and closes the connection before the next one is accepted: it counts against no limit.
+/// Sends the error and closes synchronously, because a refused connection counts against no limit.
 fn refuse(stream: TcpStream) {
     let _ = stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n"));
 }

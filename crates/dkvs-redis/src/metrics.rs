@@ -1,4 +1,4 @@
-//! The numbers of this door for monitoring.
+//! Metrics of the Redis front end.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,11 +7,10 @@ use std::time::Duration;
 use dkvs::Operation;
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
 
-/// The name of this door in labels.
+/// The value of the metric label `door`.
 const FRONT_END: &str = "redis";
 
-/// Counts the connections, and the commands that read or write keys. Other threads may read the numbers at any
-/// time.
+/// Counts connections, and commands that read or write keys. Any thread may read the counts.
 #[derive(Debug)]
 pub struct Metrics {
     requests: Requests,
@@ -24,7 +23,7 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         let operations = &[Operation::Get, Operation::Put, Operation::Delete, Operation::List];
-        // The door itself limits its connections.
+        // `connections` is only a gauge. `Clients` enforces the limit.
         Self {
             requests: Requests::new(FRONT_END, operations),
             connections: Budget::new(usize::MAX),
@@ -45,7 +44,7 @@ impl Metrics {
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a command that was answered after this time.
+    /// Records a command's outcome and latency.
     pub(crate) fn answered(&self, operation: Operation, outcome: Outcome, time: Duration) {
         self.requests.answered(operation, outcome, time);
     }

@@ -10,12 +10,12 @@ pub(crate) struct Queue {
     pub(crate) commands: Vec<(&'static Spec, Vec<Bytes>)>,
     /// Bytes of their arguments.
     pub(crate) len: usize,
-    /// Whether a command was refused. Then `EXEC` runs none.
+    /// Set once a command is rejected, which makes `EXEC` abort.
     pub(crate) is_broken: bool,
 }
 
 impl Queue {
-    /// Adds a command, unless all of them together are longer than a request may be.
+    /// Adds a command, unless the transaction would exceed the size limit of a request.
     pub(crate) fn push(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), ProtocolError> {
         self.len += arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>();
         if self.len > REQUEST_LEN_MAX {

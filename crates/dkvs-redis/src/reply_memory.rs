@@ -1,9 +1,7 @@
-//! One budget for the memory that waits for clients: values that were read, replies that are not sent, and requests
-//! that arrive meanwhile.
+//! One budget for all memory that waits on clients: fetched values, unsent replies, and requests read ahead.
 //!
-//! Memory is charged when it is taken, even beyond the limit. While the budget is exhausted, nothing long is added:
-//! reads of long values wait, connections read no requests ahead, and those whose clients have stalled are closed.
-//! Short commands never wait for it.
+//! Memory is charged when it is allocated, even beyond the limit. While the budget is overdrawn, long reads wait,
+//! connections stop reading ahead, and stalled clients are evicted. Short commands never wait for it.
 
 use std::time::Duration;
 
@@ -12,17 +10,17 @@ use tokio::time::timeout_at;
 
 use crate::failure::Failure;
 
-/// A client that makes no progress for this time loses its connection when the budget is exhausted.
+/// A client that makes no progress for this long is evicted while the budget is overdrawn.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
 
-/// Reads fail when the budget has been exhausted for this time. Unfinished `MGET`s may hold all of it, and would wait
-/// for each other for ever.
+/// Long reads fail once the budget has been overdrawn for this long. This breaks the deadlock in which unfinished
+/// `MGET`s hold all of it.
 const EXHAUSTED_MAX: Duration = Duration::from_secs(5);
 
 const EXHAUSTED: Failure =
     Failure::fixed("TRYAGAIN the memory for replies is taken by replies that clients have not read yet");
 
-/// Waits until something long may be added.
+/// Waits until the budget is no longer overdrawn, or fails after [`EXHAUSTED_MAX`].
 pub(crate) async fn admit(budget: &Budget) -> Result<(), Failure> {
     while let Some(since) = budget.overdrawn_since() {
         if since.elapsed() >= EXHAUSTED_MAX {

@@ -15,7 +15,7 @@ use crate::front_end::FrontEnd;
 use crate::protocol::Version;
 use crate::store::{Change, Numbers};
 
-/// Writes that `WAIT` can look at again. For older ones it counts the copies at the time of their answer.
+/// How many recent writes `WAIT` can recheck. Older ones count with the acknowledgements they had at the time.
 const UNSETTLED_MAX: usize = 64;
 
 pub(crate) struct Session {
@@ -23,7 +23,7 @@ pub(crate) struct Session {
     pub(crate) version: Version,
     pub(crate) keys: Keys,
     pub(crate) replies: Replies,
-    /// The role of the client's credential. `None` until it has shown one.
+    /// The role of the client's credential. `None` until it authenticates.
     pub(crate) role: Option<Role>,
     /// Whether the connection ends after the present reply.
     pub(crate) is_ending: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Keys {
     pub(crate) front_end: Arc<FrontEnd>,
     pub(crate) numbers: Numbers,
     pub(crate) unsettled: Arc<Unsettled>,
-    /// Whether `EXEC` runs the commands. There `WAIT` does not wait.
+    /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_batch: bool,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Unsettled(Mutex<Writes>);
 pub(crate) struct Writes {
     /// The keys, and the number of owners that had acknowledged when the write was answered.
     pub(crate) keys: VecDeque<(Bytes, usize)>,
-    /// The fewest such owners of all writes that are no longer in the list.
+    /// The lowest such count among the writes dropped from `keys`.
     pub(crate) fewest_before: Option<usize>,
 }
 
@@ -69,20 +69,20 @@ impl Session {
         Self { client, version: Version::Two, keys, replies: Replies::On, role: None, is_ending: false }
     }
 
-    /// Whether the client has to show a credential first.
+    /// Whether the client must still authenticate.
     pub(crate) fn is_strangers(&self) -> bool {
         self.role.is_none() && !self.keys.front_end.config.credentials.is_open()
     }
 }
 
 impl Keys {
-    /// Reads a key. The read is under way when this returns.
+    /// Starts a read, whether or not the future is polled.
     pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         self.front_end.reads.get(key, self.numbers)
     }
 
-    /// Writes a key, and returns a context that covers the write. Without a context in the change, the write is
-    /// under way when this returns.
+    /// Writes a key, and returns a context that covers the write. A change without a context starts at once, before the
+    /// future is polled.
     pub(crate) fn put(&self, change: Change) -> impl Future<Output = Result<Context, Failure>> + use<> {
         let key = change.key.clone();
         // A value that is too long must get its error, even if a later write would replace it.
@@ -102,8 +102,7 @@ impl Keys {
         }
     }
 
-    /// Edits the value of a key, if it has one. `edit` gets the end of the value. The update is under way when this
-    /// returns.
+    /// Starts a read-modify-write. If the key has a value, `edit` is called with its expiry.
     pub(crate) fn update(
         &self,
         key: Bytes,
@@ -127,14 +126,14 @@ pub(crate) fn shown(got: &Got) -> Option<(&Bytes, &Found)> {
     last.value.as_ref().map(|value| (value, last))
 }
 
-/// The end of that value, in milliseconds since 1970; `None` if it has none.
+/// The expiry of that value, in Unix milliseconds.
 pub(crate) fn expires(got: &Got) -> Option<i64> {
     got.versions().first()?.expires.map(|time| i64::try_from(time).unwrap_or(i64::MAX))
 }
 
 impl Unsettled {
     fn add(&self, key: Bytes, acked: usize) {
-        // The key is a part of the whole request, which would stay in memory with it.
+        // Copy the key, because a slice would pin the whole request buffer.
         let key = Bytes::copy_from_slice(&key);
         let writes = &mut *self.lock();
         writes.keys.push_back((key, acked));

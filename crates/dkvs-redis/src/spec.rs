@@ -1,4 +1,4 @@
-//! The description of a command: its name, its arguments, and the function that runs it.
+//! The description of a command: its name, arity, key positions and handler.
 
 use bytes::Bytes;
 use dkvs::Operation;
@@ -10,19 +10,17 @@ use crate::front_end::FrontEnd;
 use crate::protocol::Reply;
 use crate::session::{Keys, Session};
 
-/// A reply, or the reason why there is none.
 pub(crate) type Answer = Result<Reply, Failure>;
 
-/// A command under way.
+/// A command in flight.
 pub(crate) type Running = BoxFuture<'static, Answer>;
 
-/// A command.
 pub(crate) struct Spec {
-    /// In small letters. A subcommand has the name of its command before a `|`.
+    /// In lower case. A subcommand is named `command|subcommand`.
     pub(crate) name: &'static str,
     /// The number of arguments, with the name. A negative number is a minimum.
     pub(crate) arity: i32,
-    /// The properties that `COMMAND` tells.
+    /// The flags that `COMMAND` reports.
     pub(crate) flags: &'static [&'static str],
     pub(crate) places: Places,
     pub(crate) run: Run,
@@ -52,20 +50,20 @@ pub(crate) enum Run {
     Discard,
     /// Has subcommands only.
     Subcommand,
-    /// Has to read and change a key in one step.
+    /// Needs an atomic read-modify-write, and is refused.
     Register,
 }
 
-/// The order that a command needs among the commands of its connection.
+/// How a command is ordered against the others in its pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It reads keys. It may run beside reads of other keys, and beside those that share its result.
+    /// Reads keys. Runs concurrently with reads of other keys, and with reads that share its result.
     Read,
-    /// It replaces keys without reading them. It may run beside others of its kind, because the last one wins.
+    /// Overwrites keys blindly. Runs concurrently with others of its kind, because coalescing keeps their order.
     Replace,
-    /// It reads and writes keys. It waits for all commands with the same keys.
+    /// Reads and writes keys. Waits for all commands on the same keys.
     Change,
-    /// It waits for all commands.
+    /// Waits for all earlier commands, and blocks all later ones.
     All,
 }
 
@@ -86,7 +84,7 @@ impl Spec {
         }
     }
 
-    /// Whether clients may run it before they have shown a credential.
+    /// Whether an unauthenticated client may run it.
     pub(crate) fn is_for_strangers(&self) -> bool {
         matches!(self.name, "auth" | "hello" | "quit" | "reset")
     }
@@ -94,7 +92,7 @@ impl Spec {
     /// The role that a client needs.
     pub(crate) fn role(&self) -> Role {
         match self.name {
-            // One deletes all keys, and the other asks servers about themselves.
+            // The flushes delete all keys, and `DKVS.EXPLAIN` shows servers' internal state.
             "flushall" | "flushdb" | "dkvs.explain" => Role::Admin,
             _ if self.flags.contains(&"admin") => Role::Admin,
             _ if self.flags.contains(&"write") => Role::Write,

@@ -15,7 +15,7 @@ use crate::backpressure::Backpressure;
 use crate::failure::Failure;
 use dkvs_metrics::Budget;
 
-/// The numbers of copies that a connection has chosen. The cluster decides about the others.
+/// A connection's N, R and W. `None` means the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Numbers {
     pub(crate) n: Option<usize>,
@@ -32,11 +32,10 @@ pub(crate) struct Change {
     pub(crate) expires: Option<Expiry>,
     /// The values that it replaces. Without a context it replaces everything that was acknowledged before.
     pub(crate) context: Option<Context>,
-    /// The time of a value that is written again.
+    /// The original timestamp of a value that is being rewritten.
     pub(crate) written: Option<Hlc>,
 }
 
-/// The end of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
     After(Duration),
@@ -66,12 +65,12 @@ impl Change {
 
 /// A client of the cluster. It hides the type of the client's socket, which only tests choose.
 pub(crate) trait Store: Send + Sync + 'static {
-    /// Checks numbers, and fills in the cluster's own.
+    /// Validates `numbers` and fills in the cluster's defaults.
     fn quorum(&self, numbers: Numbers) -> Result<Quorum, Error>;
 
     fn get(&self, key: Bytes, numbers: Numbers) -> BoxFuture<'static, Result<Got, Failure>>;
 
-    /// Reads the keys that are easy to read together. The others have to be read alone.
+    /// Reads a batch. A key that comes back as `None` must be read on its own with [`Store::get`].
     fn get_many(&self, keys: Vec<Bytes>, numbers: Numbers) -> BoxFuture<'_, Vec<Option<Got>>>;
 
     fn put(&self, change: Change, numbers: Numbers) -> BoxFuture<'static, Result<Written, Error>>;
@@ -79,19 +78,18 @@ pub(crate) trait Store: Send + Sync + 'static {
     /// The longest value that [`Store::put`] takes.
     fn value_len_max(&self) -> usize;
 
-    /// The keys that Redis clients see.
+    /// A page of the keys that Redis clients see.
     fn keys(&self, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>>;
 
-    /// The same with keys whose last write is a deletion, if an older sibling is left.
+    /// Like [`Store::keys`], plus keys whose latest sibling is a tombstone but that still have an older value.
     fn keys_with_siblings(&self, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>>;
 
-    /// Asks each server for the number of its keys. Servers that are not there in time are left out.
-    fn key_counts(&self, patience: Duration) -> BoxFuture<'_, Vec<u64>>;
+    /// Each server's key count. Servers that do not answer in time are left out.
+    fn key_counts(&self, timeout: Duration) -> BoxFuture<'_, Vec<u64>>;
 
     /// Asks the owners of a key for their own copies.
     fn copies(&self, key: Bytes, n: usize) -> BoxFuture<'_, Vec<(ServerName, Result<KeyReport, Error>)>>;
 
-    /// The number of servers.
     fn servers(&self) -> usize;
 }
 
@@ -175,9 +173,9 @@ impl<S: Socket> Store for Cluster<S> {
         Box::pin(self.client.keys(from, records))
     }
 
-    fn key_counts(&self, patience: Duration) -> BoxFuture<'_, Vec<u64>> {
+    fn key_counts(&self, timeout: Duration) -> BoxFuture<'_, Vec<u64>> {
         Box::pin(async move {
-            let (_, statuses) = self.client.statuses(patience).await;
+            let (_, statuses) = self.client.statuses(timeout).await;
             statuses.into_iter().flatten().map(|status| status.keys).collect()
         })
     }

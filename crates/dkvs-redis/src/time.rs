@@ -9,17 +9,17 @@ pub(crate) fn since_1970() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The present time.
+/// The current time in Unix milliseconds.
 pub(crate) fn now() -> i64 {
     i64::try_from(since_1970().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The time after this duration, or the latest time that a value can have.
+/// The time `duration` from now, capped at the latest possible expiry.
 pub(crate) fn in_future(duration: Duration) -> WallMs {
     u64::try_from((since_1970() + duration).as_millis()).unwrap_or(EXPIRES_MAX).min(EXPIRES_MAX)
 }
 
-/// A time as servers have it. Earlier times become 1970, and later ones the latest that a value can have.
+/// Clamps a time in Unix milliseconds to the range of an expiry.
 pub(crate) fn wall(time: i64) -> WallMs {
     u64::try_from(time).unwrap_or(0).min(EXPIRES_MAX)
 }

@@ -1,4 +1,4 @@
-//! The bytes of requests and replies, held against an independent implementation of the protocol.
+//! Checks the RESP codec against an independent implementation.
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -86,12 +86,12 @@ proptest! {
         let place = place.index(bytes.len());
         bytes[place] = byte;
         let (read, _) = read(&bytes, &[usize::MAX]);
-        // Others do not know typed requests.
+        // The other implementation has no inline commands.
         if let (b'*', Some(first)) = (bytes[0], read.first()) {
             let (theirs, _) = resp2::decode::decode(&bytes).unwrap().unwrap();
             let resp2::types::OwnedFrame::Array(theirs) = theirs else { panic!("it is an array") };
             if theirs.is_empty() {
-                // Redis passes over it, and reads the next one.
+                // Redis skips an empty request and reads the next one.
                 return Ok(());
             }
             let bulk = |frame| {
@@ -132,7 +132,7 @@ fn replies() -> impl Strategy<Value = Reply> {
     single.prop_recursive(3, 20, 4, |inner| {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Reply::Array),
-            // Others read a map into a hash map, where equal keys are one.
+            // The other implementation decodes into a hash map, which merges equal keys.
             inner.prop_map(|value| Reply::Map(vec![(Reply::text("key"), value)])),
         ]
     })

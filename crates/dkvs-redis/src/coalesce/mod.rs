@@ -1,11 +1,11 @@
-//! Commands that come at the same time share their requests to the cluster.
+//! Coalesces concurrent commands into fewer requests to the cluster.
 //!
-//! - [`reads`] of all connections travel together, and a key that many clients want is read once.
-//! - [`writes`] of one key wait for each other, and only the last of those that wait is written.
+//! - [`reads`] of all connections are batched, and a hot key is read once.
+//! - [`writes`] of one key are serialized, and only the last of those waiting is written.
 //! - [`updates`] of one key, such as `EXPIRE` and `DEL`, share one read and one write.
 //!
-//! Each command gets the reply that it would get if they ran one by one, and each request to the cluster begins after
-//! all of its commands have come.
+//! Invariants: each command gets the reply it would get if the commands ran one by one, and a request to the cluster
+//! starts only after all of its commands have arrived.
 
 mod reads;
 

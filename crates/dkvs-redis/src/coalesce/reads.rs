@@ -15,7 +15,7 @@ use dkvs_metrics::{Budget, Permit};
 /// Shorter results are not charged to the budget. A connection has only a few hundred of them.
 const FREE_LEN_MAX: usize = 2 * 1024;
 
-/// The result of a read. It counts against the budget until all its commands have taken it.
+/// The result of a read. It counts against the budget until the last command that shares it drops it.
 pub(crate) struct Fetched {
     got: Got,
     _charge: Option<Permit>,
@@ -43,12 +43,12 @@ impl Reads {
         Arc::new(Self { store, budget, waiting: Coalescer::default() })
     }
 
-    /// Reads of a key that begin in one generation get the same result.
+    /// Reads of a key that start in the same generation share one result.
     pub(crate) fn generation(&self) -> u64 {
         self.waiting.generation()
     }
 
-    /// Reads a key. The read is under way when this returns, whether or not anybody polls the future.
+    /// Starts a read of a key, whether or not the future is polled.
     pub(crate) fn get(
         self: &Arc<Self>,
         key: &Bytes,
@@ -56,7 +56,7 @@ impl Reads {
     ) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         let (reader, got) = oneshot::channel();
         if self.waiting.add(key, numbers, reader) {
-            // The task runs after those of all connections whose requests have arrived.
+            // The task runs after all connections that are ready now, so their reads join the batch.
             tokio::spawn(self.clone().send_all());
         }
         answered(got)

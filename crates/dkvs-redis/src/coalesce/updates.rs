@@ -1,7 +1,7 @@
-//! Commands that read a value and then delete it or change its end. Those of one key share a read and a write.
+//! Read-modify-write commands, which delete a value or change its expiry. Those of one key share a read and a write.
 //!
-//! Each is applied to the result of those before it, and only the last result is written. Written side by side, they
-//! would each leave a sibling, and each `DEL` would count the key.
+//! Each applies to the result of the one before, and only the final result is written. As concurrent writes they would
+//! each leave a sibling, and every `DEL` would count the key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,37 +20,36 @@ use crate::store::{Change, Expiry, Numbers, Store};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Edit {
     Keep,
-    /// Gives it another end, or none.
+    /// Sets or clears the expiry.
     Expire(Option<Expiry>),
-    /// Deletes the value that was read, and none that came in between.
+    /// Deletes the value that was read, but no concurrent write.
     ExpireNow,
     /// Deletes everything that was acknowledged before.
     Delete,
 }
 
-/// The result of an update.
 pub(crate) struct Updated {
-    /// The read, if the key had a value when it was this command's turn.
+    /// The read, if the key had a value when this command was applied.
     pub(crate) found: Option<Arc<Fetched>>,
-    /// The number of owners that hold the edit. `None` if there was none.
+    /// The number of owners that acknowledged the edit. `None` if nothing was edited.
     pub(crate) acked: Option<usize>,
 }
 
-/// A command that waits.
+/// A queued update.
 pub(super) struct Update {
-    /// Gets the end of the value, in milliseconds since 1970.
+    /// Maps the value's expiry, in Unix milliseconds, to an edit.
     pub(super) edit: Box<dyn Fn(Option<i64>) -> Edit + Send>,
     pub(super) updater: oneshot::Sender<Outcome<Updated>>,
 }
 
-/// A key, as far as updates care.
+/// All that an update sees of a key: whether it has a value, and its expiry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Missing,
     Ends(Option<i64>),
 }
 
-/// Answers the first updates, at least one, with one read and at most one write.
+/// Answers a non-empty prefix of `updates` with one read and at most one write.
 pub(super) async fn run_some(
     store: &dyn Store,
     reads: &Arc<Reads>,
@@ -63,20 +62,20 @@ pub(super) async fn run_some(
         Err(failure) => return tell(updates.drain(..).map(|update| update.updater), Err(failure)),
     };
     let read = if shown(&got).is_some() { State::Ends(expires(&got)) } else { State::Missing };
-    let (turns, edit) = fold(read, updates);
+    let (steps, edit) = fold(read, updates);
     let acked = match change(key, &got, edit) {
         Some(change) => store.put(change, numbers).await.map(|written| Some(written.acked().len())),
         None => Ok(None),
     };
     let acked = acked.map_err(Failure::from);
     let updated = |state, acked| Updated { found: (state != State::Missing).then(|| got.clone()), acked };
-    for (update, (state, edit)) in updates.drain(..turns.len()).zip(turns) {
+    for (update, (state, edit)) in updates.drain(..steps.len()).zip(steps) {
         let has_edited = edit != Edit::Keep;
         let may_have_edited =
             |failure: &Failure| has_edited && failure.outcome() == dkvs_metrics::Outcome::Unknown;
         let result = match &acked {
             Ok(acked) => Ok(updated(state, acked.filter(|_| has_edited))),
-            // After a failure, each command finds the key as it was read.
+            // If the write failed, each command sees the key as it was read.
             Err(failure) if read.edit(&update) != Edit::Keep || may_have_edited(failure) => {
                 Err(failure.clone())
             }
@@ -86,28 +85,28 @@ pub(super) async fn run_some(
     }
 }
 
-/// Applies the first updates. Returns what each has found and done, and the edit that stands for all of them.
+/// Applies a prefix of `updates`. Returns the state that each saw with its edit, and the net edit.
 fn fold(mut state: State, updates: &VecDeque<Update>) -> (Vec<(State, Edit)>, Edit) {
-    let (mut turns, mut last) = (Vec::with_capacity(updates.len()), Edit::Keep);
+    let (mut steps, mut last) = (Vec::with_capacity(updates.len()), Edit::Keep);
     for update in updates {
         let edit = state.edit(update);
         let next = match edit {
             Edit::Keep => state,
             Edit::Expire(expiry) => State::Ends(expiry.map(Expiry::time)),
-            // Values and deletions share no write, because a full disk takes only deletions.
+            // Values and deletions never share a write, because a full disk accepts only deletions.
             Edit::ExpireNow | Edit::Delete if last != Edit::Keep => break,
             Edit::ExpireNow | Edit::Delete => State::Missing,
         };
-        turns.push((std::mem::replace(&mut state, next), edit));
+        steps.push((std::mem::replace(&mut state, next), edit));
         if edit != Edit::Keep {
             last = edit;
         }
     }
-    (turns, last)
+    (steps, last)
 }
 
-/// The write for an edit. A value is written again with the context of the read and with its old timestamp, so it
-/// hides no write that came in between.
+/// The write for an edit. A value is rewritten with the read's context and its original timestamp, so it cannot hide a
+/// concurrent write.
 fn change(key: &Bytes, got: &Got, edit: Edit) -> Option<Change> {
     let (value, version) = shown(got)?;
     let context = Some(got.context().clone());

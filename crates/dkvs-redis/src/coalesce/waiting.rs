@@ -1,4 +1,4 @@
-//! Commands that wait for the same request.
+//! Fans the result of one request out to the commands that share it.
 
 use std::sync::Arc;
 
@@ -7,10 +7,9 @@ use tokio::sync::oneshot;
 
 use crate::failure::Failure;
 
-/// Both sides are pointers, because each command has room for an outcome.
+/// Both variants are pointers, because every waiting command's channel has a slot of this size.
 pub(super) type Outcome<A> = Result<Arc<A>, Box<Failure>>;
 
-/// Gives all commands the result of their request.
 pub(super) fn tell<A>(
     waiting: impl IntoIterator<Item = oneshot::Sender<Outcome<A>>>,
     result: Result<A, impl Into<Failure>>,
@@ -20,9 +19,8 @@ pub(super) fn tell<A>(
     waiting.into_iter().for_each(|command| drop(command.send(outcome.clone())));
 }
 
-/// Waits for the result of a request.
 pub(super) async fn answered<A>(outcome: oneshot::Receiver<Outcome<A>>) -> Result<Arc<A>, Failure> {
-    // The other end is dropped only while the door closes.
+    // The sender is dropped only at shutdown.
     let outcome = outcome.await.map_err(|_| Error::Usage("the server is stopping".into()))?;
     outcome.map_err(|failure| *failure)
 }

@@ -1,10 +1,9 @@
-//! Writes of one key wait for each other, and then only the last of them is written.
+//! Serializes the writes of each key, and sends only the last of those waiting.
 //!
-//! It is as if they had been written one right after the other, with nobody reading in between. So writes of one
-//! key through one door leave no siblings, and keep their order. [Updates](super::updates) of the key take turns with
-//! them.
+//! The effect is that of writing them back to back with no read in between. So writes of one key through one front end
+//! keep their order and leave no siblings. [Updates](super::updates) of the key share the same queue.
 //!
-//! Writes with a client's context do not come here. Writes of different keys never wait for each other.
+//! Writes with a client's context bypass this module. Writes of different keys never wait for each other.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -28,11 +27,10 @@ pub(crate) struct Writes {
     under_way: Mutex<UnderWay>,
 }
 
-/// The keys that are being written, each with the commands that come next.
+/// The keys with a write in flight, each with its next round of commands.
 type UnderWay = HashMap<(Bytes, Numbers), Option<Box<Round>>>;
 
-/// The commands that wait for a key. A connection has commands in only one of the lists, so the order between the
-/// lists is free.
+/// The commands waiting for a key. No connection has commands in both lists, so either list may run first.
 #[derive(Default)]
 struct Round {
     writes: SmallVec<[Write; 1]>,
@@ -49,7 +47,7 @@ impl Writes {
         Arc::new(Self { store, reads, under_way: Mutex::default() })
     }
 
-    /// Writes a key. The write is under way when this returns. It goes on if the future is dropped.
+    /// Starts a write, which continues even if the future is dropped.
     pub(crate) fn put(
         self: &Arc<Self>,
         change: Change,
@@ -60,8 +58,7 @@ impl Writes {
         answered(written)
     }
 
-    /// Reads a key, and edits its value if it has one. `edit` gets the end of the value. The update is under way when
-    /// this returns.
+    /// Starts a read-modify-write. If the key has a value, `edit` is called with its expiry.
     pub(crate) fn update(
         self: &Arc<Self>,
         key: Bytes,
@@ -92,7 +89,7 @@ impl Writes {
                 self.write_some(&mut round.writes, numbers).await;
             }
             while !round.updates.is_empty() {
-                // Boxed, so that plain writes need no memory for it.
+                // Boxed, to keep the future of a plain write small.
                 Box::pin(updates::run_some(&*self.store, &self.reads, &key, numbers, &mut round.updates))
                     .await;
             }
@@ -105,14 +102,14 @@ impl Writes {
         }
     }
 
-    /// Answers the first writes with one request. Values and deletions share none, because a full disk takes only
-    /// deletions.
+    /// Answers a prefix of `writes` with one request. Values and deletions never share one, because a full disk accepts
+    /// only deletions.
     async fn write_some(&self, writes: &mut SmallVec<[Write; 1]>, numbers: Numbers) {
         let is_deletion = |write: &Write| write.change.value.is_none();
         let alike = writes.iter().take_while(|write| is_deletion(write) == is_deletion(&writes[0])).count();
         let Write { change, writer } = writes.remove(alike - 1);
         let written = self.store.put(change, numbers).await;
-        // A refusal may be about this value, so the write before it gets its own chance.
+        // A refusal may be specific to this value, so the earlier writes stay queued.
         let is_refused = matches!(written, Err(Error::Usage(_) | Error::Refused { .. }));
         let replaced = writes.drain(..if is_refused { 0 } else { alike - 1 });
         tell(replaced.map(|write| write.writer).chain([writer]), written);

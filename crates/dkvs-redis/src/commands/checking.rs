@@ -1,4 +1,4 @@
-//! The first look at a request: whether there is such a command, and whether it takes so many arguments.
+//! Looks up a request's command and checks its arity.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'st
             (None, Failure::other(format_args!("unknown subcommand '{name}'. Try {command} HELP.")))
         })?;
     }
-    // Only the function of a command checks its pairs, and a refused command has none.
+    // Handlers check that arguments come in pairs, but `MSETNX` is refused and has no handler.
     let has_pairs = spec.name != "msetnx" || arguments.len() % 2 == 1;
     if spec.takes(arguments.len()) && has_pairs {
         Ok(spec)
@@ -28,7 +28,7 @@ pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'st
     }
 }
 
-/// The refusal of a command that no function runs.
+/// The error for a command without a handler.
 pub(crate) fn refused(spec: &Spec) -> Failure {
     Failure::needs_register(&spec.name.to_uppercase())
 }
@@ -48,7 +48,7 @@ fn unknown(arguments: &[Bytes]) -> Failure {
     Failure::other(format_args!("unknown command '{name}', with args beginning with: {quoted}"))
 }
 
-/// The beginning of an argument. Redis ends its texts at a zero byte.
+/// The start of an argument. Like Redis, it stops at a NUL byte.
 fn shown(argument: &[u8], len_max: usize) -> String {
     let text = argument.split(|byte| *byte == 0).next().unwrap_or_default();
     String::from_utf8_lossy(&text[..text.len().min(len_max)]).into_owned()

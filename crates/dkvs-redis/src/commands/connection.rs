@@ -12,7 +12,7 @@ use crate::session::{Replies, Session};
 use crate::spec::Answer;
 use crate::store::Numbers;
 
-/// The version of Redis whose commands and replies this door has.
+/// The Redis version that this front end emulates.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 /// `PING [message]`
@@ -77,8 +77,8 @@ pub(super) fn auth(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
     }
 }
 
-/// Checks a credential, and goes on in its role. Without a key there is one user, who may have any password, like in
-/// a new Redis.
+/// Verifies a credential and adopts its role. Without a cluster key, the default user may give any password, as in a
+/// fresh Redis.
 fn authenticate(
     session: &mut Session,
     front_end: &FrontEnd,
@@ -204,9 +204,9 @@ pub(super) fn setinfo(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) 
     Ok(Reply::OK)
 }
 
-/// The bytes of a request, as client libraries send it.
+/// The length of a request in RESP.
 fn request_len(arguments: &[Bytes]) -> usize {
-    // A kind, a number, and the end of the line.
+    // A type byte, the digits, and CR LF.
     let head = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
     head(arguments.len())
         + arguments.iter().map(|argument| head(argument.len()) + argument.len() + 2).sum::<usize>()
@@ -240,7 +240,7 @@ pub(super) fn list(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
     Ok(Reply::Verbatim(clients.iter().map(|client| client.describe() + "\n").collect()))
 }
 
-/// Whether this type is that of all clients here.
+/// Whether `kind` is `normal`, the type of every client here.
 fn is_normal(kind: &[u8]) -> Result<bool, Failure> {
     if ["master", "slave", "replica", "pubsub"].iter().any(|other| is(kind, other)) {
         return Ok(false);
@@ -296,7 +296,7 @@ pub(super) fn kill(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
     Ok(Reply::count(chosen.len()))
 }
 
-/// Closes a connection. The present one ends after its reply.
+/// Closes a connection. The caller's own closes after its reply.
 fn close(session: &mut Session, client: &Client) {
     if client.id == session.client.id {
         session.is_ending = true;

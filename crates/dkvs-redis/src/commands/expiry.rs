@@ -1,8 +1,7 @@
-//! Commands that read or change the time at which a value ends.
+//! Commands that read or change a value's expiry.
 //!
-//! To change it, the door reads the value and writes it again: with the context of the read, and with the old
-//! time of writing. So a session that is refreshed while its user logs out stays deleted, and a new value that
-//! comes in between is not replaced by the old one.
+//! A change reads the value and rewrites it with the read's context and its original timestamp. So a session that is
+//! refreshed while its user logs out stays deleted, and the old value never replaces a concurrent write.
 
 use bytes::Bytes;
 use dkvs::EXPIRES_MAX;
@@ -138,7 +137,7 @@ impl Conditions {
         Ok(read)
     }
 
-    /// Whether a value with this end gets the new one. A value without an end counts as endless.
+    /// Whether the expiry `end` may change to `new`. No expiry counts as infinitely late.
     fn allow(self, end: Option<i64>, new: i64) -> bool {
         let Self { nx, xx, gt, lt } = self;
         (!nx || end.is_none())
@@ -167,7 +166,7 @@ pub(super) fn getex(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure
         let Some((value, _)) = updated.found.as_ref().and_then(|got| shown(got)) else {
             return Ok(Reply::Null);
         };
-        // Like Redis, look at the time only if there is a value.
+        // Like Redis, report an invalid time only if there is a value.
         end.map(|_| Reply::Bulk(value.clone()))
     }))
 }

@@ -1,7 +1,7 @@
-//! Commands about all keys.
+//! Commands over the whole keyspace.
 //!
-//! The ring has 65,536 partitions, and a key's partition follows from the key alone. `SCAN` has the number of
-//! the next partition as its cursor. So a scan can go on at any server, and stays right while keys come and go.
+//! The `SCAN` cursor is the number of the next of the ring's 65,536 partitions. A key's partition depends only on the
+//! key, so a scan can resume at any server and stays correct while keys come and go.
 
 use bytes::Bytes;
 use dkvs::{KeyPage, Partition};
@@ -15,11 +15,11 @@ use crate::session::{Keys, shown};
 use crate::spec::Running;
 use crate::store::Change;
 
-/// Records that `SCAN` looks at by default. It is Redis's.
+/// The default `COUNT` of `SCAN`, as in Redis.
 const COUNT_DEFAULT: usize = 10;
 
-/// Pages that one `SCAN` asks for, while it has found too few keys. Deleted keys fill pages too, and a page has only
-/// partitions with the same owners.
+/// Limit on the pages that one `SCAN` fetches to reach its count. A page may yield few keys, because tombstones count
+/// towards it and it spans only partitions with the same owners.
 const PAGES_MAX: usize = 64;
 
 /// Records in a page when all keys are wanted.
@@ -34,7 +34,7 @@ const COUNTED_MAX: usize = 10_000;
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let cursor = match std::str::from_utf8(&arguments[1]) {
-        // Redis begins a scan here too.
+        // Redis also treats an empty cursor as 0.
         Ok("") => Some(0),
         // In Redis, negative numbers count from 2^64 down.
         Ok(cursor) => match cursor.strip_prefix('-') {
@@ -58,7 +58,7 @@ pub(super) fn scan(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     }
     let keys = keys.clone();
     start(async move {
-        // A cursor from nowhere is the end, as a client that made it up may expect.
+        // A cursor beyond the last partition ends the scan.
         let mut next = u16::try_from(cursor).ok().map(Partition::new);
         let (mut found, mut records) = (Vec::new(), count);
         for _ in 0..PAGES_MAX {
@@ -101,7 +101,7 @@ pub(super) fn keys(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     })
 }
 
-/// `DBSIZE`: the number of keys, exact up to some thousands.
+/// `DBSIZE`: exact up to [`COUNTED_MAX`] keys, then an estimate.
 pub(super) fn dbsize(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
     let keys = keys.clone();
     start(async move {
@@ -143,7 +143,7 @@ pub(super) fn randomkey(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
     })
 }
 
-/// `FLUSHDB [ASYNC | SYNC]` and `FLUSHALL [ASYNC | SYNC]`: deletes the keys one after the other.
+/// `FLUSHDB [ASYNC | SYNC]` and `FLUSHALL [ASYNC | SYNC]`: deletes the keys page by page, not atomically.
 pub(super) fn flush(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     match &arguments[1..] {
         [] => {}

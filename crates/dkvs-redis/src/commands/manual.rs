@@ -1,4 +1,4 @@
-//! `COMMAND DOCS`: the descriptions that redis-cli shows while somebody types, and after `HELP`.
+//! `COMMAND DOCS`: the text that redis-cli shows as typing hints and for `HELP`.
 
 use std::iter;
 
@@ -8,13 +8,13 @@ use super::options::is;
 use crate::protocol::Reply;
 use crate::spec::{Answer, Run, Spec};
 
-/// The release in which the commands came.
+/// The release that introduced the commands.
 const SINCE: &str = "0.1.0";
 
 /// A name, the arguments, and the effect. Arguments in brackets are optional.
 type Entry = (&'static str, &'static str, &'static str);
 
-/// The commands by the groups of Redis, such as `HELP @string`. Refused commands are not here.
+/// The commands by Redis group, as in `HELP @string`. Refused commands are not listed.
 const GROUPS: &[(&str, &[Entry])] = &[
     ("string", STRING),
     ("generic", GENERIC),
@@ -28,7 +28,7 @@ const STRING: &[Entry] = &[
     (
         "getex",
         "key [EX seconds|PX milliseconds|EXAT time|PXAT time|PERSIST]",
-        "Gets a value and sets its end",
+        "Gets a value and sets its expiry",
     ),
     ("getrange", "key start end", "Gets a part of a value"),
     ("mget", "key [key ...]", "Gets several keys side by side"),
@@ -149,7 +149,7 @@ const SERVER: &[Entry] = &[
     ("function|flush", "[ASYNC|SYNC]", "Does nothing: there are no functions"),
     ("function|list", "[LIBRARYNAME pattern] [WITHCODE]", "Lists functions: there are none"),
     ("info", "[section ...]", "Describes the server and its load"),
-    ("latency", "", "Has commands about delays. /metrics of the HTTP door has them"),
+    ("latency", "", "Has commands about delays. /metrics of the HTTP front end has them"),
     ("latency|help", "", "Lists the commands about delays"),
     ("latency|history", "event", "Lists delays: none are recorded"),
     ("latency|latest", "", "Lists delays: none are recorded"),
@@ -161,7 +161,7 @@ const SERVER: &[Entry] = &[
     ("module|help", "", "Lists the commands about modules"),
     ("module|list", "", "Lists modules: there are none"),
     ("role", "", "Tells that this server takes writes, as all others do"),
-    ("slowlog", "", "Has commands about slow commands. /metrics of the HTTP door has their times"),
+    ("slowlog", "", "Has commands about slow commands. /metrics of the HTTP front end has their times"),
     ("slowlog|get", "[count]", "Lists slow commands: none are recorded"),
     ("slowlog|help", "", "Lists the commands about slow commands"),
     ("slowlog|len", "", "Counts slow commands: none are recorded"),

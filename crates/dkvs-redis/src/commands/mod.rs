@@ -1,4 +1,4 @@
-//! The commands. [`table`] lists them, and the other files have a function for each.
+//! The commands. [`table`] lists them, and the other modules hold their handlers.
 
 mod checking;
 mod connection;
@@ -22,15 +22,15 @@ use crate::failure::Failure;
 use crate::protocol::Reply;
 use crate::spec::{Answer, Running};
 
-/// Keys of one command that are read or written at the same time.
+/// Limit on the keys of one command that are in flight at once.
 const BESIDE_MAX: usize = 64;
 
-/// Starts a command that takes several steps. It goes on while the connection waits for other commands.
+/// Spawns a multi-step command, so that it progresses while the connection awaits earlier ones.
 fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
     start_holding(async { command.await.map(|reply| (reply, ())) })
 }
 
-/// The same for a command that holds something until the connection takes its reply.
+/// Like [`start`], but keeps `H`, such as permits, alive until the connection takes the reply.
 fn start_holding<H: Send + 'static>(
     command: impl Future<Output = Result<(Reply, H), Failure>> + Send + 'static,
 ) -> Result<Running, Failure> {
@@ -41,7 +41,7 @@ fn start_holding<H: Send + 'static>(
     }))
 }
 
-/// Does the same with several keys side by side. The results are in the order of the keys.
+/// Runs `act` on the keys concurrently. The results are in the order of the keys.
 async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
     keys: impl IntoIterator<Item = K>,
     act: impl Fn(K) -> F,
@@ -49,7 +49,7 @@ async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
     stream::iter(keys).map(act).buffered(BESIDE_MAX).collect().await
 }
 
-/// The results of writes, if all have worked. If some keys were changed, the failure says so.
+/// Collects the results of writes. If only some succeeded, the error says that keys were changed.
 fn all_written<A>(results: Vec<Result<A, Failure>>) -> Result<Vec<A>, Failure> {
     let has_changed = results.iter().any(Result::is_ok);
     let failed = |failure: Failure| if has_changed { failure.after_others() } else { failure };

@@ -18,7 +18,7 @@ pub(super) struct Options {
     pub(super) reading: Option<&'static str>,
 }
 
-/// The meaning of a number that says when a value ends.
+/// How to interpret an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Seconds,
@@ -27,11 +27,11 @@ pub(super) enum Unit {
     UnixMilliseconds,
 }
 
-/// The end of a value, as a command asks for it.
+/// The expiry that a command asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Later(Expiry),
-    /// It has passed already.
+    /// Already in the past.
     Passed,
 }
 
@@ -88,13 +88,13 @@ impl Options {
         Ok(rest)
     }
 
-    /// The end that they ask for.
+    /// The requested expiry, if any.
     pub(super) fn end(&self, command: &str) -> Result<Option<End>, Failure> {
         self.time.as_ref().map(|(unit, number)| end(*unit, number, command)).transpose()
     }
 }
 
-/// Reads the end of a new value. It must be a positive number, but may have passed.
+/// Parses the expiry of a new value. The number must be positive, but the time may be in the past.
 pub(super) fn end(unit: Unit, number: &[u8], command: &str) -> Result<End, Failure> {
     let wrong = || Failure::expire_time(command);
     let number = integer(number).ok_or(Failure::NO_INTEGER)?;
@@ -116,8 +116,8 @@ impl Unit {
         }
     }
 
-    /// The end of a value, from the number and its [time](Unit::time). A server counts a duration by its own
-    /// clock.
+    /// The expiry for `number`, whose absolute [time](Unit::time) is `time`. A duration stays relative, so that the
+    /// server measures it on its own clock.
     pub(super) fn end(self, number: i64, time: i64) -> End {
         if time <= time::now() {
             return End::Passed;
@@ -131,7 +131,7 @@ impl Unit {
     }
 }
 
-/// Whether an argument is this word, in small or capital letters.
+/// Case-insensitive comparison.
 pub(super) fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }

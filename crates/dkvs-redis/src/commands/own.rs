@@ -1,4 +1,4 @@
-//! The commands of DKVS, for programs that merge siblings and choose quorums.
+//! The `DKVS.*` extensions, for programs that merge siblings and choose quorums.
 
 use bytes::Bytes;
 use dkvs::{Context, KeyReport, Partition, ServerName};
@@ -53,8 +53,8 @@ fn replace(keys: &Keys, change: Change, context: &[u8]) -> Result<Running, Failu
     })
 }
 
-/// `DKVS.QUORUM [n r w]`: the numbers of copies for the commands of this connection. 0 stands for the cluster's
-/// number. Returns the numbers in force.
+/// `DKVS.QUORUM [n r w]`: sets N, R and W for this connection, where 0 means the cluster's default. Returns the quorum
+/// in force.
 pub(super) fn quorum(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match &arguments[1..] {
         [] => {}

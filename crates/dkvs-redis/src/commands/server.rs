@@ -1,4 +1,4 @@
-//! Commands about the server, which clients and monitors ask when they connect.
+//! Commands about the server, which client libraries and monitors send when they connect.
 
 use std::fmt::Write;
 use std::iter;
@@ -18,7 +18,7 @@ use crate::session::{Keys, Session};
 use crate::spec::{Answer, Run, Running, Spec};
 use crate::time;
 
-/// Many clients ask for `INFO` before their first command, so it does not wait for servers that are down.
+/// Timeout for the key count in `INFO`. Many clients send it first, so it must not wait for down servers.
 const COUNTING_MAX: Duration = Duration::from_millis(100);
 
 /// `TIME`
@@ -43,7 +43,7 @@ pub(super) fn function_flush(_: &mut Session, _: &FrontEnd, arguments: &[Bytes])
     }
 }
 
-/// The refusal of a subcommand that checks the number of its arguments itself.
+/// The arity error of a subcommand that counts its own arguments.
 fn too_many(command: &str, subcommand: &[u8]) -> Failure {
     let name = String::from_utf8_lossy(subcommand);
     Failure::other(format_args!(
@@ -148,7 +148,7 @@ fn add(info: &mut String, section: &str, lines: &str) {
     }
 }
 
-/// All sections but the last. Each is a list of fields with spaces in between.
+/// All sections but `Keyspace`, each as space-separated fields.
 fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
     let uptime = front_end.started.elapsed().as_secs();
     let (memory, clients, clients_max) =
@@ -182,21 +182,21 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
             ),
         ),
         ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),
-        ("CPU", processor_times()),
+        ("CPU", cpu_times()),
         ("Cluster", "cluster_enabled:0".into()),
         ("Modules", String::new()),
     ]
 }
 
-/// The bytes of this process in memory; 0 where the system does not tell.
+/// Resident set size in bytes; 0 without `/proc`.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
-/// The seconds that this process has had a processor; 0 where the system does not tell.
-fn processor_times() -> String {
+/// The CPU time fields of `INFO`; 0 without `/proc`.
+fn cpu_times() -> String {
     let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The second field is the name of the program, in brackets. It may have spaces.
     let fields = status.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
@@ -207,7 +207,7 @@ fn processor_times() -> String {
     format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
 }
 
-/// The number of keys, about. Each server counts its own copies, and those that do not answer count as average.
+/// Estimates the number of keys from each server's replica count. A server that does not answer counts as average.
 async fn count(keys: &Keys) -> u64 {
     let store = &keys.front_end.store;
     let copies = store.quorum(keys.numbers).map_or(1, Quorum::n) as u64;
@@ -236,7 +236,7 @@ fn parameters(front_end: &FrontEnd) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// `CONFIG GET pattern [pattern …]`: as in Redis, a name without wildcards comes back in the client's letters.
+/// `CONFIG GET pattern [pattern …]`: as in Redis, a name without wildcards is echoed in the client's case.
 pub(super) fn config_get(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     let shown = |name: &'static str| {
         let patterns = &arguments[2..];
@@ -248,8 +248,8 @@ pub(super) fn config_get(_: &mut Session, front_end: &FrontEnd, arguments: &[Byt
     Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))
 }
 
-/// `CONFIG SET parameter value [parameter value …]`: the settings of the server are in its own file. A program may
-/// set a parameter to the value that it has.
+/// `CONFIG SET parameter value [parameter value …]`: succeeds only if it changes nothing, because settings come from
+/// the server's configuration file.
 pub(super) fn config_set(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);

@@ -1,4 +1,4 @@
-//! All commands. docs/redis.md explains them in the same order of topics; here they are in the order of names.
+//! The command table. docs/redis.md describes the same commands by topic.
 
 use super::{connection, expiry, listing, manual, own, server, values, waiting};
 use crate::spec::{Access, Places, Run, Spec};
@@ -192,7 +192,7 @@ const fn with(name: &'static str, arity: i32, subcommands: &'static [Spec], run:
     Spec { name, arity, flags: TALK, places: NONE, run, subcommands }
 }
 
-/// Finds a command, in small or capital letters.
+/// Case-insensitive lookup.
 pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
     let lower = |byte: &u8| byte.to_ascii_lowercase();
     let place = COMMANDS.binary_search_by(|spec| spec.name.bytes().cmp(name.iter().map(lower))).ok()?;

@@ -16,13 +16,13 @@ use crate::session::{Keys, shown};
 use crate::spec::{Answer, Running};
 use crate::store::Change;
 
-/// The most bytes of values in the reply to `MGET`. All of them are in memory at the same time.
+/// Limit on the bytes of values in an `MGET` reply, which is held in memory as a whole.
 const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;
 
 /// `MGET` charges its values to the budget in steps of this many bytes.
 const CHARGE_LEN: usize = 64 * 1024;
 
-/// Short values are read without waiting for the budget. An `MGET` waits for it when it has this many bytes of them.
+/// Reads of short values bypass the budget, so an `MGET` waits for it itself after this many bytes of them.
 const SHORT_VALUES_LEN: usize = 1024 * 1024;
 
 /// `GET key`
@@ -49,7 +49,7 @@ pub(super) fn getrange(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Fail
     })
 }
 
-/// The bytes from `start` to `end`, both included. Negative places count from the end.
+/// The bytes from `start` to `end`, inclusive. Negative offsets count from the end.
 fn part(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = i64::try_from(value.len()).unwrap_or(i64::MAX);
     let place = |place: i64| if place < 0 { place.saturating_add(len).max(0) } else { place };
@@ -102,7 +102,7 @@ pub(super) fn memory_usage(keys: &Keys, arguments: &[Bytes]) -> Result<Running, 
     read_if_any(keys, key, move |value| Ok(Reply::count(key_len + value.len())))
 }
 
-/// Replies about a value. Without one, the reply is nil.
+/// Replies with `reply(value)`, or nil if the key has no value.
 fn read_if_any(
     keys: &Keys,
     key: &Bytes,
@@ -153,12 +153,12 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     })
 }
 
-/// The keys of a command, each once. Two reads of one key could find different values.
+/// A command's keys without duplicates, because two reads of one key could see different values.
 struct Distinct {
     names: Vec<Bytes>,
-    /// How often the command has each of the names.
+    /// How often each name occurs in the command.
     counts: Vec<usize>,
-    /// For each key of the command, its place among the names.
+    /// For each key of the command, its index in `names`.
     places: Vec<usize>,
 }
 
@@ -192,8 +192,8 @@ pub(super) fn exists(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failur
     })
 }
 
-/// `DEL key [key …]` and `UNLINK key [key …]`: reads first, because the reply counts the keys that there were.
-/// A key without a value is not written.
+/// `DEL key [key …]` and `UNLINK key [key …]`: reads first, because the reply counts the keys that existed. A missing
+/// key gets no tombstone.
 pub(super) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let keys = keys.clone();
     let names: HashSet<Bytes> = arguments[1..].iter().cloned().collect();
@@ -234,14 +234,14 @@ fn write(keys: &Keys, key: &Bytes, value: &Bytes, end: Option<End>) -> Result<Ru
         Some(End::Later(expiry)) => {
             Change { expires: Some(expiry), ..Change::set(key.clone(), value.clone()) }
         }
-        // Nobody could see the value.
+        // The value would be expired on arrival.
         Some(End::Passed) => Change::delete(key.clone()),
     };
     let written = keys.put(change);
     Ok(Box::pin(async move { written.await.map(|_| Reply::OK) }))
 }
 
-/// `MSET key value [key value …]`: the keys are written side by side, and others may see only some of them.
+/// `MSET key value [key value …]`: not atomic. The keys are written concurrently, and readers may see only some.
 pub(super) fn mset(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let pairs = arguments[1..].chunks_exact(2);
     if !pairs.remainder().is_empty() {
@@ -261,7 +261,7 @@ pub(super) fn mset(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     })
 }
 
-/// Checks all keys first. Otherwise a command would fail after some keys have been written.
+/// Validates all keys up front, so that a bad key cannot fail a command halfway.
 fn check_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Result<(), Failure> {
     keys.into_iter().try_for_each(|key| check_key(key).map_err(|error| Failure::from(error).of_key(key)))
 }

@@ -1,8 +1,8 @@
-//! `WAIT`: how many owners hold the writes of this connection.
+//! `WAIT`: how many owners hold this connection's writes.
 //!
-//! A write is acknowledged when W owners hold it. In Redis one of them would be the primary and the others
-//! replicas, so `WAIT` counts one less. If the client wants more, the door reads each key from that many owners.
-//! Such a read brings them up to date, and is done when they are equal.
+//! A write is acknowledged once W owners hold it. Redis does not count the primary, so `WAIT` reports one less. If the
+//! client wants more, the front end reads each key with R set to that many owners. Read repair brings them up to date,
+//! and the read completes once they agree.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::session::{Keys, Writes};
 use crate::spec::Running;
 use crate::store::Numbers;
 
-/// The pause after a read that has found too few owners.
+/// Pause before retrying a read that missed its quorum.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// `WAIT replicas timeout`
@@ -31,7 +31,7 @@ pub(super) fn wait(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
         }
         Err(_) => return Err(Failure::fixed("ERR timeout is negative")),
     };
-    // As in Redis, a batch does not wait.
+    // As in Redis, `WAIT` inside `MULTI` does not block.
     let deadline = if keys.is_batch { Some(Instant::now()) } else { deadline };
     let keys = keys.clone();
     // The command has no task of its own, so it ends when the client leaves.
@@ -56,8 +56,7 @@ pub(super) fn wait(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     }))
 }
 
-/// Reads a key until so many owners hold the same. `None` if they do not in time. Without a deadline it goes on
-/// for ever.
+/// Reads a key until `wanted` owners agree. `None` if the deadline passes first.
 async fn confirm(keys: &Keys, key: &Bytes, wanted: usize, deadline: Option<Instant>) -> Option<usize> {
     let numbers = Numbers { r: Some(wanted), ..keys.numbers };
     let read = async {

@@ -15,7 +15,7 @@ use crate::session::Replies;
 use crate::spec::{Answer, Run, Spec};
 
 impl Connection {
-    /// Starts a command. It may still be under way when this returns.
+    /// Starts a command, which may still be in flight when this returns.
     pub(super) async fn begin(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         if speaks_http(&arguments[0]) {
             tracing::warn!(
@@ -53,7 +53,7 @@ impl Connection {
         }
     }
 
-    /// Refuses a command. Then `EXEC` does nothing either.
+    /// Rejects a command. Inside `MULTI`, that also makes `EXEC` abort.
     async fn reject(&mut self, spec: Option<&'static Spec>, failure: Failure) -> Result<(), End> {
         let is_exec = spec.is_some_and(|spec| matches!(spec.run, Run::Exec));
         let failure = match &mut self.queue {
@@ -114,7 +114,7 @@ impl Connection {
         }
     }
 
-    /// Runs the commands since `MULTI`. Their replies are the elements of one list.
+    /// Runs the commands queued since `MULTI`. Their replies form one array.
     async fn exec(&mut self) -> Result<(), End> {
         self.session.client.about().queued = None;
         let Some(queue) = self.queue.take() else {
@@ -161,7 +161,7 @@ impl Connection {
     }
 }
 
-/// Whether a browser sends these lines. A web page can make it send any text to any port.
+/// Detects an HTTP request. A web page can make a browser post commands to any port.
 fn speaks_http(command: &[u8]) -> bool {
     command.eq_ignore_ascii_case(b"POST") || command.eq_ignore_ascii_case(b"Host:")
 }

@@ -1,7 +1,8 @@
-//! A connection's reads and writes, and the memory for them.
+//! A connection's socket I/O and its memory accounting.
 //!
-//! Many clients send a whole pipeline before they read a reply. So a connection that cannot write goes on reading,
-//! into its [`Backlog`](crate::buffers::Backlog). It runs these requests only when the replies before them are sent.
+//! Many clients send a whole pipeline before they read a reply, so blocking on a write could deadlock. A connection
+//! that cannot write therefore keeps reading into its [`Backlog`](crate::buffers::Backlog), and runs those requests
+//! once the earlier replies are sent.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,22 +21,22 @@ use crate::session::Session;
 
 /// Bytes to read at once.
 const READ_LEN: usize = 16 * 1024;
-/// Bytes to read at once of a long request.
+/// Bytes to read at once during a long request.
 const READ_LEN_LONG: usize = 1024 * 1024;
-/// A request up to this length needs no room from the door.
+/// Requests up to this length are not charged to the request budget.
 const SHORT_LEN: usize = 64 * 1024;
 
-/// A buffer of this length stays with its connection. There may be thousands of idle ones.
+/// An idle connection keeps at most this much output buffer, because there may be thousands of them.
 const KEPT_LEN: usize = 1024;
 
-/// Replies are written at the latest when they have this many bytes.
+/// The output is flushed once it holds this many bytes.
 pub(super) const WRITE_LEN: usize = 256 * 1024;
 
-/// What has happened at a connection whose replies wait.
+/// An event on a connection that is blocked on writing.
 enum Progress {
     /// All replies are sent.
     Sent,
-    /// The client has taken or sent some bytes.
+    /// The client has read or sent some bytes.
     Moved,
     /// The client sends no more.
     InputEnded,
@@ -54,7 +55,7 @@ impl Connection {
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);
             self.session.client.enter(State::Busy);
-            // A long backlog must not keep other connections waiting.
+            // A long backlog must not starve other connections.
             tokio::task::yield_now().await;
             return Ok(());
         }
@@ -75,7 +76,7 @@ impl Connection {
         if read == 0 { Err(End::Closed) } else { Ok(()) }
     }
 
-    /// Takes room for the request that is arriving, or gives it back. Returns the number of bytes to read.
+    /// Grows or releases the permit for the incoming request. Returns how many bytes to read.
     fn take_capacity(&mut self) -> Result<usize, End> {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
         let needed = self.decoder.needed() + queued;
@@ -95,12 +96,12 @@ impl Connection {
         }
         match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
             Poll::Ready(sent) => sent,
-            // Boxed, so that idle connections need no memory for it.
+            // Boxed, to keep the task of an idle connection small.
             Poll::Pending => Box::pin(self.write_and_read_ahead()).await,
         }
     }
 
-    /// Waits for the client to take its replies. Fails if it has stalled while others need the memory.
+    /// Waits for the client to read its replies. Evicts it if it stalls while the budget is overdrawn.
     async fn write_and_read_ahead(&mut self) -> std::io::Result<()> {
         let mut is_reading = !self.session.is_strangers();
         let Self { stream, output, backlog, session: Session { client, keys, .. }, .. } = self;
@@ -109,7 +110,7 @@ impl Connection {
         client.enter(State::Stalled);
         let mut moved_at = Instant::now();
         loop {
-            // One client's requests leave half of the budget to the replies of all.
+            // One client's backlog may take at most half of the shared budget.
             let wants_more = is_reading && backlog.len() < budget.limit() / 2;
             let (is_exhausted, unsent) = (budget.is_overdrawn(), output.len());
             let progress = poll_fn(|cx| {
@@ -122,7 +123,7 @@ impl Connection {
                     Poll::Pending
                 };
                 match read {
-                    // The client may have closed only its own direction.
+                    // The client may have half-closed, and still be reading.
                     Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Ok(Progress::InputEnded)),
                     Poll::Pending if output.len() == unsent => Poll::Pending,
                     Poll::Ready(Ok(_)) | Poll::Pending => Poll::Ready(Ok(Progress::Moved)),

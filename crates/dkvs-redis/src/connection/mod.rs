@@ -31,7 +31,7 @@ use crate::protocol::{Decoder, ProtocolError};
 use crate::queue::Queue;
 use crate::session::Session;
 
-/// The length that a value is expected to have before the first one is seen.
+/// Initial estimate of a reply's length.
 const VALUE_LEN_FIRST: usize = 256 * 1024;
 
 pub(crate) struct Connection {
@@ -44,17 +44,17 @@ pub(crate) struct Connection {
     /// The commands since `MULTI`.
     queue: Option<Queue>,
     under_way: VecDeque<UnderWay>,
-    /// The longest reply of late.
+    /// Decaying maximum of recent reply lengths, which limits the pipeline's depth.
     value_len: usize,
-    /// Room for a long request, and for commands that wait for `EXEC`.
+    /// Covers a long request, and the commands queued for `EXEC`.
     request_bytes: Permit,
 }
 
-/// The end of a connection.
+/// Why a connection ends.
 enum End {
-    /// The client or the door has closed it.
+    /// The client or the front end closed it.
     Closed,
-    /// The client speaks another protocol, or none.
+    /// The client violated the protocol or a size limit.
     Protocol(ProtocolError),
     /// The client asked for it.
     Asked,
@@ -82,11 +82,10 @@ impl Connection {
         }
     }
 
-    /// Serves the client until one of both sides ends the connection. After `stop` it still answers the requests
-    /// that have arrived.
+    /// Serves the client until either side closes. After `stop`, it still answers the requests that have arrived.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let end = loop {
-            // Boxed, so that idle connections need no memory for it.
+            // Boxed, to keep the task of an idle connection small.
             if let Err(end) = Box::pin(self.run_arrived()).await {
                 break end;
             }
@@ -135,7 +134,7 @@ impl Connection {
     }
 }
 
-/// Serves a client, and closes the connection at once if somebody asks for it.
+/// Serves a client until it leaves or its `closed` token is cancelled.
 pub(crate) async fn serve(stream: TcpStream, session: Session, stop: CancellationToken) {
     let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.keys.front_end.clone());
     let _open = front_end.config.metrics.connected();

@@ -1,8 +1,7 @@
-//! The commands of a connection that are under way.
+//! Pipelining: a connection's commands in flight.
 //!
-//! A client may send many requests without waiting. Those that have arrived are run side by side if they
-//! have different keys, or share a read or a write. The others wait for each other
-//! ([`Footprint`]). The replies leave in the order of the requests, with one write for all that are ready.
+//! Commands run concurrently if they touch different keys, or coalesce into one read or write. Conflicting ones run in
+//! order ([`Footprint`]). Replies leave in request order, batched into as few socket writes as possible.
 
 use std::time::Duration;
 
@@ -17,12 +16,12 @@ use crate::footprint::Footprint;
 use crate::protocol::{Reply, Version};
 use crate::spec::{Answer, Running, Spec};
 
-/// The most commands of a connection under way.
+/// Limit on a connection's commands in flight.
 const COMMANDS_MAX: usize = 256;
-/// Bytes of values that these commands may return together, about.
+/// Approximate limit on the total bytes that they return.
 const VALUES_LEN: usize = 16 * 1024 * 1024;
 
-/// Time between two looks at the connection while `WAIT` waits.
+/// How often a blocked `WAIT` checks whether its client has disconnected.
 const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A command whose reply is not written yet.
@@ -30,14 +29,14 @@ pub(super) struct UnderWay {
     pub(super) spec: &'static Spec,
     pub(super) footprint: Footprint,
     pub(super) running: Running,
-    /// The time at which the command began, and began to wait for others.
+    /// When the command was dispatched, before any wait for conflicting commands.
     pub(super) begun: Instant,
     /// `None` if the client wants no reply.
     pub(super) version: Option<Version>,
 }
 
 impl Connection {
-    /// Waits for all commands under way.
+    /// Waits for all commands in flight.
     pub(super) async fn settle(&mut self) -> Result<(), End> {
         while !self.under_way.is_empty() {
             self.retire().await?;
@@ -56,7 +55,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits until a command can run beside those that are left.
+    /// Retires commands until the pipeline has a free slot and nothing in it conflicts with `footprint`.
     pub(super) async fn make_way(&mut self, footprint: &mut Footprint) -> Result<(), End> {
         let most = (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX);
         loop {
@@ -69,7 +68,7 @@ impl Connection {
         }
     }
 
-    /// Writes the replies of all commands under way.
+    /// Waits for all commands in flight, and flushes their replies.
     pub(super) async fn finish(&mut self) -> std::io::Result<()> {
         while let Some(first) = self.under_way.pop_front() {
             self.reply(first).await?;
@@ -95,7 +94,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for a command that may take for ever. It ends when the client closes the connection.
+    /// Awaits a command that may block forever, and gives up if the client disconnects.
     async fn unless_gone(&mut self, mut running: Running) -> std::io::Result<Answer> {
         loop {
             if let Ok(answer) = timeout(GONE_CHECK_INTERVAL, &mut running).await {

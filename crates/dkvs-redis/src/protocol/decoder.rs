@@ -1,14 +1,13 @@
-//! Requests from bytes.
+//! An incremental decoder of RESP requests.
 //!
 //! ```text
 //!   *3\r\n  $3\r\nSET\r\n  $1\r\na\r\n  $1\r\n1\r\n       an array of 3 byte strings
-//!   SET a 1\r\n                                           the same, typed by a person
+//!   SET a 1\r\n                                           the same, as an inline command
 //! ```
-//! The decoder goes on where it stopped, so it looks at each byte once, in however small pieces a request
-//! arrives. It copies no arguments: they are parts of the buffer.
+//! The decoder resumes where it stopped, so it scans each byte once, however a request is fragmented. Bulk arguments
+//! are slices of the input buffer, not copies.
 //!
-//! All limits of a single request are here. After an error the rest of the bytes has no meaning, and the
-//! connection must be closed.
+//! All per-request limits are here. After an error the framing is lost, and the connection must be closed.
 
 use std::fmt;
 use std::io;
@@ -18,7 +17,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::inline::words;
 use super::number::integer;
 
-/// The longest line, in bytes: a typed request, or the length in front of something. It is Redis's.
+/// The longest inline command or length header, in bytes, as in Redis.
 const LINE_LEN_MAX: usize = 64 * 1024;
 
 /// The most arguments of a request. Redis had the same limit up to version 6.
@@ -30,11 +29,11 @@ pub const BULK_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The longest request, in bytes: enough for an `MSET` of many values.
 pub const REQUEST_LEN_MAX: usize = 4 * BULK_LEN_MAX;
 
-/// The limits for a client that has not authenticated itself. They are Redis's.
+/// Limits for an unauthenticated client, as in Redis.
 const STRANGERS_ARGUMENTS_MAX: usize = 10;
 const STRANGERS_BULK_LEN_MAX: usize = 16 * 1024;
 
-/// Arguments for which there is room from the start. A client may claim more than it sends.
+/// Caps preallocation for an untrusted argument count.
 const ARGUMENTS_AT_ONCE: usize = 64;
 
 /// Reads requests. Each is a list of arguments, and the first one is the name of the command.
@@ -47,28 +46,28 @@ pub struct Decoder {
     bulk_len: Option<usize>,
     /// Bytes that this request occupies.
     len: usize,
-    /// Bytes at the start of the buffer that have no end of a line.
+    /// Bytes at the start of the buffer already searched for a line ending.
     searched: usize,
-    /// Whether the limits for strangers hold.
+    /// Whether the limits for unauthenticated clients apply.
     is_strangers: bool,
 }
 
-/// The bytes are no request. The texts are Redis's.
+/// A malformed or oversized request. The messages follow Redis's.
 #[derive(Debug)]
 pub enum ProtocolError {
-    /// A line is too long.
+    /// A line, a request or a transaction is too long.
     TooBig(&'static str),
-    /// The number of arguments is no number, or too large.
+    /// The argument count is not a number, or too large.
     InvalidCount,
-    /// The length of an argument is no number, or too large.
+    /// An argument's length is not a number, or out of range.
     InvalidLength,
-    /// A client that has not authenticated itself sends more than it may.
+    /// An unauthenticated client exceeded its limits.
     Stranger(&'static str),
     /// An argument does not begin with `$`.
     NoBulk(u8),
     /// A line or an argument does not end with CR LF.
     NoEnd,
-    /// A typed line has an odd quote.
+    /// An inline command has unbalanced quotes.
     UnbalancedQuotes,
     /// The connection failed.
     Io(io::Error),
@@ -144,13 +143,13 @@ impl Decoder {
         self.missing > 0
     }
 
-    /// The bytes that the present request needs in memory, as far as its lengths are known.
+    /// The memory that the current request needs, in bytes, going by the lengths seen so far.
     #[must_use]
     pub fn needed(&self) -> usize {
         self.len
     }
 
-    /// Sets whether the client still has to authenticate itself. Then its requests must be short.
+    /// Sets whether the client is unauthenticated, and so limited to short requests.
     pub fn set_strangers(&mut self, is_strangers: bool) {
         self.is_strangers = is_strangers;
     }
@@ -203,7 +202,7 @@ impl Decoder {
         Ok(Some(line))
     }
 
-    /// Takes a line that ends in LF, as people type it.
+    /// Takes an inline command, which may end in a bare LF.
     fn typed(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
         let Some(end) = self.search(input, b'\n', "inline request")? else { return Ok(None) };
         self.searched = 0;
@@ -215,7 +214,7 @@ impl Decoder {
         Ok(Some(line))
     }
 
-    /// Finds the first such byte. Next time the search goes on where it ended.
+    /// Finds the first `byte`, resuming where the previous search stopped.
     fn search(
         &mut self,
         input: &BytesMut,

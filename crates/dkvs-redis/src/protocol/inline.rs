@@ -1,4 +1,4 @@
-//! Requests that people type: a line of words, with quotes around words that have spaces.
+//! Inline commands: a line of words, with quotes around those that contain spaces.
 
 use bytes::{Bytes, BytesMut};
 

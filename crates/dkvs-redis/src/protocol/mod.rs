@@ -1,9 +1,7 @@
-//! The Redis protocol: requests from bytes, and replies to bytes.
+//! RESP, the Redis protocol: decodes requests and encodes replies. It knows nothing of commands.
 //!
-//! A request is an array of byte strings. People at a terminal can also type a line of words. A reply is one of
-//! several types. Version 3 of the protocol has more types than version 2, for example maps.
-//!
-//! Nothing here knows commands.
+//! A request is an array of bulk strings, or an inline command typed as a line of words. RESP3 adds reply types to
+//! RESP2, such as maps.
 
 mod decoder;
 mod inline;

@@ -1,4 +1,4 @@
-//! Numbers as Redis reads them.
+//! Integers as Redis parses them.
 
 /// Reads a whole number. Like Redis, it allows no plus sign, no spaces and no leading zeros.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {

@@ -1,10 +1,10 @@
-//! Replies to bytes.
+//! Encodes replies in RESP2 and RESP3.
 
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The version of the protocol that a client speaks. It begins with 2, and may ask for 3 (`HELLO 3`).
+/// A connection's protocol version. It starts at 2, and `HELLO 3` switches it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Version {
     /// RESP2.
@@ -23,25 +23,25 @@ pub enum Reply {
     Error(Cow<'static, str>),
     /// A number.
     Integer(i64),
-    /// A value.
+    /// A binary-safe string.
     Bulk(Bytes),
-    /// Text for people. Version 2 has a value instead.
+    /// Text for display. A bulk string in version 2.
     Verbatim(String),
     /// No value.
     Null,
     /// A list.
     Array(Vec<Reply>),
-    /// Pairs. Version 2 has a list of keys and values instead.
+    /// Pairs. A flat array of keys and values in version 2.
     Map(Vec<(Reply, Reply)>),
-    /// A list without order. Version 2 has a list instead.
+    /// An unordered list. An array in version 2.
     Set(Vec<Reply>),
 }
 
 impl Reply {
-    /// The reply to commands that worked and have nothing to say.
+    /// `+OK`.
     pub const OK: Self = Self::Status(Cow::Borrowed("OK"));
 
-    /// A text as a value.
+    /// A bulk string with this text.
     pub fn text(text: impl Into<String>) -> Self {
         Self::Bulk(text.into().into())
     }
@@ -52,7 +52,7 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// The bytes of values in it, about.
+    /// Approximate payload size in bytes.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Status(text) | Self::Error(text) => text.len(),
@@ -97,18 +97,18 @@ impl Reply {
         }
     }
 
-    /// Appends the head of a value. Its bytes and the end of a line follow.
+    /// Appends a bulk string header. The bytes and CR LF follow.
     pub(crate) fn begin_bulk(len: usize, out: &mut BytesMut) {
         length(out, b'$', len);
     }
 
-    /// Appends the head of a list. The elements follow.
+    /// Appends an array header. The elements follow.
     pub(crate) fn begin_array(len: usize, out: &mut BytesMut) {
         length(out, b'*', len);
     }
 }
 
-/// A text on a line of its own. It may quote what a client sent, so it may have ends of lines.
+/// Appends a one-line reply. The text may quote client input, so CR and LF become spaces.
 fn line(out: &mut BytesMut, kind: u8, text: &str) {
     out.put_u8(kind);
     if text.bytes().any(|byte| byte == b'\r' || byte == b'\n') {
@@ -120,7 +120,7 @@ fn line(out: &mut BytesMut, kind: u8, text: &str) {
 }
 
 fn bulk(out: &mut BytesMut, value: &[u8]) {
-    // A long value needs room once, and not piece by piece.
+    // Reserve once, so that a long value causes no second reallocation.
     out.reserve(value.len() + 32);
     length(out, b'$', value.len());
     out.put_slice(value);
