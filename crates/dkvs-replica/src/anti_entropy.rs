@@ -1,12 +1,12 @@
-//! This server's state of comparisons with each other server, and its answers to a server that compares.
+//! Anti-entropy (DeCandia et al. 2007, §4.7): the state per peer, and the responder's side of a Merkle exchange.
 //!
 //! ```text
 //!   Hashes   root                         ──> Differing []      equal: the usual end
 //!   Hashes   children of differing nodes  ──> Differing [...]   down to partitions
 //!   Keys     entries of some partitions   ──> Keys              the keys that differ; then their records
-//!   Done                                  ──> Done              all of it is on disk; another server may compare
+//!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
-//! One other server compares at a time. Only the root may be compared at any time.
+//! One peer at a time may descend the tree. Any peer may compare the root at any time.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -26,27 +26,26 @@ use tokio::time::Instant;
 use crate::throttle::Pace;
 use crate::{HashPage, Replica, ReplicaError, key_at, partition_at};
 
-/// If a comparing server falls silent, other servers may compare after this time.
+/// A silent peer loses its exclusive exchange after this time.
 const VISIT_MAX: Duration = Duration::from_secs(10);
 
-/// This server's comparisons with one other.
+/// The anti-entropy state for one peer.
 #[derive(Debug)]
 pub struct Pair {
     /// Partitions that both own.
     pub shared: PartitionSet,
-    /// When the two were found equal last.
+    /// When the two Merkle trees last matched.
     agreed: Cell<Option<Instant>>,
-    /// Partitions that are known to differ, and wait for their turn.
+    /// Partitions that are known to differ and await repair.
     pub differing: Cell<usize>,
-    /// Records that came or went since the start.
+    /// Records sent or received since startup.
     pub moved: Cell<u64>,
-    /// Whether a whole round has ended since this server has been on this ring: then the other server has all
-    /// that this one had before, on its disk.
+    /// Whether a full round has completed on this ring. If so, the peer has all earlier data of this server on disk.
     pub is_settled: Cell<bool>,
 }
 
 impl Pair {
-    /// How long ago the two were found equal last. Servers that own nothing together always are.
+    /// Time since the trees last matched; zero if the servers share no partition.
     pub fn agreed_ago(&self) -> Option<Duration> {
         if self.shared.is_empty() { Some(Duration::ZERO) } else { Some(self.agreed.get()?.elapsed()) }
     }
@@ -56,33 +55,33 @@ impl Pair {
         (first.number()..=last.number()).all(|number| self.shared.contains(Partition::new(number)))
     }
 
-    /// The two were found equal just now.
+    /// Records that the trees match now.
     pub fn agreed(&self) {
         self.agreed.set(Some(Instant::now()));
         self.differing.set(0);
     }
 }
 
-/// Another server that compares its records with this one's.
+/// The peer whose exchange is in progress.
 #[derive(Clone, Copy, Debug)]
 struct Visitor {
     from: ServerIndex,
     until: Instant,
 }
 
-/// The comparisons of one server.
+/// One server's anti-entropy state.
 pub struct AntiEntropy {
-    /// In the ring's order. The one of this server itself shares nothing.
+    /// In ring order. This server's own pair shares nothing.
     pairs: Vec<Pair>,
-    /// Time between regular rounds with one server; zero for no rounds at all.
+    /// Time between rounds with one peer; zero disables them.
     pub interval: Duration,
     visitor: Cell<Option<Visitor>>,
-    /// The limit on the bytes that comparisons move.
+    /// The rate limit on repair traffic.
     pub pace: Pace,
 }
 
 impl AntiEntropy {
-    /// For this server of a ring.
+    /// Creates the state for server `me`.
     pub fn new(ring: &Ring, me: ServerIndex, interval: Duration, bytes_per_s_max: u64) -> Self {
         let pair = |shared| Pair {
             shared,
@@ -99,12 +98,12 @@ impl AntiEntropy {
         }
     }
 
-    /// The comparisons with one other server.
+    /// The state for one peer.
     pub fn with(&self, server: ServerIndex) -> &Pair {
         &self.pairs[server.as_usize()]
     }
 
-    /// Whether this server may compare now. It then keeps others from it for a while.
+    /// Grants or renews the exclusive exchange, unless another peer holds it.
     fn admit(&self, from: ServerIndex) -> bool {
         let now = Instant::now();
         let is_free = self.visitor.get().is_none_or(|visitor| visitor.from == from || visitor.until <= now);
@@ -120,7 +119,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Answers a server that compares.
+    /// Answers one step of a peer's Merkle exchange.
     pub async fn answer<T: Store>(
         &self,
         replica: &Replica<T>,
@@ -180,7 +179,7 @@ impl AntiEntropy {
             }
             Compare::Done => {
                 self.leave(from);
-                // The other server may rely on these copies, and go.
+                // The peer may rely on these copies and leave.
                 replica.all_done(true).await?;
                 Ok(RepairAnswer::Done)
             }

@@ -1,8 +1,7 @@
-//! Examines a store without its server: is each entry undamaged and in its place?
+//! Offline check of a store: is each entry intact and in the right partition?
 //!
-//! For operators, on a server that is stopped: after a disk has shown errors, after a restore, before an
-//! upgrade. It reads every entry and changes none. But opening the store recovers its WAL and cuts off
-//! incomplete writes at its end, as the server's next start would.
+//! Operators run it on a stopped server: after disk errors, after a restore, or before an upgrade. It changes no entry.
+//! But opening the store recovers the WAL and truncates a torn tail, as the next start would.
 
 use std::fmt;
 
@@ -17,13 +16,12 @@ use crate::disk::{key_at, place_of};
 use crate::replica::corruption;
 use crate::replica::metadata::identity;
 
-/// Entries read in one go.
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
 
 /// The contents of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Undamaged records.
+    /// Intact records.
     pub records: u64,
     /// Records with a value.
     pub keys: u64,
@@ -35,10 +33,9 @@ pub struct Summary {
     pub bytes: u64,
     /// Partitions that hold something.
     pub partitions: u64,
-    /// Writes that are kept for other servers.
+    /// Hints for other servers.
     pub hints: u64,
-    /// The server's incarnation, and the first epoch that was not spent at its last clean stop; `None` when
-    /// it has none yet.
+    /// The incarnation, and the first unused epoch at the last clean shutdown; `None` if missing or corrupt.
     pub identity: Option<(u64, u32)>,
     /// The number of problems.
     pub findings: u64,
@@ -47,7 +44,7 @@ pub struct Summary {
 /// A problem in the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// An entry cannot be read.
+    /// An entry is corrupt.
     Damaged {
         /// The key, as far as it is known.
         key: Bytes,
@@ -56,55 +53,55 @@ pub enum Finding {
         /// Why.
         reason: String,
     },
-    /// A record was found damaged by the server, and is not repaired yet.
+    /// The server has found the record corrupt, and has not repaired it yet.
     Incomplete {
         /// The key.
         key: Bytes,
         /// Its partition.
         partition: u16,
     },
-    /// A key lies in a partition that is not its own.
+    /// A key is stored in the wrong partition.
     Misplaced {
         /// The key.
         key: Bytes,
-        /// The place of the entry.
+        /// The partition that holds the entry.
         partition: u16,
     },
     /// The server's identity cannot be read. It will draw a new one.
     NoIdentity,
-    /// A hint cannot be read. The server drops it, and compares itself with the hint's target instead.
+    /// A hint is corrupt. The server drops it, and runs anti-entropy with its target instead.
     DamagedHint {
         /// The key.
         key: Bytes,
         /// Its partition.
         partition: u16,
     },
-    /// An entry in the list of hints is not a hint.
+    /// An entry in the hints keyspace has a malformed storage key.
     NoHint {
-        /// The place of the entry.
+        /// The storage key.
         place: Bytes,
     },
-    /// Part of the hints cannot be read at all: those behind it are not delivered.
+    /// A range of hints is unreadable. Later hints are not delivered.
     HintsUnreadable {
         /// Why.
         reason: String,
     },
-    /// Some of the server's facts about itself cannot be read at all. It may refuse to start.
+    /// A range of the server's metadata is unreadable. The server may refuse to start.
     MetaUnreadable {
         /// Why.
         reason: String,
     },
-    /// Part of the list of tombstones cannot be read at all: these may never be forgotten.
+    /// A range of the tombstone index is unreadable. GC may never collect these tombstones.
     TombstonesUnreadable {
         /// Why.
         reason: String,
     },
-    /// Part of the expiry index cannot be read at all: the space of these values comes back only with the scrub.
+    /// A range of the expiry index is unreadable. Only the scrub frees the space of these values.
     ExpiriesUnreadable {
         /// Why.
         reason: String,
     },
-    /// Part of the records cannot be read at all.
+    /// A range of records is unreadable.
     Unreadable {
         /// The partition in which it begins. Some of its records may have been read.
         first: u16,
@@ -155,7 +152,7 @@ impl fmt::Display for Finding {
 /// Reads all data, and reports each problem.
 ///
 /// # Errors
-/// When the store cannot be read for a reason other than damage.
+/// When a read fails for a reason other than corruption.
 pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<Summary, StoreError> {
     let mut findings = 0;
     let mut found = |finding| {
@@ -183,16 +180,15 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
     Ok(summary)
 }
 
-/// Whether there are facts about the server. Damaged ones count.
+/// Whether the store has any metadata, corrupt or not.
 fn has_meta(contents: &dyn Contents) -> Result<bool, StoreError> {
     let one = ScanLimit { entries_max: 1, ..PAGE };
     Ok(or_damaged(contents.scan(Keyspace::Meta, None, one))?.map_or(true, |page| !page.is_empty()))
 }
 
-/// One finding in a keyspace.
 enum Read {
     Entry(Bytes, Bytes),
-    /// Entries that cannot be read, by the first two bytes of where they begin and end.
+    /// An unreadable range, given by the two-byte prefixes of its first and last storage keys.
     Gap {
         first: u16,
         last: u16,
@@ -200,8 +196,7 @@ enum Read {
     },
 }
 
-/// Reads all entries of a keyspace that a scan can reach. Where the next one cannot, it goes on with the next
-/// two bytes that places can begin with, which among records is the next partition.
+/// Scans a keyspace. After an unreadable entry it resumes at the next two-byte prefix: for records, the next partition.
 fn read_all(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -277,7 +272,7 @@ fn check_entry(place: &Bytes, bytes: &Bytes, summary: &mut Summary, found: &mut 
     }
 }
 
-/// Checks the server's facts about itself, and the list of damaged records.
+/// Checks the metadata, including the list of corrupt records.
 fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Result<(), StoreError> {
     read_all(contents, Keyspace::Meta, |read| match read {
         Read::Entry(place, _) => {
@@ -292,7 +287,6 @@ fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Resul
     })
 }
 
-/// Checks the hints for other servers.
 fn check_hints(
     contents: &dyn Contents,
     summary: &mut Summary,
@@ -416,14 +410,13 @@ mod tests {
         assert!(matches!(&found[1], Finding::Damaged { key, .. } if key == "lost"));
     }
 
-    /// A store in `dir` with a table of these entries in one keyspace and nothing else, of which one data
-    /// block is damaged.
+    /// Creates a store whose only SSTable holds these entries, and corrupts one of its data blocks.
     async fn damaged_store(
         dir: &std::path::Path,
         damaged: Keyspace,
         entries: &[(Bytes, Vec<u8>)],
     ) -> DiskStore {
-        // The second commit finds a full log, and moves it into the engine.
+        // The second commit finds the WAL segment full, and causes a flush.
         let config = DiskConfig { log_bytes_max: 100, ..DiskConfig::default() };
         let store = DiskStore::open(dir, &config).unwrap();
         let mut batch = Batch::new();
@@ -467,7 +460,7 @@ mod tests {
 
         let mut findings = Vec::new();
         let summary = check(&contents, |finding| findings.push(finding)).unwrap();
-        // The engine looks at two entries more before it gives one out.
+        // The engine reads two entries ahead.
         assert!((readable - 4..=readable - 2).contains(&summary.records), "{summary:?} {findings:?}");
         assert_eq!((summary.findings, findings.len()), (3, 3), "{findings:?}");
         let is_own = |finding: &&Finding| matches!(finding, Finding::Damaged { key, .. } if key.len() == 5);

@@ -1,7 +1,6 @@
-//! Removes copies that this server does not own any more, after a change of servers.
+//! Removes copies that this server no longer owns after a membership change.
 //!
-//! All that the old owners held has been copied to the new ones before the change ended. Copies that a request has
-//! asked for, beyond the cluster's number, stay.
+//! The new owners received all data before the change ended. Extra copies that a request asked for, beyond N, stay.
 //!
 //! Invariant: nothing is removed while two layouts are in force.
 
@@ -19,13 +18,12 @@ use tokio::time::sleep;
 
 use crate::replica::{Replica, ReplicaError};
 
-/// Pause between pages, for requests that need the disk.
+/// Leaves the disk to requests between pages.
 const PAGE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Pause before another attempt after an error.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Looks once at all partitions that `me` does not own. The ring has one layout.
+/// Makes one pass over the partitions that `me` does not own. The ring must have a single layout.
 pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerIndex) {
     let others = placement::partitions_of_others(&ring, me);
     let leave = async |key: &Bytes| {

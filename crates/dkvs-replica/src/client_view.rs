@@ -8,7 +8,7 @@ use dkvs_proto::message::client::{Found, OwnCopy, PutBody, Token};
 
 use crate::disk::entry::Stored;
 
-/// This server's own copy, for a client that asks R owners itself.
+/// This server's copy, for a client that coordinates its own quorum read.
 pub fn own_copy(
     key: &[u8],
     stored: &Stored,
@@ -29,7 +29,7 @@ pub fn own_copy(
     }
 }
 
-/// All values of a record. Those that have expired by now come without their bytes.
+/// All siblings of a record, newest first. Expired values appear as tombstones.
 pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
     let found = |sibling: &Sibling| {
         let body = match &sibling.write.body {

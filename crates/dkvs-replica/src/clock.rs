@@ -1,4 +1,4 @@
-//! The server's hybrid clock, and its guard against servers whose clocks are far ahead.
+//! The server's hybrid logical clock, with a guard against peers whose clocks are far ahead.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use dkvs_metrics::{Gauge, Level};
 /// Where wall time comes from: milliseconds since 1970.
 pub type WallClock = Arc<dyn Fn() -> WallMs + Send + Sync>;
 
-/// How many servers with wrong clocks the log names at most.
+/// The most peers that are logged for clock skew.
 const REPORTED_MAX: usize = 1_024;
 
 /// Makes timestamps for this server's events.
@@ -21,10 +21,9 @@ pub struct Clock {
     skew_ms_max: u64,
     hybrid: RefCell<HybridClock>,
     skew_ms_seen: Cell<u64>,
-    /// The time that another server's clock has shown.
+    /// The last time that a peer reported.
     witnessed: Cell<WallMs>,
-    /// Servers that the log has named. The set has a limit, because every sender that reaches the port may
-    /// enter it.
+    /// Peers already logged. Bounded, because any sender that reaches the port can enter it.
     reported: RefCell<BTreeSet<SocketAddr>>,
     reported_gauge: Gauge,
 }
@@ -47,29 +46,26 @@ impl Clock {
         self.hybrid.borrow_mut().tick((self.wall)())
     }
 
-    /// The wall clock: a value that has expired by it is not shown here.
+    /// The wall clock, which decides whether readers see a value as expired.
     pub fn now(&self) -> WallMs {
         (self.wall)()
     }
 
-    /// A value that expired before this moment has expired on all servers whose clocks are within the allowed
-    /// skew.
+    /// Now minus the allowed skew. A value that expired earlier has expired on every server within that skew.
     pub fn long_ago(&self) -> WallMs {
         self.now().saturating_sub(self.skew_ms_max)
     }
 
-    /// Like [`Clock::long_ago`], but by the clock of another server too. The bytes of a value that expired before this
-    /// moment may be dropped.
+    /// Like [`Clock::long_ago`], but confirmed by a peer's clock. Values that expired earlier may be dropped.
     pub(crate) fn surely_long_ago(&self) -> WallMs {
         self.now().min(self.witnessed.get()).saturating_sub(self.skew_ms_max)
     }
 
-    /// Takes note of the time that another server's clock shows.
     pub(crate) fn witness(&self, time: WallMs) {
         self.witnessed.set(time);
     }
 
-    /// Takes note of the timestamps that another server sent, so that later events here sort after them.
+    /// Advances the clock past a peer's timestamps, so that later local events sort after them.
     pub fn observe(&self, from: SocketAddr, record: &Record) {
         let Some(latest) = record.siblings().iter().map(|sibling| sibling.write.hlc).max() else { return };
         let Err(ahead) = self.hybrid.borrow_mut().observe(latest, (self.wall)()) else { return };
@@ -86,12 +82,12 @@ impl Clock {
         }
     }
 
-    /// How many servers were reported.
+    /// The gauge of peers logged for clock skew.
     pub fn level(&self) -> Level {
         self.reported_gauge.level("reported_peers")
     }
 
-    /// The largest lead that was not followed, in milliseconds.
+    /// The largest skew that was rejected, in milliseconds.
     pub fn skew_ms_seen(&self) -> u64 {
         self.skew_ms_seen.get()
     }

@@ -1,4 +1,4 @@
-//! Measures commits. The thread that commits counts, and any other thread reads.
+//! Commit metrics. The event loop records them, and any thread may read them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,17 +6,16 @@ use std::time::Duration;
 use dkvs_metrics::{DURATION_BOUNDS_US, Histogram, Metric, US, Value};
 use tokio::time::Instant;
 
-/// The buckets for the number of changed records in a commit.
 const RECORD_BOUNDS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000];
 
-/// The metric that tells a disk which hangs from one that is idle.
+/// Distinguishes a hung disk from an idle one.
 const COMMIT_AGE: &str = "commit_age_seconds";
 
-/// Measures commits.
+/// The durations and sizes of commits.
 #[derive(Debug)]
 pub struct CommitTimes {
     start: Instant,
-    /// When the commit under way began, in milliseconds since `start` and at least 1; 0 if there is none.
+    /// Start of the commit in flight, in milliseconds since `start` and at least 1; 0 if there is none.
     began_ms: AtomicU64,
     times_us: Histogram,
     records: Histogram,
@@ -34,14 +33,12 @@ impl Default for CommitTimes {
 }
 
 impl CommitTimes {
-    /// A commit with this number of changed records begins.
     pub(crate) fn begin(&self, records: usize) -> Instant {
         self.records.record(records as u64);
         self.began_ms.store(self.now_ms().max(1), Ordering::Relaxed);
         Instant::now()
     }
 
-    /// The commit that began then has ended.
     pub(crate) fn end(&self, began: Instant) {
         self.times_us.record_time(began.elapsed());
         self.began_ms.store(0, Ordering::Relaxed);
@@ -51,7 +48,7 @@ impl CommitTimes {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// How long the commit under way has lasted; zero if there is none.
+    /// The age of the commit in flight; zero if there is none.
     #[must_use]
     pub fn age(&self) -> Duration {
         match self.began_ms.load(Ordering::Relaxed) {
@@ -60,7 +57,7 @@ impl CommitTimes {
         }
     }
 
-    /// Adds the numbers for monitoring.
+    /// Appends the metrics.
     pub fn list(&self, metrics: &mut Vec<Metric>) {
         metrics.extend([
             Metric::new(

@@ -1,11 +1,10 @@
-//! Drops the bytes of expired values, so that their space comes back and tombstone GC can take their keys.
+//! Frees the space of expired values, and lets tombstone GC collect their keys.
 //!
-//! Readers hide a value from its time on. Its bytes stay until it has expired on every server whose clock is within the
-//! allowed skew. Then this task finds it in the expiry index (`disk::expiry`). Dropping cannot be undone, and
-//! spreads to the other copies, so another server's clock must agree first.
+//! Readers hide a value once it expires. Its bytes stay until it has expired on every server within the allowed clock
+//! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
+//! other replicas, so a peer's clock must agree first.
 //!
-//! It does not pause for clients: each value that they write with an expiry comes here once, so it has to keep up
-//! with them. It takes turns with them instead, a piece at a time.
+//! The task is not throttled, because it must keep up with clients' writes. It yields to them between chunks.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,21 +21,20 @@ use crate::replica::{Replica, ReplicaError};
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// Entries of the index in one piece of work.
 const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 256 << 10 };
 
-/// Bytes of records that are in memory for this task at a time, unless one record has more.
+/// Bytes of records loaded per chunk, unless a single record is larger.
 const PIECE_BYTES_MAX: usize = 4 << 20;
 
-/// Runs until dropped. `witness` asks another server for the time.
+/// Runs until dropped. `witness` asks a peer for its time.
 pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,
     witness: impl Fn() -> F,
 ) {
-    // A task that was dropped in the middle of its work has taken the time with it.
+    // A cancelled run may have left `next_expiry` too high.
     replica.expires_at(0);
-    // On the ring before, this server may have been alone.
+    // On the previous ring this server may have been its own witness.
     clock.witness(0);
     let mut is_next_known = false;
     loop {
@@ -72,7 +70,7 @@ async fn drop_values<T: Store>(
             .read(move |contents| pages::page(contents, Keyspace::Expiries, Some(&start), PAGE))
             .await?;
         let Some(last) = page.last() else {
-            // The scrub finds the values behind a damaged part of the index.
+            // The scrub finds the values beyond a corrupt part of the index.
             return Ok(WallMs::MAX);
         };
         after = last.clone();
@@ -94,7 +92,7 @@ async fn drop_values<T: Store>(
     }
 }
 
-/// How many of these entries fit a piece: at least one.
+/// How many of these entries fit in a chunk: at least one.
 fn piece_len(entries: &[Expiring]) -> usize {
     let mut len = 0;
     let fits = |entry: &&Expiring| {

@@ -1,23 +1,25 @@
-//! One server's copies of keys, on its disk and in memory.
+//! One server's replica: its records and hints, on disk and in a cache.
+//!
+//! The replica is the local half of a Dynamo node (DeCandia et al. 2007). It runs on the event loop, so it must not
+//! wait for the disk. Writes change the cache at once and reach the store by group commit.
 //!
 //! ```text
-//!   compared, scrub, read_tree, tidy, views ──> replica ──> disk <── check
+//!   anti_entropy, background tasks, membership ──> replica ──> disk <── check, migration
 //! ```
-//! - `replica`: entries in memory, one commit at a time, and the answers that rest on it.
-//! - `disk`: the bytes of entries and hints in the store.
-//! - [`compared`] tells another server which records differ from its own.
-//! - [`scrub`] reads all records, slowly, in search of damage.
-//! - [`expiry`] drops the bytes of expired values.
-//! - [`read_tree`] reads the records that the hash tree does not know.
-//! - [`tidy`] removes copies that other servers own since the servers have changed.
-//! - [`views`] keeps the list of servers on the disk, and this server's votes on the next one.
-//! - [`shown`] turns records into answers for clients.
-//! - [`pace`] leaves time for requests.
-//! - [`check`] examines a stopped server's store, and [`migration`] brings one of format 1 up to date.
+//! - `replica`: the cache, group commit, hints, the Merkle tree and corruption handling.
+//! - `disk`: the on-disk formats. A record's storage key, its *place*, is its partition and then its key.
+//! - [`anti_entropy`] answers a peer's Merkle exchange; [`merkle_rebuild`] recomputes unknown leaves.
+//! - [`scrub`] scans all records for corruption.
+//! - [`expiry`] frees the space of expired values.
+//! - [`membership`] persists the view and this server's Paxos votes on the next one.
+//! - [`cleanup`] removes copies that this server no longer owns after a membership change.
+//! - [`client_view`] turns records into replies for clients.
+//! - [`throttle`] limits background work.
+//! - [`check`] verifies a stopped server's store; [`migration`] upgrades a store of format 1.
 //!
 //! Invariant: no acknowledgement is released before its commit is as durable as the server promises.
 //!
-//! This crate never speaks to another server. It keeps records for other servers, but does not deliver them.
+//! This crate sends no messages. It stores hints, but does not deliver them.
 
 mod replica;
 

@@ -1,14 +1,13 @@
-//! The view that this server is in, its votes on the next one, and its disk.
+//! Durable membership state: the current view, this server's Paxos votes on the next one, and its disk ID.
 //!
 //! ```text
-//!   meta/"view"    the view                                    none in epoch 0: then `servers.txt` counts
-//!   meta/"votes"   the epoch of the view, and the votes in it
-//!   meta/"disk"    the number of the disk                      drawn at the first start
-//!   meta/"counts"  how often each disk has taken part in forgetting
+//!   meta/"view"    the view                              absent in epoch 0, where `servers.txt` applies
+//!   meta/"votes"   the view's epoch, and the votes in it
+//!   meta/"disk"    the disk ID                           drawn at the first start
+//!   meta/"counts"  each disk's tombstone GC count        for rollback detection
 //! ```
-//! [`Replica::note`] writes these notes, and [`dkvs_core::membership::view`] and [`dkvs_core::membership::paxos`] have the rules. Each note is
-//! on the disk before any message tells of it. Otherwise a server that restarts could vote twice, or go on in a layout
-//! that has ended.
+//! [`dkvs_core::membership::view`] and [`dkvs_core::membership::paxos`] have the rules. [`Replica::note`] syncs each
+//! note before any message reports it. Otherwise a restarted server could vote twice, or resume an obsolete layout.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,10 +32,10 @@ const VOTES: &[u8] = b"votes";
 const DISK: &[u8] = b"disk";
 const COUNTS: &[u8] = b"counts";
 
-/// The votes in the store.
+/// The stored votes: epoch, promised ballot, accepted proposal.
 type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
 
-/// The notes that an earlier run has left.
+/// The membership state that an earlier run stored.
 #[derive(Debug, Default)]
 pub struct Notes {
     /// `None` in epoch 0.
@@ -50,7 +49,7 @@ impl Notes {
     /// Reads the notes.
     ///
     /// # Errors
-    /// When a note is damaged: a server must not guess which servers there are.
+    /// When a note is corrupt: a server must not guess the membership.
     pub fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let view_of = |report: &ViewReport| View::try_from(report).ok();
         let votes_of = |(epoch, promised, accepted): VotesKept| {
@@ -69,15 +68,15 @@ impl Notes {
     }
 }
 
-/// The view in which a server with this store goes on. Until the servers change for the first time, it has none.
+/// The stored view; `None` before the first membership change.
 ///
 /// # Errors
-/// When the store cannot be read, or the view in it is damaged.
+/// When the store cannot be read, or a note is corrupt.
 pub async fn view_in(store: &impl Store) -> Result<Option<View>, StoreError> {
     Ok(store.read(Notes::read).await?.view)
 }
 
-/// A server's place in a view.
+/// A server's standing in a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seat {
     /// It is a member.
@@ -88,30 +87,30 @@ pub enum Seat {
     Outside,
 }
 
-/// One server's views.
+/// One server's membership state.
 pub struct Views<T> {
     replica: Rc<Replica<T>>,
     /// The server's name.
     pub name: ServerName,
     random: RefCell<StdRng>,
     state: RefCell<State>,
-    /// There is a newer view, on the disk already. The server has to enter it.
+    /// Signals that a newer view is durable and the server must enter it.
     pub news: Notify,
 }
 
 struct State {
     view: Rc<View>,
-    /// The epoch of the view that is written last, and the commit that has it.
+    /// The epoch of the last view written, and its commit.
     written: (u64, u64),
     votes: Votes,
-    /// The disk, and the commit that has its number.
+    /// The disk ID, and its commit.
     disk: Option<(DiskId, u64)>,
-    /// How often each disk has taken part in forgetting.
+    /// How often each disk has taken part in tombstone GC.
     counts: BTreeMap<DiskId, u64>,
 }
 
 impl<T: Store> Views<T> {
-    /// The views of a server that starts in `view`.
+    /// Creates the state of a server that starts in `view`.
     pub fn new(replica: Rc<Replica<T>>, name: ServerName, view: View, kept: Notes, random: StdRng) -> Self {
         let votes = kept.votes.filter(|(epoch, _)| *epoch == view.epoch).map(|(_, votes)| votes);
         let state = State {
@@ -129,7 +128,7 @@ impl<T: Store> Views<T> {
         self.state.borrow().view.clone()
     }
 
-    /// The number of this server's disk.
+    /// This server's disk ID. The first call draws and persists it.
     pub async fn disk(&self) -> Result<DiskId, ReplicaError> {
         let (disk, commit) = {
             let state = &mut *self.state.borrow_mut();
@@ -145,15 +144,15 @@ impl<T: Store> Views<T> {
         Ok(disk)
     }
 
-    // ------------------------------------------------------------------------------------------ forgetting
+    // ---------------------------------------------------------------------------------- rollback detection
 
-    /// This disk, and how often it has taken part in forgetting.
+    /// This disk's ID and GC count: how often it has taken part in tombstone GC.
     pub async fn own_count(&self) -> Result<(DiskId, u64), ReplicaError> {
         let disk = self.disk().await?;
         Ok((disk, self.count_of(disk)))
     }
 
-    /// The same of any disk, as far as this server knows.
+    /// The highest GC count known for a disk.
     pub fn count_of(&self, disk: DiskId) -> u64 {
         self.state.borrow().counts.get(&disk).copied().unwrap_or_default()
     }
@@ -163,7 +162,7 @@ impl<T: Store> Views<T> {
         self.state.borrow().counts.iter().map(|(disk, count)| (*disk, *count)).collect()
     }
 
-    /// This disk takes part once more.
+    /// Increments and persists this disk's GC count.
     pub async fn count(&self) -> Result<(DiskId, u64), ReplicaError> {
         let (disk, count) = self.own_count().await?;
         let next = count.saturating_add(1);
@@ -171,7 +170,7 @@ impl<T: Store> Views<T> {
         Ok((disk, next))
     }
 
-    /// Writes down how often some disks have taken part.
+    /// Persists GC counts. A count never decreases.
     pub async fn note_counts(&self, counts: &[(DiskId, u64)]) -> Result<(), ReplicaError> {
         for (disk, count) in counts {
             let state = &mut *self.state.borrow_mut();
@@ -187,7 +186,7 @@ impl<T: Store> Views<T> {
         self.random.borrow_mut().next_u64()
     }
 
-    /// This server's place in a view.
+    /// This server's standing in a view.
     pub fn place(&self, view: &View, ring: &Ring) -> Seat {
         let is_other = |disk: &DiskId| self.state.borrow().disk.is_none_or(|(own, _)| own != *disk);
         match ring.servers().position(&self.name) {
@@ -198,7 +197,7 @@ impl<T: Store> Views<T> {
         }
     }
 
-    /// Takes a view that the old servers have decided on, if it is newer.
+    /// Persists and adopts a decided view, if it is newer.
     pub async fn learn(&self, view: View) -> Result<(), ReplicaError> {
         let too_many = |error: dkvs_core::ring::servers::ServersError| Refusal::Invalid(error.to_string());
         view.servers().map_err(|error| ReplicaError::Refused(too_many(error)))?;
@@ -210,7 +209,7 @@ impl<T: Store> Views<T> {
             if view.epoch > state.written.0 {
                 state.written = (view.epoch, self.replica.note(VIEW, &ViewReport::from(&view))?);
             }
-            // The task that has written it may have ended with the ring before. So each one waits, and goes on.
+            // The task that wrote it may have been cancelled with the previous ring, so every caller waits.
             state.written.1
         };
         self.replica.done(commit).await?;
@@ -222,17 +221,17 @@ impl<T: Store> Views<T> {
         Ok(())
     }
 
-    /// A ballot after all that this server has heard of.
+    /// A ballot above the highest that this server has promised.
     pub fn next_ballot(&self) -> Ballot {
         self.state.borrow().votes.promised.next(self.random())
     }
 
-    /// The next view, as this server has accepted it. Whether it is decided is not known.
+    /// The proposal for the next view that this server has accepted. It may not be decided.
     pub fn accepted(&self) -> Option<View> {
         self.state.borrow().votes.accepted.as_ref().map(|(_, view)| view.clone())
     }
 
-    /// Promises to take no older ballot, or accepts a view. The vote is on the successor of `ring`.
+    /// The Paxos acceptor for the successor of `ring`: a promise without `view`, an accept with it.
     ///
     /// # Errors
     /// When the successor is known already.
@@ -293,7 +292,7 @@ mod tests {
         (life, views)
     }
 
-    /// A server that enters a view ends the tasks of the ring before. One of them may be learning the next view.
+    /// Entering a view cancels the previous ring's tasks. One of them may be learning the next view.
     #[test]
     fn a_view_is_learned_though_the_task_that_wrote_it_has_ended() {
         play(async {

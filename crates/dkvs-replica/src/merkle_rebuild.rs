@@ -1,4 +1,4 @@
-//! Reads the records that the hash tree does not know: all of them after a stop that was not clean.
+//! Rebuilds unknown Merkle leaves from the records. After an unclean shutdown, all leaves are unknown.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,13 +8,12 @@ use tokio::time::sleep;
 
 use crate::replica::Replica;
 
-/// Pause between pages, for requests that need the disk.
+/// Leaves the disk to requests between pages.
 const PAGE_PAUSE: Duration = Duration::from_millis(2);
 
 /// Records of a page; see [`Replica::read_tree_page`].
 const PAGE_ENTRIES: u64 = 256;
 
-/// Pause after a page could not be read.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads records whenever a leaf is not known, until dropped.

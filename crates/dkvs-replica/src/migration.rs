@@ -1,10 +1,9 @@
-//! Copies a store of format 1 into a new one of today's format.
+//! Migrates a store of format 1 by copying it into a new store.
 //!
-//! The copy has all records, hints and notes. Totals and the indexes of tombstones and expiries are made anew. If both
-//! [layouts](LegacyStore) have a key, their records are merged like those of two servers: a value that was written
-//! while the older one was hidden becomes its sibling.
+//! The copy has all records, hints and notes. Totals and the tombstone and expiry indexes are rebuilt. If both
+//! [layouts](LegacyStore) have a key, their records merge like two replicas: concurrent values become siblings.
 //!
-//! The old store stays as it is. [`DataDir`](dkvs_storage::DataDir) swaps the two when the copy is whole.
+//! The old store is unchanged. [`DataDir`](dkvs_storage::DataDir) swaps the two when the copy is complete.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use crate::replica::metadata::totals::Totals;
 
 const BATCH_LEN: usize = 1 << 20;
 
-/// The copy stops with less free space. A flush that finds none would wait for good.
+/// The copy aborts below this free space, because a flush on a full disk would wait forever.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// Small stores need no such margin.
@@ -62,7 +61,7 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
         copy.commit_if_full().await?;
     }
     if old.first.is_some() {
-        // Neither knows the records of the first layout.
+        // The stored Merkle leaves and identity do not cover the first layout's records.
         copy.batch.delete(Keyspace::Meta, Bytes::from_static(merkle::KEY));
         Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
     }
@@ -108,7 +107,7 @@ impl<T: Store> Copy<'_, T> {
     }
 }
 
-/// The bytes in one place of the two layouts. At least one has some.
+/// The values of one storage key in the two layouts. At least one is present.
 struct Pair {
     place: Bytes,
     first: Option<Bytes>,
@@ -146,7 +145,7 @@ fn stage_record(batch: &mut Batch, Pair { place, first, second }: Pair, odd: Ent
     Totals::of(&place, &stored)
 }
 
-/// Adds a hint. Anti-entropy brings the write of a damaged one to its owner.
+/// Adds a hint. A corrupt one is dropped: anti-entropy delivers its write.
 fn stage_hint(batch: &mut Batch, Pair { place, first, second }: Pair) {
     let second = second.and_then(|bytes| Hint::decode(&bytes).ok());
     let merge = |mut hint: Hint, older: Hint| {
@@ -168,7 +167,7 @@ fn entries(layout: &Option<LegacyLayout>, keyspace: Keyspace) -> impl Iterator<I
     layout.iter().flat_map(move |layout| layout.entries(keyspace))
 }
 
-/// Joins two sorted sequences by their places.
+/// Merge-joins two sorted sequences by storage key.
 fn pairs(
     first: impl Iterator<Item = Read>,
     second: impl Iterator<Item = Read>,

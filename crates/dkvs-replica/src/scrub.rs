@@ -1,15 +1,10 @@
-//! Reads all records, slowly and again and again, in search of damage.
+//! The scrub: a slow, repeating scan of all records for corruption.
 //!
-//! A copy that is never read can be damaged without notice, until the other copies are gone too. The scrub
-//! reads the disk, not memory, and finds wrong checksums while other copies can still repair the record. It
-//! also finds expired values and tombstones that their indexes have lost.
+//! A copy that nobody reads can rot unnoticed until the other copies are gone too. The scrub bypasses the cache and
+//! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
+//! from their indexes.
 //!
-//! If the engine cannot read a record, this server does not know its key either. Then the whole partition is
-//! compared with other servers, which know the key.
-//!
-//! ```text
-//!   page ── pause ── page ── pause ── ... ── end: one pass ──── long pause ──── from the start
-//! ```
+//! If the engine cannot read a record, its key is unknown. Anti-entropy then compares the whole partition.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -29,19 +24,17 @@ use crate::throttle::Pace;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 
-/// Pause after a page could not be read just now, and after a damaged one. A block of the engine may span
-/// very many partitions, if these hold little.
+/// Pauses after a failed read and after a corrupt page. The latter is short: one block may span many sparse partitions.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const DAMAGE_PAUSE: Duration = Duration::from_millis(2);
 
 /// The findings on one page.
 struct Looked {
     last: Option<Bytes>,
-    /// Bytes that were read.
     bytes: usize,
     damage: Option<Damaged>,
     damaged: Vec<Bytes>,
-    /// Records with bytes to drop, and deleted records that are missing on the list of tombstones.
+    /// Records with expired bytes to drop, and tombstones that are missing from their index.
     reclaimable: Vec<Bytes>,
 }
 
@@ -65,8 +58,7 @@ impl Looked {
     }
 }
 
-/// Looks at all records, `bytes_per_s` of them in a second, and begins again after `pause`. Never, when that
-/// is 0. Counts its `passes`.
+/// Scans all records at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
 pub async fn run<T: Store>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,

@@ -1,10 +1,8 @@
-//! How many siblings a key may have.
+//! Limits on sibling explosion.
 //!
-//! A client that puts again and again with an old context leaves a sibling each time. The record grows, and
-//! each get and put of the key moves all of it. So there are two limits. At the lower one the server logs a
-//! warning. At the higher one it refuses the put, and tells the client how to resolve the key. A put that
-//! leaves fewer siblings than there are is never refused. Neither are merges, because a server must hold
-//! every write that was acknowledged elsewhere.
+//! Each put with a stale context adds a sibling, and every get and put moves the whole record. At the soft limit the
+//! server logs a warning. At the hard limit it refuses the put and tells the client how to resolve the key. A put that
+//! reduces the siblings is never refused. Neither is a merge, which may carry writes acknowledged elsewhere.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -37,12 +35,11 @@ pub(crate) struct SiblingWarnings {
 }
 
 impl SiblingWarnings {
-    /// How many there were since the start.
     pub(crate) fn count(&self) -> u64 {
         self.count.get()
     }
 
-    /// Looks at a change, which has raised a key's siblings from `before` to `after`.
+    /// Warns if a write has raised a key's siblings to the soft limit or beyond.
     pub(crate) fn look(&self, limits: SiblingLimits, key: &[u8], before: usize, after: usize) {
         if after < limits.warn || after <= before {
             return;

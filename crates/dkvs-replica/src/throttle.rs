@@ -1,4 +1,4 @@
-//! Spreads background work over time, so that requests find room between.
+//! Throttles background work, so that clients' latency stays low.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -7,33 +7,30 @@ use tokio::sync::Mutex;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Work that takes no longer than this shows that the servers have time, and the next piece follows at once.
+/// Work this fast indicates idle servers, and needs no pause.
 const QUICK: Duration = Duration::from_millis(2);
 
-/// After slower work comes a pause that is so many times as long. So background work slows down when the
-/// servers are busy with clients. The pause has a limit, because part of the measured time was spent waiting.
+/// Slower work is followed by a pause this many times as long. It is capped, as the measured time includes waiting.
 const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// While clients ask for something, the pause after a piece of work is so many times as long as the piece. It has a
-/// limit, because a piece on a busy server mostly waits, and the work must still come to an end.
+/// With active clients, each chunk is followed by a pause this many times as long. It is capped, because a chunk on a
+/// busy server mostly waits, and the work must finish.
 const PAUSE: u32 = 16;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// For this long after a request, more are expected. Without pauses, the next one would surely meet a piece of work.
+/// Clients count as active for this long after a request.
 const CLIENTS_STAY: Duration = Duration::from_millis(200);
 
-/// Keys in one piece of work.
+/// Keys per chunk of background work.
 pub const PIECE_LEN: usize = 64;
 
-/// Has the large background tasks of a server take turns, in small pieces. Clients' requests are served between the
-/// pieces.
+/// Runs large background tasks one small chunk at a time, and serves clients between the chunks.
 #[derive(Debug)]
 pub struct Pieces {
     turn: Mutex<()>,
-    /// When the next piece may begin, if there are clients.
+    /// When the next chunk may begin, if clients are active.
     free_at: Cell<Instant>,
-    /// When the last request of a client came.
     asked: Cell<Option<Instant>>,
 }
 
@@ -44,17 +41,16 @@ impl Default for Pieces {
 }
 
 impl Pieces {
-    /// A client waits for this server.
+    /// Records a client's request.
     pub fn client_asked(&self) {
         self.asked.set(Some(Instant::now()));
     }
 
-    /// Whether clients have asked for something lately.
     pub(crate) fn has_clients(&self) -> bool {
         self.asked.get().is_some_and(|asked| asked.elapsed() < CLIENTS_STAY)
     }
 
-    /// Does a piece of work when it is its turn.
+    /// Runs a chunk of work after those queued before it.
     pub async fn next<A>(&self, work: impl Future<Output = A>) -> A {
         let _turn = self.turn.lock().await;
         yield_now().await;
@@ -68,7 +64,7 @@ impl Pieces {
     }
 }
 
-/// A limit on the bytes that are read or moved in a second.
+/// A rate limiter in bytes per second.
 #[derive(Debug)]
 pub struct Pace {
     bytes_per_s_max: u64,
@@ -76,12 +72,12 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A limit of so many bytes; 0 for none.
+    /// Creates a limiter; 0 means unlimited.
     pub fn new(bytes_per_s_max: u64) -> Self {
         Self { bytes_per_s_max, free_at: Cell::new(Instant::now()) }
     }
 
-    /// The time for this number of bytes.
+    /// The time that `bytes` take at this rate.
     pub fn takes(&self, bytes: u64) -> Duration {
         match self.bytes_per_s_max {
             0 => Duration::ZERO,
@@ -89,7 +85,7 @@ impl Pace {
         }
     }
 
-    /// Waits until the time of all earlier bytes has passed, and counts these.
+    /// Charges `bytes`, and waits until all earlier charges are paid off.
     pub async fn spend(&self, bytes: usize) {
         if self.bytes_per_s_max == 0 {
             return;

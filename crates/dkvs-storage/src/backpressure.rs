@@ -29,17 +29,17 @@ pub(crate) struct Backpressure {
     pace: Mutex<Pace>,
 }
 
-/// A flush counts together with the garbage collection that it causes.
+/// A flush's time includes the garbage collection that it causes.
 #[derive(Debug, Default)]
 struct Pace {
     /// Of the last flush.
     seconds_per_byte: f64,
-    /// The start and the bytes of the flush under way.
+    /// The start and size of the flush in progress.
     under_way: Option<(Instant, u64)>,
 }
 
 impl Pace {
-    /// The least that the flush under way will have taken.
+    /// A lower bound on the seconds per byte of the flush in progress.
     fn so_far(&self) -> f64 {
         self.under_way.map_or(0.0, |(start, len)| start.elapsed().as_secs_f64() / len.max(1) as f64)
     }

@@ -1,4 +1,4 @@
-//! A set of writes that happen together.
+//! A set of writes that commit atomically.
 //!
 //! A batch is a list. If it writes a key twice, the later write counts.
 

@@ -1,4 +1,4 @@
-//! Facts that all threads of a store share: whether it has failed or is closing, and how much waits for them.
+//! State that all threads of a store share: failure, shutdown and backlog.
 
 use crate::{StoreError, Usage, backpressure::Backpressure};
 use std::{
@@ -10,10 +10,9 @@ use std::{
     time::Duration,
 };
 
-/// The pause before work is tried again that found no space or no descriptor.
+/// The pause before a retry after running out of space or descriptors.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The condition of a [`DiskStore`](crate::DiskStore).
 #[derive(Debug, Default)]
 pub(crate) struct Condition {
     /// The first failure.
@@ -51,8 +50,8 @@ impl Condition {
         Err(StoreError::Unknown { reason })
     }
 
-    /// As [`Self::guarded`], for work that may be repeated. A lack of space or descriptors passes, so it does not
-    /// poison the store. `is_told` keeps the log to one line for each shortage. Returns `None` after any failure.
+    /// Like [`Self::guarded`], for retryable work. Running out of space or descriptors does not poison the store.
+    /// `is_told` limits the log to one line per shortage. Returns `None` after any failure.
     pub(crate) fn attempt<A>(
         &self,
         what: &str,
@@ -74,7 +73,7 @@ impl Condition {
         self.guarded(what, attempt).ok().flatten()
     }
 
-    /// Pauses a background thread until there is news, or for this time. Returns whether it should go on.
+    /// Sleeps until woken or for `time`. Returns whether the thread should continue.
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let is_closing = self.is_closing.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.news.wait_timeout_while(is_closing, time, {

@@ -1,12 +1,12 @@
-//! Everything that the store on disk holds at one moment.
+//! A snapshot of the disk store.
 //!
 //! ```text
 //!   active memtable    the segment that is being written         newest
 //!   full memtables     segments that wait for their flush
 //!   the engine         everything else                           oldest
 //! ```
-//! A key may stand in several layers. Its newest write counts. The engine needs no snapshot: a flush only adds what a
-//! memtable above it shows already.
+//! A key may occur in several layers, and the newest write wins. The engine needs no snapshot: a flush only adds what a
+//! memtable above it already shows.
 
 use crate::{
     Contents, Head, Keyspace, ScanLimit, StoreError,
@@ -21,10 +21,10 @@ use std::{collections::VecDeque, sync::Arc};
 #[derive(Clone)]
 pub struct DiskContents {
     pub(crate) active: Memtable,
-    /// The oldest stand first.
+    /// Oldest first.
     pub(crate) full: VecDeque<Arc<Memtable>>,
     pub(crate) engine: Arc<Engine>,
-    /// Why the recent writes cannot be told any more.
+    /// Set if the WAL could not be read back, so recent writes may be missing.
     pub(crate) failure: Option<StoreError>,
 }
 
@@ -53,7 +53,7 @@ impl DiskContents {
         let on_disk = reader.after(keyspace, after).map(|entry| entry.map(|(key, value)| (key, Some(value))));
         let on_disk: Layer<'_, Value> = Box::new(on_disk);
         let (mut page, mut bytes) = (Vec::new(), 0);
-        // The scan does not read an entry beyond the limit, because that one may be damaged.
+        // Do not read beyond the limit: the next entry may be corrupt.
         for entry in merge(in_memory.chain([on_disk]).collect()).take(limit.entries_max) {
             let (key, value) = entry?;
             let entry_len = key.len() + len(&value);

@@ -1,13 +1,10 @@
-//! A server's data directory: its lock, its owner, and whether its data is up to date.
+//! A server's data directory: its lock, its owner, and detection of crashes and restores.
 //!
-//! People copy, restore and mix up data directories. [`DataDir::open`] refuses a wrong directory before it
-//! changes anything, and says which rule is broken.
+//! Operators copy, restore and mix up data directories. [`DataDir::open`] refuses a wrong one before changing it.
 //!
-//! A restored backup cannot be refused, but it is dangerous. A server numbers its writes (dots, after *Dotted
-//! Version Vectors*, Almeida et al.). After a restore it would give the same numbers to new writes, and other
-//! servers would take these for writes that they already have. So `open` says how the last process ended.
-//! After any [`Start`] but [`Start::Clean`], the server numbers its writes under a new name, its
-//! *incarnation*.
+//! A restored backup cannot be refused, but the server would reuse dots (*Dotted Version Vectors*, Almeida et al.), and
+//! peers would discard its new writes as duplicates. So `open` reports how the last process ended. After any [`Start`]
+//! but [`Start::Clean`], the server draws a new *incarnation* for its dots.
 //!
 //! ```text
 //!   LOCK     empty; locked by the running process; never rewritten, renamed or given other permissions
@@ -18,21 +15,18 @@
 //! ```
 //!
 //! **A new store**, empty or migrated from format 1, is built in `store.new/`. Writing `FORMAT` is the commit point.
-//! Before it, the next start begins again, and an older release still finds its data. After it, the next start
-//! finishes the swap. So a directory with `FORMAT` and without a store has lost it, and is never taken for a new one.
+//! Before it, the next start begins again, and an older release still finds its data. After it, the next start finishes
+//! the swap. So a directory with `FORMAT` but no store has lost data, and is never taken for a new one.
 //!
-//! **The census.** An empty marker file would be copied with the rest. But no tool can copy the *change time*
-//! of a file: the kernel sets it at every write, rename, chmod and hard link. So `CLEAN` lists the device,
-//! inode number and change time of `LOCK` and of every file in `store/`. If one of them differs at the next
-//! start, the directory is [`Start::Unclean`]. That happens after `cp -a`, rsync or tar, even if only one
-//! file was replaced. A false alarm is harmless, since it costs only a new incarnation.
+//! **The census.** An empty marker file would be copied with the rest, but no tool can copy a file's ctime. So `CLEAN`
+//! lists the device, inode and ctime of `LOCK` and of every file in `store/`. Any difference, as after `cp -a`, rsync
+//! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
 //!
-//! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is gone from
-//! the disk before `open` returns. A refused directory is unchanged, except perhaps for a new, empty `LOCK`.
+//! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
+//! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
 //!
-//! **Left out.** A snapshot of a whole file system or virtual machine restores the change times
-//! too. If the server was running at the snapshot, there is no `CLEAN`, and all is well. If it was stopped,
-//! the directory looks clean: delete `CLEAN` after such a restore.
+//! **Left out.** A file system or VM snapshot restores ctimes too. A snapshot of a running server has no `CLEAN` and is
+//! safe. A snapshot of a stopped server looks clean: delete `CLEAN` after restoring it.
 
 use crate::{
     LegacyStore, StoreError, disk_store,
@@ -146,8 +140,7 @@ pub enum DataDirError {
         known: u32,
     },
 
-    /// A file was edited or damaged. Restore it, or start with an empty directory, which the other servers
-    /// fill.
+    /// A file was edited or is corrupt. Restore it, or start with an empty directory for the other servers to fill.
     #[error("{} is unreadable: expected {expected}", path.display())]
     Garbage {
         /// The file.
@@ -167,7 +160,7 @@ pub enum DataDirError {
         what: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The kernel's error.
         source: io::Error,
     },
 }
@@ -178,7 +171,7 @@ pub struct DataDir {
     path: PathBuf,
     /// Whether the store has format 1.
     is_legacy: bool,
-    /// The lock on this file protects the directory. The system releases it when the process ends.
+    /// Holds the directory's lock. The kernel releases it when the process ends.
     _lock: File,
 }
 
@@ -211,8 +204,8 @@ impl DataDir {
         Ok((dir, start))
     }
 
-    /// Opens an existing directory for inspection, and returns the name of its owner too. Write nothing to
-    /// the store. Then a directory that was clean can be marked clean again.
+    /// Opens an existing directory for inspection, and also returns its owner. If nothing is written to the store, a
+    /// clean directory may be marked clean again.
     ///
     /// # Errors
     /// As [`DataDir::open`], and when there is no data directory at `path`.
@@ -243,7 +236,7 @@ impl DataDir {
         Ok(staging)
     }
 
-    /// Removes the store that was to replace the present one.
+    /// Removes the staged store.
     pub fn discard_staging(&self) -> Result<(), DataDirError> {
         let staging = self.path.join(STAGING);
         files::remove_dir(&staging).map_err(io_error("remove", &staging))
@@ -277,10 +270,10 @@ impl DataDir {
         self.write(CLEAN, &self.census().map_err(io_error("list the files in", &self.path))?)
     }
 
-    /// Goes on where the last process has ended, and says how that was.
+    /// Finishes an interrupted swap, and reports how the last process ended.
     fn resume(&self) -> Result<Start, DataDirError> {
         let start = if self.is_clean()? { Start::Clean } else { Start::Unclean };
-        // A store of format 1 gets no write any more, and keeps its marker for another attempt at the migration.
+        // A store of format 1 is read-only, and keeps its marker for another attempt at migration.
         if !self.is_legacy {
             self.finish_swap()?;
             if files::names(&self.store_path())?.is_empty() {
@@ -397,7 +390,7 @@ impl DataDir {
     }
 }
 
-/// Keeps other users out of a directory that is getting its data. Its owner may open it up again later.
+/// Restricts a new data directory to its owner (mode 700). The operator may relax that later.
 pub fn make_private(path: &Path) {
     if let Err(error) = fs::set_permissions(path, Permissions::from_mode(0o700)) {
         let path = path.display();

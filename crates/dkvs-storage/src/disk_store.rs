@@ -117,7 +117,7 @@ impl DiskStore {
             create(dir)?;
         }
         let manifest = Manifest::read(dir)?;
-        // Recovery deletes files on the word of this manifest, so a power cut must not bring back an older one.
+        // Recovery deletes files based on this manifest, so a power cut must not bring back an older one.
         lock.sync_all().map_err(|e| StoreError::io("sync", dir, e))?;
         let mark = SyncMark::open(&dir.join(wal::DIR))?;
         let wal = recover(&dir.join(wal::DIR), manifest.next_commit, &mark)?;
@@ -382,7 +382,7 @@ mod tests {
         DiskStore::open(dir.path(), &DiskConfig { flush_interval, ..DiskConfig::default() }).unwrap()
     }
 
-    /// Makes all writes to the log fail, and syncs as well if `with_syncs`.
+    /// Makes all WAL writes fail, and syncs too if `with_syncs`.
     fn break_log(store: &DiskStore, with_syncs: bool) {
         let mut writer = store.writer.lock();
         let writer = writer.as_mut().unwrap();

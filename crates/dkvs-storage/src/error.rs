@@ -1,4 +1,4 @@
-//! A store's errors. Each variant calls for another reaction of the caller.
+//! Store errors, by what the caller can do about them.
 //!
 //! Errors are cheap to clone, because the store keeps some of them: every `close` returns the same result.
 
@@ -19,8 +19,7 @@ pub enum StoreError {
         reason: String,
     },
 
-    /// An earlier commit or sync failed. Nothing of this batch was written, and the store refuses all writes
-    /// until it is opened again. Reads go on, and see the commits that succeeded.
+    /// An earlier commit or sync failed. Nothing was written, and all writes fail until a reopen. Reads continue.
     #[error("the store takes no more writes until a restart, because one has failed: {reason}")]
     Poisoned {
         /// The first failure.
@@ -46,9 +45,8 @@ pub enum StoreError {
         path: PathBuf,
     },
 
-    /// The data on the disk is damaged, or the disk does not return it. Nothing changed. If a store does not
-    /// open because of this, start with an empty directory and let the other replicas fill it; keep the
-    /// damaged directory for inspection.
+    /// The data is corrupt or unreadable. Nothing changed. If this prevents opening, keep the directory for inspection,
+    /// start with an empty one, and let the other replicas fill it.
     #[error("{} is damaged, {what}: {detail}", path.display())]
     Corrupt {
         /// The attempted action.
@@ -67,7 +65,7 @@ pub enum StoreError {
         what: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The kernel's error.
         source: Arc<io::Error>,
     },
 }
@@ -81,8 +79,8 @@ impl StoreError {
         Self::Corrupt { what, path: path.into(), detail: detail.to_string().into() }
     }
 
-    /// Translates the error of a read. Data that is gone, or that the disk does not return, is as lost as data with
-    /// a wrong checksum: only the other replicas still have it.
+    /// Classifies a read error. Missing data and `EIO` count as corruption: only the other replicas still have the
+    /// data.
     pub(crate) fn of_read(path: &Path, source: io::Error) -> Self {
         let is_missing = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
         if is_missing || Errno::from_io_error(&source) == Some(Errno::IO) {

@@ -42,7 +42,7 @@ pub(crate) struct Flusher<'a> {
     pub(crate) mark: &'a SyncMark,
     pub(crate) condition: &'a Condition,
     pub(crate) gc: BlobGc,
-    /// Whether the log knows of the present shortage.
+    /// Whether the current shortage has been logged.
     pub(crate) is_told: bool,
 }
 

@@ -1,31 +1,27 @@
-//! An ordered map of bytes on a disk, written in atomic batches.
+//! A durable, ordered map of bytes with atomic batches: a WAL in front of LSM trees.
 //!
-//! A server must never take back an answer, so everything it promises is on the disk first (*durable before
-//! visible*). But a disk may take a second, and a server is one thread that has others to serve meanwhile. So
-//! a [`Store`] answers later: its own threads wait for the disk, its callers await a future.
+//! A server acknowledges a write only when it is durable (*durable before visible*). But a sync may take a second, and
+//! the event loop must not block on it. So a [`Store`] is asynchronous, and its own threads wait for the disk.
 //!
 //! ```text
-//!   server's thread                     the store's threads
-//!   commit(batch) ── written ─────────> sync thread, if the commit has to be on the disk
+//!   event loop                          the store's threads
+//!   commit(batch) ── WAL append ──────> sync thread, if the commit needs a sync
 //!   the future completes <───────────── synced
 //!   read(closure) ────────────────────> read thread: closure(contents)
 //!   the future completes <───────────── result
 //! ```
 //!
-//! There are two stores: [`DiskStore`] on disk, and [`MemoryStore`] for simulations and tests. [`DataDir`]
-//! guards the directory around a store: it knows whether another process uses the directory, whose data it
-//! has, and whether the last stop was clean.
+//! [`DiskStore`] is the real store, and [`MemoryStore`] serves simulations and tests. [`DataDir`] locks the data
+//! directory, checks its owner, and detects an unclean shutdown.
 //!
 //! Invariants:
 //!
 //! - Readers see all of a [`Batch`] or nothing, in all [`Keyspace`]s, also after a crash.
-//! - Readers see a batch only after it is as durable as its [`Durability`] demands, and no earlier than its
-//!   caller hears of it.
+//! - Readers see a batch only once it meets its [`Durability`], and never before its commit completes.
 //! - Commits are applied in the order in which they were begun.
-//! - After a failed write the store refuses all further writes ([`StoreError::Poisoned`]) until it is opened
-//!   again. Any part of the failed write may be on the disk, and a later success would hide that.
-//!   Reads go on.
-//! - A store on disk opens with all that was synced, or not at all.
+//! - After a failed write the store refuses all writes ([`StoreError::Poisoned`]) until it is reopened. Any part of the
+//!   failed write may be on disk, and a later success would hide that. Reads continue.
+//! - A disk store opens with everything that was synced, or not at all.
 //!
 //! It leaves out versions, partitions and expiry: keys and values are bytes. A commit that finds the disk full
 //! poisons the store like any failed write. So the server checks [`Store::free_bytes`] before it writes, and leaves
@@ -92,13 +88,13 @@ use std::{future::Future, sync::Arc};
 pub enum Keyspace {
     /// The records of clients' keys.
     Records,
-    /// The server's notes about itself: few keys, rarely written.
+    /// Server metadata: few keys.
     Meta,
-    /// Writes that this server keeps for other servers until they have them.
+    /// Hints for other servers.
     Hints,
-    /// The places of records that hold only tombstones.
+    /// An index of the records that hold only tombstones.
     Tombstones,
-    /// The places of records with values that expire, in the order of their times.
+    /// An index of the records with expiring values, by time.
     Expiries,
 }
 
@@ -130,10 +126,10 @@ impl Keyspace {
     }
 }
 
-/// How safe a batch must be before its commit completes. A stronger level is greater.
+/// How durable a batch must be before its commit completes. Stronger levels compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Durability {
-    /// The operating system has the batch. A killed process loses nothing; a power cut may lose any amount.
+    /// The kernel has the batch. A killed process loses nothing; a power cut may lose any amount.
     Memory,
     /// As `Memory`, and the store syncs the batch to the disk within its flush interval. A power cut loses at
     /// most the writes of that interval.
@@ -142,8 +138,7 @@ pub enum Durability {
     Fsync,
 }
 
-/// How much one [`Contents::scan`] may return. Both limits hold, with one exception: the first entry is
-/// always returned (unless `entries_max` is 0). Otherwise a scan in several steps could not get past a large
+/// Limits for one [`Contents::scan`]. The first entry may exceed `bytes_max`, so that a paged scan can pass a large
 /// value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanLimit {
@@ -163,7 +158,7 @@ impl ScanLimit {
 /// A [`Head`] has at least this many bytes of its value.
 pub const HEAD_LEN: usize = 256;
 
-/// The beginning of a value. A store reads it without the rest.
+/// A prefix of a value, which a store can read without the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// The first [`HEAD_LEN`] bytes or more, or the whole value.
@@ -180,12 +175,12 @@ impl Head {
     }
 }
 
-/// Everything a store holds at one moment. Reading may wait for the disk.
+/// A snapshot of a store. Reads may block on the disk.
 pub trait Contents {
     /// The value of `key`, or `None`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if the value is damaged on the disk, [`StoreError::Io`] for other failures.
+    /// [`StoreError::Corrupt`] if the value is corrupt, [`StoreError::Io`] for other failures.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
     /// Entries in key order, from the first key strictly greater than `after` (`None`: from the first key).
@@ -203,7 +198,7 @@ pub trait Contents {
     /// As [`scan`](Self::scan), without the cost of long values. The limit counts only the bytes that are returned.
     ///
     /// # Errors
-    /// As for [`get`](Self::get). Damage in the rest of a value is not noticed.
+    /// As for [`get`](Self::get). Corruption beyond the head is not detected.
     fn scan_heads(
         &self,
         keyspace: Keyspace,
@@ -217,14 +212,13 @@ pub trait Contents {
 
 /// An ordered, durable map per [`Keyspace`], written in atomic batches.
 ///
-/// The store answers later: only its own threads wait for the disk. After [`Store::close`], reads and commits
-/// return [`StoreError::Closed`].
+/// Only the store's own threads wait for the disk. After [`Store::close`], reads and commits return
+/// [`StoreError::Closed`].
 pub trait Store: Send + Sync + 'static {
-    /// Runs `reading` where it may wait for the disk, on the contents at the moment of the first poll.
+    /// Runs `reading` on a thread that may block, against a snapshot taken at the first poll.
     ///
-    /// These contents hold every commit whose future has completed, and nothing of a commit that is under
-    /// way. So a caller can add up the commits it has seen complete, and the sum is exactly what it reads. (A
-    /// commit whose future was dropped shows up together with a later one.)
+    /// The snapshot holds exactly the commits whose futures have completed, and nothing of a commit in flight. A commit
+    /// whose future was dropped becomes visible with a later one.
     ///
     /// If the future is dropped, `reading` may still run. If `reading` panics, so does the future.
     fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
@@ -234,8 +228,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// Applies all of the batch or nothing.
     ///
-    /// On `Ok` the batch is as durable as demanded, and later reads see it. An `Fsync` commit also brings
-    /// every earlier commit to the disk. With an empty batch it is just that, a sync.
+    /// On `Ok` the batch is as durable as requested, and later reads see it. An `Fsync` commit also syncs all earlier
+    /// commits, even if its batch is empty.
     ///
     /// If the future is dropped, the batch is applied whole or not at all.
     fn commit(
@@ -247,19 +241,17 @@ pub trait Store: Send + Sync + 'static {
     /// The first failure, if there was one. The store refuses all writes since then.
     fn poisoned(&self) -> Option<Arc<str>>;
 
-    /// Free bytes on the store's file system; `None` if there is no limit or the system does not tell. This is a short
-    /// call into the system: not for every request.
+    /// Free bytes on the store's file system; `None` if unlimited or unknown. Each call is a system call.
     fn free_bytes(&self) -> Option<u64>;
 
-    /// The numbers of a store that has a disk.
+    /// Disk metrics, if the store has a disk.
     fn usage(&self) -> Option<&Arc<Usage>> {
         None
     }
 
-    /// Finishes the reads and commits under way, syncs everything to the disk, and stops the store's threads.
+    /// Finishes the reads and commits in flight, syncs everything, and stops the store's threads.
     ///
-    /// Closing twice is fine. After an error some accepted writes may not be on the disk: the stop was not
-    /// clean.
+    /// It is idempotent. After an error, accepted writes may not be on disk: the shutdown was unclean.
     fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 

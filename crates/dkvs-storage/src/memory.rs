@@ -1,11 +1,8 @@
-//! A store without a disk, for simulations and tests.
+//! An in-memory store for simulations and tests.
 //!
-//! The store keeps one sorted map for each keyspace, behind a mutex. It waits for nothing: reads and commits
-//! are done at their first poll. So a simulation that decides the order of its tasks also decides the order
-//! of commits.
+//! Reads and commits complete at their first poll, so a simulation that orders its tasks also orders the commits.
 //!
-//! It leaves out durability. All levels mean the same, and everything is gone when the process ends. A
-//! simulation of crashes that lose unsynced writes needs a store of its own.
+//! It ignores durability levels. A simulation of crashes that lose unsynced writes needs a store of its own.
 
 use crate::{Batch, Contents, Durability, Keyspace, ScanLimit, Store, StoreError};
 use bytes::Bytes;
@@ -24,9 +21,8 @@ type Trees = [BTreeMap<Bytes, Bytes>; Keyspace::ALL.len()];
 #[derive(Debug)]
 pub struct MemoryStore {
     state: Mutex<State>,
-    /// Held by each read and each commit, so that a read with several steps sees one moment.
+    /// Held by each read and commit, so that a read sees a snapshot.
     turn: Mutex<()>,
-    /// The free space that the store reports.
     free_bytes: AtomicU64,
 }
 
@@ -63,7 +59,7 @@ impl MemoryStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No code under this lock can panic, so the state is always whole.
+        // No code under this lock can panic, so the state is always consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -35,7 +35,7 @@ impl Memtable {
         }
     }
 
-    /// The writes behind a key, in order.
+    /// The writes after a key, in order.
     pub(crate) fn after(
         &self,
         keyspace: Keyspace,

@@ -20,7 +20,7 @@ fn next<V>(layers: &mut [Peekable<Layer<'_, V>>]) -> Result<Option<(Bytes, Optio
     for layer in &mut *layers {
         match layer.peek() {
             Some(Ok((key, _))) if first.as_ref().is_none_or(|first| key < first) => first = Some(key.clone()),
-            // The key of the damaged entry is unknown.
+            // The key of the corrupt entry is unknown.
             Some(Err(error)) => return Err(error.clone()),
             Some(Ok(_)) | None => {}
         }

@@ -1,4 +1,4 @@
-//! The thread that holds back the answers to commits for as long as [backpressure](crate::backpressure) says.
+//! The thread that delays commit replies for as long as [backpressure](crate::backpressure) demands.
 //!
 //! The sync thread cannot do that. On a slow disk one sync takes seconds, and commits that need none would wait for it.
 
@@ -24,7 +24,7 @@ pub(crate) struct Answer {
 
 type Held = (Answer, Result<(), StoreError>);
 
-/// The way of answers to their callers. It keeps their order.
+/// Delivers replies to their callers, in order.
 #[derive(Clone)]
 pub(crate) struct Throttle {
     condition: Arc<Condition>,

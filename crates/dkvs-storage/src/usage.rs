@@ -1,11 +1,11 @@
-//! A store's numbers for monitoring. Its threads count, and any other thread reads.
+//! A store's metrics. Its threads update them, and any thread may read them.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-/// What a store takes of its disk, and how much it holds up its writers.
+/// A store's disk usage and write stalls.
 #[derive(Debug, Default)]
 pub struct Usage {
     /// Bytes of the WAL, the tables and the blob files, with their garbage.

@@ -1,4 +1,4 @@
-//! The store's work by the clock, once a second.
+//! Periodic checks and maintenance, once a second.
 //!
 //! - It notices that the store's files were removed or replaced. Writes to an open file succeed without its name, so
 //!   commits would go on into files that no start will find.

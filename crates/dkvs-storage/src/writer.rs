@@ -40,7 +40,7 @@ pub(crate) struct Writer {
     /// The frame being written. It is kept for its memory.
     frame: Vec<u8>,
     condition: Arc<Condition>,
-    /// Whether the log knows that no new segment can be made.
+    /// Whether the failure to create a segment has been logged.
     is_told: bool,
     /// The numbers of the last commit that began, of the last one that was not done at once, of the last one
     /// that the sync thread has to answer, and of the last one whose caller knows that it is done.

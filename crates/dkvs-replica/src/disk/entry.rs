@@ -1,21 +1,19 @@
-//! An entry in its bytes: the same in the store and in memory, and its record the same in messages.
+//! The encoding of an entry. The store and the cache hold the same bytes, and messages carry the record as is.
 //!
 //! ```text
 //!   u8  layout version, 3
-//!   u8  flags: 1 this server has made events on the key    2 something of the record was lost here
-//!              4 readers find a value                      8 there is nothing but tombstones
-//!              32 a request has asked for more copies than the cluster's number
-//!   16 bytes fingerprint
+//!   u8  flags: 1 this server has made events on the key    2 incomplete: corruption lost part of the record
+//!              4 readers find a value                      8 only tombstones
+//!              32 a request has asked for more than N copies
+//!   16 bytes digest (`fingerprint`)
 //!   u64 incarnation  u32 epoch  u64 counter  of the server's last event      only with flag 1
 //!   u16 the number of these copies                                           only with flag 32
 //!   u32 CRC-32 of the bytes before it
 //!   the record
 //! ```
-//! The fingerprint and the flags are computed once, when the entry changes. Reads, the hash tree and
-//! comparisons take them from here.
+//! The digest and the flags are computed once per change. Reads and anti-entropy reuse them.
 //!
-//! An incomplete entry never equals another server's copy. Therefore its fingerprint contains a random number
-//! of this server.
+//! An incomplete entry must never match a peer's copy, so its digest includes a random salt.
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
@@ -37,7 +35,7 @@ const OWN_LEN: usize = 20;
 const COPIES_LEN: usize = 2;
 const CRC_LEN: usize = 4;
 
-/// The bytes of an entry, known to be undamaged. They are empty for a key without an entry.
+/// A verified, encoded entry. Empty for a key without an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stored(Bytes);
 
@@ -45,7 +43,7 @@ impl Stored {
     /// The entry of a key that this server has never heard of.
     pub const NOTHING: Self = Self(Bytes::new());
 
-    /// Lays out an entry. `odd` is the server's random number for incomplete entries.
+    /// Encodes an entry. `odd` salts the digest of an incomplete one.
     pub(crate) fn new(key: &[u8], entry: &Entry, odd: EntryHash) -> Self {
         if entry.is_nothing() {
             return Self::NOTHING;
@@ -78,10 +76,7 @@ impl Stored {
         Self(bytes.into())
     }
 
-    /// Takes bytes from a disk.
-    ///
-    /// # Errors
-    /// When they are damaged.
+    /// Verifies bytes from the disk.
     pub(crate) fn read(bytes: Bytes) -> Result<Self, RecordError> {
         decode(&bytes)?;
         Ok(Self(bytes))
@@ -92,14 +87,14 @@ impl Stored {
         Self(bytes)
     }
 
-    /// The entry. Its values share the bytes.
+    /// Decodes the entry without copying its values.
     pub fn entry(&self) -> Entry {
         if self.is_nothing() {
             return Entry::default();
         }
         let start = record_start(self.flags());
         let own = self.0.get(HEAD_LEN..start - CRC_LEN).and_then(read_dot);
-        // The checksums were compared when the bytes came into memory.
+        // The checksums were verified on load.
         let record = record::decode_trusted(&self.0.slice(start..)).expect("whole bytes");
         Entry { record, own, is_incomplete: self.is_incomplete(), copies: copies_in(&self.0) }
     }
@@ -109,19 +104,19 @@ impl Stored {
         if self.is_nothing() { Bytes::new() } else { self.0.slice(record_start(self.flags())..) }
     }
 
-    /// Whether one of the values expires, or has lost its bytes after its time.
+    /// Whether a value has an expiry time, even if its bytes were already dropped.
     pub fn has_expiry(&self) -> bool {
         !self.is_nothing() && record::has_expiry(&self.0[record_start(self.flags())..])
     }
 
-    /// When the first of its values expires. Those that have lost their bytes do not count.
+    /// The earliest expiry among the values whose bytes are not dropped yet.
     pub(crate) fn next_expiry(&self) -> Option<WallMs> {
         let record = self.has_expiry().then(|| self.entry().record)?;
         let values = record.siblings().iter().filter(|sibling| sibling.write.body.value().is_some());
         values.filter_map(|sibling| sibling.write.expires).min()
     }
 
-    /// Two servers hold the same record of the key exactly when their fingerprints are equal.
+    /// The record's digest. Two servers hold the same record exactly when their digests match.
     pub fn fingerprint(&self) -> EntryHash {
         let fingerprint = self.0.get(2..).and_then(|rest| rest.first_chunk());
         fingerprint.map_or(EntryHash::ZERO, |bytes| EntryHash::from_bytes(*bytes))
@@ -132,7 +127,7 @@ impl Stored {
         self.0.is_empty()
     }
 
-    /// Whether something of the record was lost here.
+    /// Whether corruption has lost part of the record here.
     pub fn is_incomplete(&self) -> bool {
         self.flags() & IS_INCOMPLETE != 0
     }
@@ -142,7 +137,7 @@ impl Stored {
         self.flags() & IS_LIVE != 0
     }
 
-    /// Whether there is nothing but tombstones.
+    /// Whether the record holds only tombstones.
     pub(crate) fn is_deleted(&self) -> bool {
         self.flags() & IS_DELETED != 0
     }
@@ -151,7 +146,6 @@ impl Stored {
         self.0.len()
     }
 
-    /// The bytes, for the store.
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.0
     }
@@ -166,8 +160,8 @@ fn record_start(flags: u8) -> usize {
     HEAD_LEN + len(HAS_OWN, OWN_LEN) + len(HAS_COPIES, COPIES_LEN) + CRC_LEN
 }
 
-/// Makes an entry's *outline* from the beginning of its bytes: the same entry, fingerprint included, but with an empty
-/// value. `None` if that takes more of it; see [`record::without_value`].
+/// Builds an entry's *outline* from a prefix of its bytes: the same entry and digest, but an empty value. `None` if the
+/// prefix is not enough; see [`record::without_value`].
 pub(crate) fn outline(start: &[u8]) -> Option<Bytes> {
     let (head, record) = start.split_at_checked(record_start(*start.get(1)?))?;
     Some([head, &record::without_value(record)?].concat().into())
@@ -206,7 +200,7 @@ pub(super) fn read_dot(bytes: &[u8]) -> Option<Dot> {
     Some(Dot { actor, counter: u64::from_be_bytes(*counter) })
 }
 
-/// A record as it stands in a store, for tools that read a store without its server.
+/// A decoded record, for offline tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredRecord {
     /// The key.
@@ -217,7 +211,7 @@ pub struct StoredRecord {
     pub own: Option<Dot>,
 }
 
-/// Reads an entry of the store's records; `None` when it is damaged.
+/// Decodes an entry of the records keyspace; `None` if it is corrupt.
 #[must_use]
 pub fn decode_entry(place: &Bytes, value: &Bytes) -> Option<StoredRecord> {
     let Entry { record, own, .. } = decode(value).ok()?;

@@ -1,7 +1,7 @@
 //! The expiry index: finds the records with expired values without a scan of all records.
 //!
 //! ```text
-//!   expiries/  u64 time of the record's next expiry, its place  ->  u32 length of its entry
+//!   expiries/  u64 time of the record's next expiry, its storage key  ->  u32 length of its entry
 //! ```
 //! It changes in the same commits as the records. The length lets readers pace themselves by bytes.
 
@@ -32,12 +32,12 @@ impl Expiring {
     }
 }
 
-/// The key before all entries of this time.
+/// The scan position before all entries of this time.
 pub(crate) fn start_of(time: WallMs) -> Bytes {
     indexed(time, &[])
 }
 
-/// Adds the changes of the index for an entry that takes the place of another. Returns its next expiry.
+/// Updates the index when `after` replaces `before`. Returns the next expiry of `after`.
 pub(crate) fn stage(batch: &mut Batch, place: &[u8], before: &Stored, after: &Stored) -> Option<WallMs> {
     let (was, is) = (before.next_expiry(), after.next_expiry());
     if let Some(was) = was.filter(|&was| Some(was) != is) {

@@ -1,4 +1,4 @@
-//! A hint in its bytes: a record that another server has missed, kept until that server has it.
+//! The encoding of a hint: a record that another server has missed.
 //!
 //! ```text
 //!   hints/  target, partition, key  ->
@@ -9,8 +9,7 @@
 //!     u32  CRC-32 of the bytes before it
 //!     the record
 //! ```
-//! A target is the first 8 bytes of SHA-1 over the server's name, `IP PORT`: its place in the ring's list may
-//! change with the list.
+//! A target is the first 8 bytes of SHA-1 over the server's name, `IP PORT`. A ring index would not be stable.
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
@@ -42,7 +41,7 @@ impl Target {
         Self(*digest.as_bytes().first_chunk().expect("a position is longer than a target"))
     }
 
-    /// The place before the first hint for this server.
+    /// The scan position before this server's first hint.
     pub(crate) fn start(&self) -> Bytes {
         Bytes::copy_from_slice(&self.0)
     }
@@ -55,16 +54,15 @@ pub struct Hint {
     pub record: Record,
     /// The last event that this server made in the hint.
     pub own: Option<Dot>,
-    /// How durable the target has to make the record, if that is more than its own level.
+    /// The durability that delivery requires, if above the target's own level.
     pub durability: Durability,
 }
 
-/// The place of the hint for a server and a key.
 pub(crate) fn place_of(target: Target, key: &[u8]) -> Bytes {
     [&target.0[..], &Partition::of_key(key).number().to_be_bytes(), key].concat().into()
 }
 
-/// The server and the key that the hint in a place is for; `None` when the place is none of a hint.
+/// Splits a hint's storage key into target and key; `None` if it is malformed.
 pub(crate) fn read_place(place: &Bytes) -> Option<(Target, Bytes)> {
     let (target, _) = place.split_first_chunk::<TARGET_LEN>()?;
     let key_start = TARGET_LEN + PARTITION_LEN;
@@ -90,8 +88,6 @@ impl Hint {
         bytes.into()
     }
 
-    /// # Errors
-    /// When the hint is damaged.
     pub(crate) fn decode(value: &Bytes) -> Result<Self, RecordError> {
         let malformed = RecordError::Malformed;
         let (flags, durability) = match value.get(..HEAD_LEN).ok_or(malformed)? {
@@ -115,20 +111,20 @@ impl Hint {
     }
 }
 
-/// A hint as it stands in a store, for tools that read a store without its server.
+/// A decoded hint, for offline tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// The server that missed the record.
     pub target: Target,
     /// The key.
     pub key: Bytes,
-    /// The record; `None` when the hint is damaged.
+    /// The record; `None` if the hint is corrupt.
     pub record: Option<Record>,
-    /// The last event that the keeper made in the hint.
+    /// The last event that the hint's holder made in it.
     pub own: Option<Dot>,
 }
 
-/// Reads an entry of the store's hints; `None` when it is none.
+/// Decodes an entry of the hints keyspace; `None` if its storage key is malformed.
 #[must_use]
 pub fn decode_kept(place: &Bytes, value: &Bytes) -> Option<Kept> {
     let (target, key) = read_place(place)?;

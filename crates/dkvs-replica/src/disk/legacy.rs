@@ -1,10 +1,10 @@
-//! Entries and hints as the first layout of format 1 has them. Its records are laid out like today's.
+//! Decodes entries and hints of the first layout of format 1. The record encoding is the current one.
 //!
 //! ```text
 //!   records/  partition, key             u8 1 | u8 flags: 1 has own, 2 is incomplete | own | u32 CRC-32 | record
 //!   hints/    1, target, partition, key  u8 2 | u8 flags: 1 has own | u8 durability | own | u32 CRC-32 | record
 //!                                        or u8 1 | record
-//!   hints/    2, target, partition       a mark for anti-entropy, which needs none any more
+//!   hints/    2, target, partition       an obsolete marker for anti-entropy
 //! ```
 //! `own` is the dot of the server's last event. It is left out: after a migration the server has a new incarnation.
 
@@ -22,19 +22,19 @@ const OWN_LEN: usize = 20;
 const CRC_LEN: usize = 4;
 const HINT: u8 = 1;
 
-/// `None` if it is damaged.
+/// `None` if it is corrupt.
 pub(crate) fn entry(bytes: &Bytes) -> Option<Entry> {
     let &[1, flags] = bytes.first_chunk()? else { return None };
     let record = record_behind(bytes, 2, flags)?;
     Some(Entry { record, is_incomplete: flags & IS_INCOMPLETE != 0, ..Entry::default() })
 }
 
-/// Today's place of a hint; `None` for a mark.
+/// The current storage key of a hint; `None` for a marker.
 pub(crate) fn hint_place(place: &Bytes) -> Option<Bytes> {
     place.starts_with(&[HINT]).then(|| place.slice(1..))
 }
 
-/// `None` if it is damaged.
+/// `None` if it is corrupt.
 pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
     match *bytes.first_chunk::<3>()? {
         [1, ..] => Some(Hint { record: record::decode(&bytes.slice(1..)).ok()?, ..Hint::default() }),
@@ -47,7 +47,7 @@ pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
     }
 }
 
-/// The record behind a head with this many bytes before `own`.
+/// Decodes the record after a header that has `fixed_len` bytes before `own`.
 fn record_behind(bytes: &Bytes, fixed_len: usize, flags: u8) -> Option<Record> {
     let start = fixed_len + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
     let (head, crc) = bytes.get(..start)?.split_last_chunk()?;

@@ -1,18 +1,14 @@
-//! The contents of the store: the place of each entry, and its bytes.
+//! The on-disk formats: each entry's storage key, called its *place*, and its value.
 //!
 //! ```text
-//!   records/     partition, key           an entry: the record, and this server's notes about it  [entry]
-//!   tombstones/  partition, key           nothing: marks records that hold nothing but tombstones
-//!   expiries/    time, partition, key     the entry's length: marks records with a value that expires  [expiry]
-//!   hints/       target, partition, key   a record that another server has missed                 [hint]
-//!   meta/        a name                   facts about the server                                  [note]
+//!   records/     partition, key          the record and its local metadata                 [entry]
+//!   tombstones/  partition, key          empty: indexes records that hold only tombstones
+//!   expiries/    time, partition, key    the entry's length: indexes values that expire    [expiry]
+//!   hints/       target, partition, key  a record that another server has missed           [hint]
+//!   meta/        a name                  server metadata                                   [note]
 //! ```
-//! A key's partition stands before the key, so that the records of a partition stand together. All layouts
-//! have a version and checksums. So a damaged entry is noticed, and never taken for another entry or for a
-//! missing one.
-//!
-//! Damage is a value here, not an error: [`pages`] returns it. An error means that the disk does not answer
-//! at the moment.
+//! The partition prefix keeps a partition's records contiguous. Entries, hints and notes have a version and checksums,
+//! so a corrupt one is never mistaken for another or for a missing one. [`pages`] reports corruption as a value.
 
 pub(crate) mod entry;
 
@@ -29,25 +25,24 @@ pub(crate) mod pages;
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
 
-/// Bytes of the partition before a key.
 pub(crate) const PARTITION_LEN: usize = 2;
 
-/// The place of a key's record.
+/// The storage key of a record: its partition, then its key.
 pub fn place_of(key: &[u8]) -> Bytes {
     [&Partition::of_key(key).number().to_be_bytes()[..], key].concat().into()
 }
 
-/// The key whose record stands in a place; `None` when the place is too short for one.
+/// The key within a storage key; `None` if that is too short.
 pub fn key_at(place: &Bytes) -> Option<Bytes> {
     (place.len() > PARTITION_LEN).then(|| place.slice(PARTITION_LEN..))
 }
 
-/// The partition in which a place lies.
+/// The partition of a storage key.
 pub fn partition_at(place: &[u8]) -> Partition {
     Partition::new(place.first_chunk().map_or(0, |number| u16::from_be_bytes(*number)))
 }
 
-/// The place before the first record of a partition.
+/// The scan position before a partition's first record.
 pub fn start_of(partition: Partition) -> Bytes {
     Bytes::copy_from_slice(&partition.number().to_be_bytes())
 }

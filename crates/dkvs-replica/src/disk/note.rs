@@ -1,7 +1,7 @@
-//! A fact about the server in its bytes.
+//! The encoding of a *note*: a named item of server metadata.
 //!
 //! ```text
-//!   meta/  a name  ->  u8 layout version, 1 | the same bytes as in messages | u32 CRC-32 of all before
+//!   meta/  a name  ->  u8 layout version, 1 | the wire encoding | u32 CRC-32 of all before
 //! ```
 
 use bytes::Bytes;
@@ -20,10 +20,7 @@ pub(crate) fn encode(note: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// Reads a note, and has `check` make a fact of it.
-///
-/// # Errors
-/// When the note is damaged, or `check` returns `None`.
+/// Reads a note and validates it with `check`. Fails if the note is corrupt or `check` returns `None`.
 pub(crate) fn read_note<N: DeserializeOwned, A>(
     contents: &dyn Contents,
     name: &[u8],

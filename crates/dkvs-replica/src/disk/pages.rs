@@ -1,8 +1,7 @@
-//! Reads entries from a disk that may be damaged.
+//! Paged scans that tolerate corruption.
 //!
-//! A server goes on when its disk returns wrong bytes, because the other owners have the records. So damage
-//! is a value here ([`Damaged`]), and the record is repaired later. An error means that the disk does not
-//! answer at the moment.
+//! A server survives corruption, because the other owners can repair its records. So corruption is a value here
+//! ([`Damaged`]). An error means that the store is unavailable for now.
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
@@ -11,14 +10,11 @@ use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
 use super::entry::outline;
 use super::{partition_at, start_of};
 
-/// The reason why bytes on the disk cannot be read any more.
+/// Corruption, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Damaged(pub(crate) String);
 
-/// Separates damage from other errors of the store.
-///
-/// # Errors
-/// When the disk does not answer at the moment.
+/// Separates corruption from the store's other errors.
 pub(crate) fn or_damaged<A>(read: Result<A, StoreError>) -> Result<Result<A, Damaged>, StoreError> {
     match read {
         Ok(found) => Ok(Ok(found)),
@@ -34,31 +30,29 @@ pub(crate) fn or_damaged<A>(read: Result<A, StoreError>) -> Result<Result<A, Dam
     }
 }
 
-/// A page of entries in the order of their places.
+/// A page of entries in storage key order.
 #[derive(Debug)]
 pub(crate) struct Page<V = Bytes> {
-    /// The entries that were read, each with its place.
     pub(crate) entries: Vec<(Bytes, V)>,
-    /// The reason why the next entry cannot be read, if the page ends there.
+    /// Set if the page ends at an unreadable entry.
     pub(crate) damage: Option<Damaged>,
 }
 
 impl<V> Page<V> {
-    /// The place of the last entry.
+    /// The last storage key.
     pub(crate) fn last(&self) -> Option<&Bytes> {
         self.entries.last().map(|(place, _)| place)
     }
 }
 
 impl Page {
-    /// The bytes of all places and entries.
     pub(crate) fn byte_len(&self) -> usize {
         self.entries.iter().map(|(place, bytes)| place.len() + bytes.len()).sum()
     }
 }
 
-/// Reads a page up to the first entry that the engine cannot find any more. An entry of which only the rest of a long
-/// value is damaged is in the page, cut short: its own checksum then shows the damage, and its key is known.
+/// Reads a page, up to the first entry that the engine cannot read. If only the blob of a long value is corrupt, the
+/// entry is returned truncated: its key is then known, and its checksum fails.
 pub(crate) fn page(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -71,12 +65,12 @@ pub(crate) fn page(
     }
 }
 
-/// A [`page`] of records for readers that need no values. Long ones are mostly not read: see [`outline`].
+/// A [`page`] of records that avoids reading long values where it can; see [`outline`].
 pub(crate) fn outlines(contents: &dyn Contents, after: &[u8], limit: ScanLimit) -> Result<Page, StoreError> {
     from_heads(contents, Keyspace::Records, Some(after), limit, outline)
 }
 
-/// Reads heads, and the whole of each entry that `shorten` cannot make from its head.
+/// Reads heads, and falls back to the full entry where `shorten` needs more.
 fn from_heads(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -100,8 +94,8 @@ fn from_heads(
     Ok(Page { entries, damage })
 }
 
-/// Reads the heads of entries up to the first damaged one. The engine reads blocks of many entries, and one flipped bit
-/// spoils a whole block. A scan that meets such a block fails as a whole, and is then repeated entry by entry.
+/// Reads heads up to the first corrupt entry. One corrupt block fails a whole scan, which is then retried entry by
+/// entry.
 pub(crate) fn heads(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -127,8 +121,8 @@ pub(crate) fn heads(
     Ok(page)
 }
 
-/// Where the partition after that of a place begins; `None` after the last. A reader skips damaged entries by
-/// partitions, because the engine does not tell where the damage ends.
+/// The start of the next partition; `None` after the last. Scans skip corruption a partition at a time, because the
+/// engine does not report where it ends.
 pub(crate) fn beyond(place: Option<&[u8]>) -> Option<Bytes> {
     let next = partition_at(place.unwrap_or_default()).number().checked_add(1)?;
     Some(start_of(Partition::new(next)))

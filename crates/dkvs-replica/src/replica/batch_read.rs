@@ -1,7 +1,4 @@
-//! Reads many entries at once, for background work.
-//!
-//! The entries come in the order of their places. A walk through all of them goes page by page, and each page says
-//! where the next one begins.
+//! Batch reads for background work, paged in storage key order.
 
 use std::rc::Rc;
 
@@ -18,11 +15,10 @@ use crate::disk::hint::{Hint, Target, place_of, read_place};
 use crate::disk::{key_at, pages, partition_at, start_of};
 use crate::throttle::PIECE_LEN;
 
-/// Fingerprints on one page, and entries read in one go for them. Those behind the last partition are read in vain.
+/// Digests per page, and entries per scan. A short scan wastes little beyond the last partition.
 const HASHES_MAX: usize = RECORDS_MAX;
 const HASHED: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 
-/// Entries on one page of keys.
 const KEYS: ScanLimit = ScanLimit { entries_max: PIECE_LEN, bytes_max: 256 << 10 };
 
 /// Hints on one page. They are held until they are acknowledged.
@@ -31,18 +27,18 @@ const HINTS: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 /// Most records in one message.
 pub const RECORDS_MAX: usize = 128;
 
-/// Bytes of records after which a message takes no more.
+/// A message takes no more records beyond this size.
 const RECORDS_LEN_MAX: usize = 256 * 1024;
 
-/// Records that are fetched side by side. Their reads reach the disk together.
+/// Concurrent fetches. Their reads reach the store as one batch.
 const AT_ONCE: usize = 32;
 
-/// Entries with their fingerprints.
+/// A page of digests.
 #[derive(Debug)]
 pub struct HashPage {
-    /// By their places, in order.
+    /// Storage keys and their digests, in order.
     pub hashes: Vec<(Bytes, EntryHash)>,
-    /// The last place that was looked at; `None` when there are no more entries.
+    /// The cursor for the next page; `None` at the end.
     pub end: Option<Bytes>,
 }
 
@@ -51,19 +47,19 @@ pub struct HashPage {
 pub struct KeyPage {
     /// Each key, with the [copies](dkvs_core::causal::entry::Entry::copies) that its entry asks for.
     pub keys: Vec<(Bytes, u16)>,
-    /// The last place that was looked at; `None` when there are no more entries.
+    /// The cursor for the next page; `None` at the end.
     pub end: Option<Bytes>,
 }
 
 impl<T: Store> Replica<T> {
-    /// Reads some keys of these partitions, after a place. No bytes stand for the start.
+    /// Reads a page of the keys in `partitions`. An empty `after` starts at the beginning.
     pub async fn keys_in(&self, partitions: &PartitionSet, after: &Bytes) -> Result<KeyPage, StoreError> {
         let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
         let after = start_of(first).max(after.clone());
         let start = after.clone();
         let page = self.read(move |contents| pages::outlines(contents, &start, KEYS));
         let page = self.pieces.next(page).await?;
-        // The engine does not tell where damage ends.
+        // The engine does not report where corruption ends.
         let end =
             page.last().cloned().or_else(|| page.damage.as_ref().and_then(|_| pages::beyond(Some(&after))));
         let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
@@ -71,13 +67,13 @@ impl<T: Store> Replica<T> {
         Ok(KeyPage { keys, end })
     }
 
-    /// Reads the fingerprints of some entries after a place, up to the end of the partition `until`. Damaged entries
-    /// are left out. If the engine cannot read an entry, the rest of its partition is left out too.
+    /// Reads a page of digests, up to the end of partition `until`. Corrupt entries are omitted. If the engine cannot
+    /// read an entry, the rest of its partition is omitted too.
     pub async fn hashes(&self, after: Bytes, until: Partition) -> Result<HashPage, StoreError> {
         self.pieces.next(self.read(move |contents| read_hashes(contents, &after, until))).await
     }
 
-    /// Some hints for a server, after that for a key. A damaged hint is `None`.
+    /// A page of the hints for `target`, after `key`. A corrupt hint is `None`.
     pub async fn hints_after(
         &self,
         target: Target,
@@ -93,8 +89,8 @@ impl<T: Store> Replica<T> {
         Ok(hints.collect())
     }
 
-    /// Reads the records of the first of these keys. Also returns the number of these keys: at least 1. Keys
-    /// without a whole record here are left out.
+    /// Reads the records for a prefix of `keys`, and returns that prefix's length too. Missing and incomplete records
+    /// are omitted.
     pub async fn fetch_many(
         self: &Rc<Self>,
         keys: &[Bytes],

@@ -1,13 +1,12 @@
-//! Records that were found damaged here: put aside, and remembered until they are repaired.
+//! Quarantines corrupt records and tracks them until they are repaired.
 //!
-//! This server has acknowledged the damaged record, and quorums count on it. So the server must not behave as
-//! if the record had never existed. An *incomplete* entry takes its place. It gathers all later writes, and
-//! is not shown to readers. The damaged bytes are kept aside:
+//! Quorums count on a record that this server has acknowledged, so a corrupt one must not read as missing. An
+//! *incomplete* entry replaces it. That entry accepts later writes, but readers do not see it.
 //!
 //! ```text
-//!   meta/"damaged/" and the place   the damaged bytes, as far as they could be read
+//!   meta/"damaged/" and the storage key   the corrupt bytes, as far as they could be read
 //! ```
-//! These entries are also the list of records to repair, so that a restart forgets none.
+//! The quarantined bytes double as the durable repair list.
 
 use std::collections::BTreeSet;
 
@@ -19,27 +18,23 @@ use crate::disk::{key_at, partition_at};
 
 const PREFIX: &[u8] = b"damaged/";
 
-/// Entries of the list that are looked at in one go.
 const PAGE: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 
-/// The remains of a damaged record.
+/// What is known about a corrupt record.
 #[derive(Debug)]
 pub(crate) struct Remains {
     pub(crate) reason: Damaged,
-    /// The damaged bytes, as far as they could be read.
+    /// The corrupt bytes, as far as they could be read.
     pub(crate) bytes: Bytes,
     /// Whether the record was known to hold nothing but tombstones.
     pub(crate) was_deleted: bool,
-    /// Whether it is on the list: a record may be damaged again before it is repaired. `None` if the list is
-    /// damaged there too.
+    /// Whether it is already on the repair list; `None` if that part of the list is corrupt too.
     was_listed: Option<bool>,
 }
 
 impl Remains {
-    /// Collects the other traces of a damaged record.
-    ///
-    /// # Errors
-    /// When the list cannot be read at the moment: the number of records to repair would then be wrong.
+    /// Looks the record up in the tombstone index and the repair list. Fails on a transient read error, because the
+    /// count of pending repairs would be wrong.
     pub(crate) fn find(
         contents: &dyn Contents,
         place: &Bytes,
@@ -56,18 +51,17 @@ impl Remains {
     }
 }
 
-/// The damaged records of this server.
+/// The repair list and its counters.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
-    /// Records found damaged since the start.
+    /// Corrupt records found since startup.
     pub(crate) found: u64,
-    /// How often since the start a record was found damaged that was not repaired yet.
+    /// How often a record was found corrupt again before its repair.
     pub(crate) again: u64,
     /// Records that are not repaired yet.
     pub(crate) waiting: u64,
-    /// Records found since the last commit began, and those in the commit under way. They cannot be repaired
-    /// yet: the other servers' answers may be older than the write that was lost. The hash tree may not have
-    /// counted them, so it reads their partitions again.
+    /// Records found since the last commit began, and those in the commit in flight. They cannot be repaired yet,
+    /// because peers' replies may predate the lost write. Their Merkle leaves may be wrong, and are rebuilt.
     fresh: BTreeSet<Bytes>,
     under_way: BTreeSet<Bytes>,
     /// Changes of the list for the next commit.
@@ -75,7 +69,7 @@ pub(crate) struct Damage {
 }
 
 impl Damage {
-    /// Counts the records that an earlier run has left.
+    /// Counts the pending repairs that an earlier run left.
     pub(crate) fn count(contents: &dyn Contents) -> Result<u64, StoreError> {
         let (mut waiting, mut after) = (0, None);
         loop {
@@ -90,7 +84,7 @@ impl Damage {
         Self { waiting, ..Self::default() }
     }
 
-    /// Puts aside a damaged record.
+    /// Quarantines a corrupt record.
     pub(crate) fn put_aside(&mut self, place: &Bytes, remains: Remains) {
         tracing::error!(
             partition = partition_at(place).number(),
@@ -105,13 +99,12 @@ impl Damage {
         self.staged.put(Keyspace::Meta, list_place(place), remains.bytes);
     }
 
-    /// A record that is damaged on the disk is written again from memory.
+    /// Notes that a corrupt record is being rewritten from the cache.
     pub(crate) fn written_again(&mut self, place: &Bytes) {
         self.fresh.insert(place.clone());
     }
 
-    /// Whether a record was found damaged so lately that the other servers' answers may not have the write
-    /// that was lost.
+    /// Whether the corruption is so recent that peers' replies may lack the lost write.
     pub(crate) fn is_fresh(&self, place: &Bytes) -> bool {
         self.fresh.contains(place) || self.under_way.contains(place)
     }
@@ -132,13 +125,13 @@ impl Damage {
         self.under_way = std::mem::take(&mut self.fresh);
     }
 
-    /// The commit is done. Returns the records that it put aside.
+    /// Ends a commit. Returns the corrupt records that it replaced.
     pub(crate) fn committed(&mut self) -> BTreeSet<Bytes> {
         std::mem::take(&mut self.under_way)
     }
 }
 
-/// The places of records that are not repaired yet, in order, after one of them.
+/// A page of the repair list, as storage keys in order.
 pub(crate) fn page(contents: &dyn Contents, after: Option<&Bytes>) -> Result<Vec<Bytes>, StoreError> {
     let after = after.map_or(Bytes::from_static(PREFIX), list_place);
     let page = contents.scan_heads(Keyspace::Meta, Some(&after), PAGE)?;
@@ -149,7 +142,7 @@ pub(crate) fn list_place(place: &Bytes) -> Bytes {
     [PREFIX, place].concat().into()
 }
 
-/// The place of the record that an entry of [`Keyspace::Meta`] is about, if it is on the list.
+/// The record's storage key, if this key of [`Keyspace::Meta`] belongs to the repair list.
 pub(crate) fn place_on_list(entry: &Bytes) -> Option<Bytes> {
     entry.starts_with(PREFIX).then(|| entry.slice(PREFIX.len()..))
 }

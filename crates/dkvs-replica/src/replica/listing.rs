@@ -1,7 +1,7 @@
-//! Lists the keys of this server for clients.
+//! Key listing for clients.
 //!
-//! A client asks R owners for the keys of the same partitions. A key with equal fingerprints in all lists is
-//! settled, and the client reads the others. So a list names the fingerprint of each key, and no values.
+//! A client asks R owners for the keys of the same partitions, and reads only the keys whose digests disagree. So a
+//! listing has digests and no values.
 
 use std::rc::Rc;
 
@@ -18,22 +18,21 @@ use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
 use crate::disk::{key_at, pages, partition_at, place_of, start_of};
 
-/// Records that one request looks at, and bytes of keys in its answer, at most.
+/// Limits per request: records scanned, and bytes of keys returned.
 const RECORDS_MAX: usize = 4_096;
 const KEYS_LEN_MAX: usize = 256 * 1024;
 
 /// Bytes after which a request reads no more. Long values count only if their key has siblings.
 const READ_LEN_MAX: usize = 8 << 20;
 
-/// Records that are read at once, and bytes of them.
+/// Limits per scan of the store.
 const AT_ONCE_MAX: usize = 256;
 const AT_ONCE_LEN_MAX: usize = 1 << 20;
 
-/// Most entries of a page of values, and most bytes whatever was asked.
+/// Hard limits for a page of values.
 const PAGE_ENTRIES_MAX: usize = 4_096;
 const PAGE_LEN_MAX: usize = 1 << 20;
 
-/// A list under way.
 #[derive(Default)]
 struct Found {
     keys: Vec<ListedKey>,
@@ -43,7 +42,7 @@ struct Found {
 }
 
 impl<T: Store> Replica<T> {
-    /// The keys of a range of partitions, as far as one request goes.
+    /// Lists one page of the keys in a range of partitions.
     ///
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
@@ -103,7 +102,7 @@ fn scan_entry(key: Bytes, record: &Record, now: WallMs) -> Option<ScanEntry> {
 }
 
 impl Found {
-    /// Reads records behind the place `after`. Also returns the last key, unless the range is done.
+    /// Reads records after the storage key `after`. Also returns the last key, unless the range is done.
     fn read(
         contents: &dyn Contents,
         mut after: Bytes,
@@ -141,7 +140,7 @@ impl Found {
             Ok(stored) if stored.is_incomplete() => stored.fingerprint(),
             Ok(stored) => match shown(&stored, now) {
                 Shown::Nothing => return,
-                // Some clients see the key and others do not. So they have to read it.
+                // Only some clients see this key, so force a read.
                 Shown::OlderValue => EntryHash::ZERO,
                 Shown::Value => stored.fingerprint(),
             },

@@ -1,4 +1,4 @@
-//! Entries on their way from the store into memory.
+//! Cache misses in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,13 +12,11 @@ use crate::disk::entry::Stored;
 use crate::disk::pages::{Damaged, or_damaged};
 use crate::disk::place_of;
 
-/// Where an entry is read from: a record by its key, a hint by its place.
+/// A record by its key, or a hint by its storage key.
 pub(super) type LoadTarget = (Keyspace, Bytes);
 
-/// The callers that wait for an entry to be read.
 type Waiting = Vec<oneshot::Sender<Result<(), ReplicaError>>>;
 
-/// Entries that requests wait for.
 #[derive(Default)]
 pub(super) struct Loading {
     pub(super) waiting: BTreeMap<LoadTarget, Waiting>,
@@ -27,7 +25,6 @@ pub(super) struct Loading {
     pub(super) is_under_way: bool,
 }
 
-/// The store's answer for one entry.
 pub(super) enum Found {
     Record(Stored),
     Damaged(Remains),
@@ -45,7 +42,7 @@ impl Found {
     pub(super) fn look_up(contents: &dyn Contents, (keyspace, key): &LoadTarget) -> Result<Self, StoreError> {
         if *keyspace == Keyspace::Hints {
             let read = or_damaged(contents.get(Keyspace::Hints, key))?;
-            // A single byte is no valid hint, so the hint counts as damaged, as it should.
+            // A single byte is never a valid hint, so it marks the hint as corrupt.
             return Ok(Self::Hint(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
         }
         let place = place_of(key);

@@ -1,21 +1,19 @@
-//! The hash tree over this server's records, for comparisons with other servers.
+//! The Merkle tree over this server's records, for anti-entropy (DeCandia et al. 2007, §4.7).
 //!
-//! Each commit changes the leaves of the partitions that it changes, once it is done. The leaves live in
-//! memory. A clean stop keeps them in the store, and the next start takes them from there:
+//! Each leaf is the XOR of the digests in one partition, updated after each commit. The leaves live in memory, and a
+//! clean shutdown saves them:
 //!
 //! ```text
 //!   meta/"leaves"   u8 layout version, 3 | for each leaf that is not zero: u16 partition, 16 bytes |
 //!                   u32 CRC-32 of all before
 //! ```
-//! After any other end nothing is known. All records are then read once more, in the background, page by
-//! page. The store reads a page as it was when the read began, while commits go on. Their changes are added
-//! when the page has come.
+//! After an unclean shutdown all leaves are unknown, and a background scan rebuilds them. Each page of the scan is a
+//! snapshot. Commits that finish during its read are applied after it.
 //!
-//! Invariant: a leaf is the sum over the committed entries of its partition, or it is not known.
+//! Invariant: a leaf is the sum over the committed entries of its partition, or it is unknown.
 //!
-//! A partition that cannot be read to its end gets a random hash, which no other server has. So it is
-//! compared key by key in each round, and the other server sends the records that cannot be read here. That
-//! is how they are found damaged, and repaired.
+//! The exception is a partition with unreadable entries, which gets a random hash. Every round then compares it key by
+//! key, and the peer sends the records that are missing here. Merging them detects and repairs the corruption.
 
 use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, Leaves, Node, PartitionSet};
@@ -34,24 +32,23 @@ const LEAF_LEN: usize = 18;
 #[derive(Clone, Debug)]
 pub(crate) struct LeafChange {
     pub(crate) place: Bytes,
-    /// The XOR of the entry's fingerprint before and after; `None` when the entry before is not known.
+    /// The XOR of the old and new digests; `None` if the old entry is unknown.
     pub(crate) change: Option<EntryHash>,
 }
 
-/// The tree of one server.
 #[derive(Debug)]
 pub(crate) struct MerkleTree {
     leaves: Leaves,
     reading: Option<Reading>,
-    /// Changes that were committed while a page was read; `None` when none is.
+    /// Changes committed during the page read in flight; `None` if there is no such read.
     meanwhile: Option<Vec<LeafChange>>,
-    /// Whether the log has been told that records cannot be read.
+    /// Whether the unreadable records have been logged.
     is_told: bool,
-    /// Stands for entries that no other server can have.
+    /// The random hash of unreadable partitions. It matches no peer.
     odd: EntryHash,
 }
 
-/// A partition that is being read.
+/// The partition being rebuilt.
 #[derive(Debug)]
 struct Reading {
     partition: Partition,
@@ -67,8 +64,8 @@ impl Reading {
 }
 
 impl MerkleTree {
-    /// The tree that the last run has `kept`, if it ended in order. The caller removes it from the store, so
-    /// that the next run cannot take it for that of this run. `odd` is a random number.
+    /// Restores the `kept` leaves after a clean shutdown. The caller must delete them from the store, so that a later
+    /// run cannot load stale ones. `odd` is a random number.
     pub(crate) fn new(kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
         let leaves = match start {
             Start::New => Leaves::empty(),
@@ -83,17 +80,14 @@ impl MerkleTree {
         self.leaves.sum(node, shared)
     }
 
-    /// How many partitions are still to be read.
     pub(crate) fn unknown_len(&self) -> usize {
         self.leaves.unknown_len()
     }
 
-    /// Whether all leaves are known.
     pub(crate) fn is_known(&self) -> bool {
         self.leaves.unknown_len() == 0
     }
 
-    /// A commit has changed these entries.
     pub(crate) fn committed(&mut self, changes: impl IntoIterator<Item = LeafChange>) {
         for change in changes {
             let is_known = self.leaves.get(partition_at(&change.place)).is_some();
@@ -123,8 +117,7 @@ impl MerkleTree {
         }
     }
 
-    /// Begins to read the next page of records whose partition is not known. Returns the place before its
-    /// first; `None` when there is none to read.
+    /// Begins the next page of the rebuild. Returns its scan position; `None` if all leaves are known.
     pub(crate) fn begin_page(&mut self) -> Option<Bytes> {
         if self.reading.is_none() {
             self.reading = self.leaves.next_unknown(Partition::new(0)).map(Reading::begin);
@@ -134,8 +127,8 @@ impl MerkleTree {
         Some(reading.after.clone())
     }
 
-    /// The page has come; `None` when it could not be read now. Returns the places of damaged entries. Each
-    /// stands for nothing until it is put aside.
+    /// Applies a page; `None` if the read failed. Returns the storage keys of corrupt entries, which hash to zero until
+    /// they are quarantined.
     pub(crate) fn end_page(&mut self, page: Option<&Page>) -> Vec<Bytes> {
         let damaged = page.map(|page| self.add_page(page)).unwrap_or_default();
         for change in self.meanwhile.take().unwrap_or_default() {
@@ -159,7 +152,7 @@ impl MerkleTree {
             now = Some(Reading { after: place.clone(), sum: reading.sum ^ hash, ..reading });
         }
         self.reading = match (&page.damage, now) {
-            // The engine does not tell in which partition the damage ends.
+            // The engine does not report in which partition the corruption ends.
             (Some(damage), Some(reading)) => {
                 let partition = reading.partition.number();
                 if !std::mem::replace(&mut self.is_told, true) {
@@ -181,8 +174,7 @@ impl MerkleTree {
         damaged
     }
 
-    /// Some of the partition cannot be read, if it has anything: it is read again, to see which other servers
-    /// have the same.
+    /// Marks a partition with unreadable entries for a rebuild, unless it is empty.
     pub(crate) fn doubt(&mut self, partition: Partition) {
         let is_read = self.reading.as_ref().is_some_and(|reading| reading.partition == partition);
         if !is_read && self.leaves.get(partition).is_some_and(|sum| sum != EntryHash::ZERO) {
@@ -190,7 +182,7 @@ impl MerkleTree {
         }
     }
 
-    /// Writes down the leaves, if all are known.
+    /// Saves the leaves, if all are known.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         if let Some(leaves) = self.leaves.known() {
             batch.put(Keyspace::Meta, Bytes::from_static(KEY), encode(&leaves));
@@ -198,8 +190,8 @@ impl MerkleTree {
     }
 }
 
-/// The next entry is in partition `next`, or there is none: the partitions before it are known now. `None`
-/// when the reading has come to a partition that was known already.
+/// Advances to partition `next` (`None`: the end), and completes the leaves before it. Returns `None` on reaching a
+/// known leaf.
 fn reach(leaves: &mut Leaves, reading: Option<Reading>, next: Option<Partition>) -> Option<Reading> {
     let mut reading = reading?;
     while next != Some(reading.partition) {
@@ -225,7 +217,7 @@ fn encode(leaves: &[(Partition, EntryHash)]) -> Vec<u8> {
     bytes
 }
 
-/// `None` for anything unreadable: to read the records again is always right.
+/// `None` if corrupt: a rebuild is always safe.
 fn decode(bytes: &Bytes) -> Option<Leaves> {
     let (bytes, crc) = bytes.split_last_chunk()?;
     if crc32fast::hash(bytes).to_be_bytes() != *crc {
@@ -255,7 +247,7 @@ mod tests {
 
     const ODD: EntryHash = EntryHash::from_bytes([7; 16]);
 
-    /// A store of entries by their places.
+    /// Entries by storage key.
     type Store = BTreeMap<Bytes, Bytes>;
 
     fn stored(key: &str, value: &'static str) -> Stored {
@@ -311,8 +303,7 @@ mod tests {
         assert!(pages > 5, "{pages}");
         assert_eq!(tree.leaves.known(), Some(truth(&store)));
 
-        // After a change of an unknown entry the partition is read again, even if a page is being read just
-        // then.
+        // Replacing an unknown entry invalidates its leaf, even during a page read.
         let place = place_of(b"key 77");
         tree.doubt(partition_at(&place_of(b"key 78")));
         let after = tree.begin_page().unwrap();
@@ -346,7 +337,7 @@ mod tests {
         let read = tree.leaves.known().unwrap();
         let wrong: Vec<Partition> =
             read.into_iter().filter(|leaf| !truth.contains(leaf)).map(|(at, _)| at).collect();
-        // The last partition before the damage counts as damaged too: its end was not seen.
+        // The partition before the corruption is affected too: its end was not seen.
         assert_eq!((wrong.first(), wrong.last()), (Some(&held[99]), Some(&held[119])));
 
         // A doubted partition is read again, unless it is empty.

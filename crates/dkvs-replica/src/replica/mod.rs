@@ -1,23 +1,18 @@
-//! This server's copy of the records that it owns, and the records that it keeps for others.
+//! The replica: this server's records and hints.
 //!
 //! ```text
-//!   reads ────────> cells (entries in memory) ──miss──> store, on a thread of its own
-//!   changes ──────> cells ──staged──> one commit at a time ──> store
-//!                     ledgers (totals, hash tree, hints, damage, identity) change in the same commits
+//!   reads ───> cache ──miss──> store
+//!   writes ──> cache ──staged──> group commit ──> store
+//!              totals, Merkle tree, hints and repair list change with the same commits
 //! ```
-//! A change is applied at once, and [`commits`] holds back every answer that rests on it until its commit is
-//! done. Readers, comparisons and the hash tree use committed entries. Changes, and all steps of forgetting,
-//! build on the newest ones.
+//! A write is applied to the cache at once, and [`group_commit`] holds its reply until the commit is done. Readers and
+//! anti-entropy see committed entries. Writes and tombstone GC build on the newest ones.
 //!
-//! Everything here runs on the server's one thread. The store may sleep, so it works on threads of its own
-//! and answers later.
+//! Everything here runs on the event loop. Reads and syncs run on the store's threads.
 //!
-//! - [`reading`] brings entries into memory, where they can be read and changed.
-//! - [`many`] and [`listing`] read many entries at once.
-//! - [`changes`] applies puts, merges, repairs and steps of forgetting, and [`hint_changes`] those of hints.
-//! - [`committing`] writes changes to the store.
-//! - [`cache`] keeps entries in memory.
-//! - [`ledgers`] are facts about all entries, which change in the same commits.
+//! - [`mod@read`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
+//! - [`mod@write`] applies puts, merges, repairs and the steps of [`tombstone_gc`].
+//! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
 
 pub(crate) mod cache;
 
@@ -83,10 +78,10 @@ use crate::disk::pages::{self, or_damaged};
 use crate::siblings::{SiblingLimits, SiblingWarnings};
 use crate::throttle::Pieces;
 
-/// Entries read in one go for the hash tree.
+/// The page size of a Merkle rebuild.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
 
-/// How long a measurement of the free space is used, and for how many written bytes.
+/// A measurement of free space is valid for this time and this many written bytes.
 const SPACE_KNOWN_FOR: Duration = Duration::from_secs(1);
 const SPACE_KNOWN_BYTES: usize = 16 << 20;
 
@@ -99,13 +94,13 @@ pub enum ReplicaError {
     /// The store failed. A change may or may not have happened.
     #[error("storage failed: {0}")]
     Storage(#[from] StoreError),
-    /// The stored record was damaged, and is not repaired yet. Nothing was done.
+    /// The record is corrupt and not repaired yet. Nothing was done.
     #[error("the stored record is damaged, and not repaired yet")]
     Damaged,
 }
 
 impl ReplicaError {
-    /// The same error in a message.
+    /// Converts the error for the wire.
     #[must_use]
     pub fn refusal(self) -> Refusal {
         match self {
@@ -119,33 +114,32 @@ impl ReplicaError {
 /// The settings of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// How durable every change is before it is answered.
+    /// The durability of every write before its acknowledgement.
     pub durability: Durability,
-    /// Memory for entries.
+    /// The capacity of the record cache.
     pub table_bytes_max: usize,
-    /// Bytes of changes that may wait for their commits.
+    /// The budget for uncommitted writes.
     pub change_bytes_max: usize,
-    /// Where the data is, for messages.
+    /// The data directory, for error messages.
     pub data_dir: String,
-    /// Bytes that have to be free for clients' values to be accepted.
+    /// The free space below which puts are refused.
     pub disk_free_bytes_min: u64,
-    /// Bytes of hints kept for one server.
+    /// The hint budget per target.
     pub hint_bytes_max: u64,
     /// All other servers of the ring.
     pub others: Vec<Target>,
     /// The limits for the siblings of a key.
     pub siblings: SiblingLimits,
-    /// For contexts.
+    /// The keys that encode contexts.
     pub keys: Keys,
-    /// How long a message of this server may live.
+    /// The maximum lifetime of this server's messages.
     pub message_life: Duration,
-    /// Keys that this server is given at its start.
+    /// Keys preloaded at startup. GC never collects their tombstones.
     pub given: BTreeSet<Bytes>,
 }
 
 /// Everything that changes with commits.
 struct State {
-    /// Records by their keys.
     records: Cache,
     hints: Hints,
     commits: Commits,
@@ -154,23 +148,20 @@ struct State {
     tree: MerkleTree,
     totals: Totals,
     loading: Loading,
-    /// Facts about the server for the next commit.
+    /// Metadata writes for the next commit.
     notes: Batch,
-    /// Bytes of changes that wait for their commits.
+    /// Bytes of staged writes.
     change_bytes: usize,
-    /// Records that were forgotten since the start.
+    /// Records removed since startup, by tombstone GC or cleanup.
     reaped: u64,
-    /// The effect of the commit under way on all of this.
     under_way: UnderWay,
 }
 
 impl State {
-    /// The entries in memory of a keyspace: hints, or else records.
     fn table(&mut self, keyspace: Keyspace) -> &mut Cache {
         if keyspace == Keyspace::Hints { &mut self.hints.cache } else { &mut self.records }
     }
 
-    /// Whether something waits for the next commit.
     fn has_staged(&self) -> bool {
         let has_notes = !self.notes.is_empty();
         self.records.has_staged() || self.hints.cache.has_staged() || self.damage.has_staged() || has_notes
@@ -182,7 +173,7 @@ impl State {
     }
 }
 
-/// Changes that take effect when the commit under way is done.
+/// Changes that take effect when the commit in flight is done.
 #[derive(Default)]
 struct UnderWay {
     totals: Totals,
@@ -192,7 +183,7 @@ struct UnderWay {
     change_bytes: usize,
 }
 
-/// The space on the disk, as it was measured last.
+/// The last measurement of free space.
 #[derive(Clone, Copy)]
 struct Space {
     free: Option<u64>,
@@ -200,7 +191,7 @@ struct Space {
     written: usize,
 }
 
-/// This server's records, and those that it keeps for others.
+/// This server's records and hints.
 pub struct Replica<T> {
     store: Arc<T>,
     config: ReplicaConfig,
@@ -208,28 +199,28 @@ pub struct Replica<T> {
     state: RefCell<State>,
     in_use: InUse,
     siblings: SiblingWarnings,
-    /// The turns of large background tasks.
+    /// Schedules large background tasks.
     pub pieces: Pieces,
     table_bytes: Gauge,
     change_bytes: Gauge,
     space: Cell<Option<Space>>,
-    /// Whether the disk was too full when it was looked at last.
+    /// Whether the last check found the disk full.
     was_full: Cell<bool>,
-    /// A random number in the fingerprints of incomplete entries: no other server has it.
+    /// The random salt in the digests of incomplete entries.
     odd: EntryHash,
     /// No entry of the expiry index has an earlier time.
     pub(crate) next_expiry: Cell<WallMs>,
-    /// Measures commits.
+    /// Commit metrics.
     pub commit_times: Arc<CommitTimes>,
-    /// Wakes the task that commits: there is a change, or a commit has ended.
+    /// Wakes the commit task.
     pub(crate) news: Notify,
-    /// A record was found damaged.
+    /// Signals that a corrupt record was found.
     pub damage_news: Notify,
-    /// Some leaves of the hash tree are not known.
+    /// Signals that some Merkle leaves are unknown.
     pub(crate) tree_news: Notify,
 }
 
-/// The facts that an earlier run has left in the store.
+/// The metadata that an earlier run stored.
 struct Left {
     identity: Option<(u64, u32)>,
     totals: Totals,
@@ -273,7 +264,7 @@ impl<T: Store> Replica<T> {
         let tree = MerkleTree::new(left.leaves.as_ref(), start, odd);
         let identity = Identity::new(left.identity, start, random);
         let mut batch = Batch::new();
-        // The leaves are true only now. The next run must not take them for those of this run.
+        // The saved leaves go stale with the first write, so a later run must not load them.
         batch.delete(Keyspace::Meta, Bytes::from_static(merkle::KEY));
         identity.stage(&mut batch);
         store.commit(batch, Durability::Fsync).await?;
@@ -330,13 +321,12 @@ impl<T: Store> Replica<T> {
         self.state.borrow().tree.sum(node, shared)
     }
 
-    /// How many partitions are still to be read for the hash tree.
+    /// How many Merkle leaves await a rebuild.
     pub fn tree_unknown_len(&self) -> usize {
         self.state.borrow().tree.unknown_len()
     }
 
-    /// Reads a page of the records that the hash tree does not know. Returns whether there was something to
-    /// read.
+    /// Runs one page of the Merkle rebuild. Returns `false` if all leaves were known.
     pub(crate) async fn read_tree_page(self: &Rc<Self>) -> Result<bool, ReplicaError> {
         let Some(after) = self.state.borrow_mut().tree.begin_page() else { return Ok(false) };
         let read = self.store.read(move |contents| pages::outlines(contents, &after, TREE_PAGE)).await;
@@ -346,7 +336,7 @@ impl<T: Store> Replica<T> {
         Ok(true)
     }
 
-    /// Some records of a partition cannot be read: it is compared with other servers.
+    /// Rebuilds the leaf of a partition with unreadable records, so that anti-entropy repairs it.
     pub(crate) fn doubt(&self, partition: Partition) {
         let mut state = self.state.borrow_mut();
         state.tree.doubt(partition);
@@ -355,19 +345,18 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// How much is held.
+    /// The committed key and byte counts.
     pub fn totals(&self) -> Totals {
         self.state.borrow().totals
     }
 
-    /// Records found damaged since the start, how often one was found again before it was repaired, and those
-    /// not repaired yet.
+    /// Corruption counters: records found since startup, repeat findings before a repair, and pending repairs.
     pub fn damage(&self) -> [u64; 3] {
         let Damage { found, again, waiting, .. } = &self.state.borrow().damage;
         [*found, *again, *waiting]
     }
 
-    /// A page of the places of records that are not repaired yet.
+    /// A page of the repair list, as storage keys.
     pub async fn damaged_places(&self, after: Option<Bytes>) -> Result<Vec<Bytes>, StoreError> {
         self.store.read(move |contents| corruption::page(contents, after.as_ref())).await
     }
@@ -377,12 +366,12 @@ impl<T: Store> Replica<T> {
         self.state.borrow().hints.targets()
     }
 
-    /// How much is kept for a server.
+    /// The hints stored for a target.
     pub fn hints_for(&self, target: Target) -> Tally {
         self.state.borrow().hints.tally(target)
     }
 
-    /// Records that were forgotten since the start.
+    /// Records removed since startup, by tombstone GC or cleanup.
     pub fn reaped(&self) -> u64 {
         self.state.borrow().reaped
     }
@@ -402,12 +391,12 @@ impl<T: Store> Replica<T> {
         self.store.poisoned()
     }
 
-    /// How full the table of entries is, and the room for changes that wait for their commits.
+    /// The gauges of the record cache and of uncommitted writes.
     pub fn levels(&self) -> [Level; 2] {
         [self.table_bytes.level("table_bytes"), self.change_bytes.level("change_bytes")]
     }
 
-    /// The expiry index has an entry of this time.
+    /// Notes that the expiry index has an entry at `time`.
     pub(crate) fn expires_at(&self, time: WallMs) {
         self.next_expiry.set(self.next_expiry.get().min(time));
     }
@@ -430,25 +419,25 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// The store's numbers, if it has a disk.
+    /// The store's disk metrics, if it has a disk.
     pub fn usage(&self) -> Option<Arc<Usage>> {
         self.store.usage().cloned()
     }
 
-    /// The free space on the disk, measured now and then.
+    /// The free disk space. The measurement is cached.
     pub fn free_space(&self) -> Option<u64> {
         let space = self.space();
         self.space.set(Some(space));
         space.free
     }
 
-    /// As [`Replica::free_space`], for an observer: the next write does not rely on this measurement.
+    /// Like [`Replica::free_space`], but does not cache the measurement for later writes.
     pub fn peek_free_space(&self) -> Option<u64> {
         self.space().free
     }
 
     fn space(&self) -> Space {
-        // A file system that holds up a commit may hold up this question too, and with it the server's thread.
+        // A file system that stalls a commit may block this call too, and with it the event loop.
         let is_slow = || self.commit_times.age() >= SPACE_KNOWN_FOR;
         let known = self.space.get().filter(|space| {
             space.measured.elapsed() < SPACE_KNOWN_FOR && space.written < SPACE_KNOWN_BYTES || is_slow()

@@ -1,8 +1,7 @@
-//! Reads entries, from memory or from the store.
+//! Point reads through the cache.
 //!
-//! An entry has to be *at hand*, that is, in memory, before it is read or changed. [`Replica::load`] brings
-//! it there. Each entry is read once at a time, and all requests for the key wait for that read: an old read
-//! must not replace a newer entry.
+//! An entry must be cached (*at hand*) before it is read or written; [`Replica::load`] sees to that. Concurrent misses
+//! on a key coalesce into one read, so a stale read cannot replace a newer entry.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,13 +18,12 @@ use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
 use crate::disk::place_of;
 
-/// How many entries are read at once, and the bytes after which the others wait for the next read. Long values must
-/// not take all memory, nor hold back the answers to short ones.
+/// Limits per batch of reads. Long values must not exhaust memory or delay short ones.
 const READS_MAX: usize = 256;
 const READ_LEN_MAX: usize = 4 << 20;
 
-/// Keeps an entry in memory from its arrival on, so that entries for other requests cannot displace it before
-/// it is used. The caller uses it right after it drops this, before it waits for anything else.
+/// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
+/// dropping this, before any await.
 struct Hold<'a> {
     state: &'a RefCell<State>,
     place: LoadTarget,
@@ -45,12 +43,12 @@ impl Drop for Hold<'_> {
 }
 
 impl<T: Store> Replica<T> {
-    /// Whether a key's entry can be read and changed without a look into the store.
+    /// Whether a key's entry is cached.
     pub fn is_at_hand(&self, key: &[u8]) -> bool {
         self.state.borrow().records.has(key)
     }
 
-    /// Brings a key's entry into memory. The caller uses it before it waits for anything else.
+    /// Loads a key's entry into the cache. The caller must use it before its next await.
     pub async fn load(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
         if self.is_at_hand(key) {
             return Ok(());
@@ -62,7 +60,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Brings all hints for a key into memory, also the one for `target` if there may be one.
+    /// Loads all hints for a key, including a possible one for `target`.
     pub async fn load_hints(self: &Rc<Self>, target: Option<Target>, key: &[u8]) -> Result<(), ReplicaError> {
         let mut holds = Vec::new();
         loop {
@@ -78,7 +76,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Brings a key's entry and all hints for the key into memory.
+    /// Loads a key's entry and all its hints.
     pub async fn load_with_hints(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
         let _hold = Hold::new(&self.state, (Keyspace::Records, key.clone()));
         loop {
@@ -90,7 +88,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Reads an entry, or waits if it is being read already: an old read must not replace a newer entry.
+    /// Reads an entry, or joins the read in flight for it.
     async fn read_once(self: &Rc<Self>, place: LoadTarget) -> Result<(), ReplicaError> {
         let (done, read) = oneshot::channel();
         let must_begin = {
@@ -108,8 +106,7 @@ impl<T: Store> Replica<T> {
         read.await.unwrap_or(Err(ReplicaError::Refused(Refusal::Stopping)))
     }
 
-    /// Reads entries until nobody waits for one. While some are read, the next ones gather. So a busy server
-    /// hands many reads to the store's thread at once.
+    /// Serves cache misses until none is left. Misses that arrive during a read form the next batch.
     async fn read_wanted(self: Rc<Self>) {
         loop {
             let mut places: Vec<LoadTarget> = {
@@ -152,7 +149,6 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Takes an entry into memory.
     fn arrived(&self, (_, key): &LoadTarget, found: Found) {
         match found {
             Found::Record(stored) => self.state.borrow_mut().records.insert(key, stored.bytes().clone()),
@@ -161,12 +157,12 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// The committed entry of a key that is at hand.
+    /// The committed entry of a cached key.
     pub fn committed(&self, key: &[u8]) -> Stored {
         Stored::trusted(self.state.borrow_mut().records.committed(key))
     }
 
-    /// The committed entry of a key, if it is at hand.
+    /// The committed entry of a key, if it is cached.
     pub fn committed_at_hand(&self, key: &[u8]) -> Option<Stored> {
         self.state.borrow_mut().records.committed_if_here(key).map(Stored::trusted)
     }
@@ -183,7 +179,7 @@ impl<T: Store> Replica<T> {
     /// The merge of all hints for a key; empty when there is none.
     ///
     /// # Errors
-    /// When one of them is damaged: others have to be asked.
+    /// When one of them is corrupt: the caller must ask other servers.
     pub async fn fetch_hints(self: &Rc<Self>, key: &[u8]) -> Result<Record, ReplicaError> {
         self.load_hints(None, key).await?;
         let hints = &mut self.state.borrow_mut().hints;
@@ -197,7 +193,7 @@ impl<T: Store> Replica<T> {
         Ok(all)
     }
 
-    /// The committed hint for a server and a key, and its length in bytes. `None` when there is none.
+    /// The committed hint for a target and key, with its size in bytes. The inner `None` is a corrupt hint.
     pub async fn hint_for(
         self: &Rc<Self>,
         target: Target,
@@ -210,7 +206,7 @@ impl<T: Store> Replica<T> {
         Ok((!value.is_empty()).then(|| (Hint::decode(&value).ok(), len)))
     }
 
-    /// Reads in the store, beside the server's thread.
+    /// Runs `reading` on the store's read thread.
     pub(crate) async fn read<A: Send + 'static>(
         &self,
         reading: impl FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,

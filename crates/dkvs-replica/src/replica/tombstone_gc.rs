@@ -1,10 +1,10 @@
-//! A replica's part in tombstone GC: it lists deleted keys, and takes the steps of [`dkvs_core::tombstone_gc`] with many
-//! keys at once.
+//! The replica's part in tombstone GC: lists deleted keys, and runs the steps of [`dkvs_core::tombstone_gc`] in
+//! batches.
 //!
-//! GC works in slices, and the event loop runs between them. The entries of a slice are read in one call to the store.
+//! GC works in slices and yields to the event loop between them. Each slice is prefetched in one store read.
 //!
-//! It has to be as fast as deletes, but no faster while clients wait. So each write earns credit for more steps than its
-//! tombstone would need. Beyond that credit, slices are spaced out while there are clients.
+//! GC must keep up with deletes without delaying clients. So each write earns credit for more steps than its tombstone
+//! would need. Without credit, slices are spaced out while clients are active.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -23,7 +23,6 @@ use super::loading::Found;
 use super::{Replica, ReplicaError};
 use crate::disk::{key_at, pages, partition_at};
 
-/// Keys between two runs of the event loop.
 const SLICE_LEN: usize = 128;
 
 /// Steps that a write earns, for each server: every server takes five or six steps for a tombstone of any other.
@@ -38,10 +37,10 @@ const SLICE_PERIOD: Duration = Duration::from_millis(2);
 /// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
 const SPACED_MAX: Duration = Duration::from_millis(400);
 
-/// Entries of the list of tombstones that are read in one go.
+/// The page size for the tombstone index.
 const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 10 };
 
-/// Longer entries are loaded one at a time. They are rare: the key was written again, or this server missed its deletion.
+/// Longer entries load one at a time. They are rare: the key was rewritten, or this server missed its deletion.
 const PREFETCHED_LEN_MAX: usize = 4 << 10;
 
 /// The credit of GC, and its schedule without credit.
@@ -54,7 +53,6 @@ pub(super) struct GcPace {
 }
 
 impl GcPace {
-    /// A record or a hint changes.
     pub(super) fn changed(&self) {
         self.writes.set(self.writes.get().saturating_add(1));
     }
@@ -72,7 +70,7 @@ impl GcPace {
     }
 }
 
-/// Keeps the entries of some keys in memory from their arrival on, until dropped.
+/// Pins cache entries until dropped.
 struct Pinned<'a, T> {
     replica: &'a Replica<T>,
     keys: Vec<Bytes>,
@@ -86,8 +84,8 @@ impl<T> Drop for Pinned<'_, T> {
 }
 
 impl<T: Store> Replica<T> {
-    /// Reads the page of the list of tombstones after a place, and returns its deleted keys in the partitions that are
-    /// wanted. Also returns the place after which the next page begins; `None` stands for the start, and for the end.
+    /// Reads a page of the tombstone index, and returns the deleted keys in wanted partitions and the next cursor. A
+    /// cursor of `None` means the start as an argument, and the end as a result.
     pub async fn deleted_keys(
         self: &Rc<Self>,
         after: Option<Bytes>,
@@ -119,7 +117,7 @@ impl<T: Store> Replica<T> {
         Ok((deleted, next))
     }
 
-    /// Takes a step with some keys in a round of the server `from`. Returns the indices of those that pass, in order.
+    /// Runs a GC step for `keys` in a round of server `from`. Returns the indices of the keys that pass, in order.
     ///
     /// # Errors
     /// When an entry cannot be read, or `check` fails. It is called after each wait, before the next key.
@@ -149,7 +147,7 @@ impl<T: Store> Replica<T> {
                     for (asked, index) in keys.iter().zip(&mut indices) {
                         self.load_with_hints(&asked.key).await?;
                         check()?;
-                        // Forgetting is a write too, but must not earn credit.
+                        // Removing a tombstone is a write too, but must not earn credit.
                         let writes = self.in_use.gc_pace.writes.get();
                         if self.forget_step(from, round, step, asked, long_ago) {
                             passed.push(index);
@@ -171,10 +169,9 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Brings the short entries of these keys into memory. Long, damaged and unreadable ones are left to
-    /// [`Replica::load`].
+    /// Loads the short entries of these keys. Long, corrupt and unreadable ones are left to [`Replica::load`].
     ///
-    /// The read cannot replace a newer entry: a key changes only in memory, and stays there while it is pinned.
+    /// The read cannot replace a newer entry: writes go through the cache, and these keys are pinned there.
     async fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Pinned<'_, T> {
         let missing: Vec<Bytes> = keys.filter(|key| !self.is_at_hand(key)).cloned().collect();
         missing.iter().for_each(|key| self.state.borrow_mut().records.hold(key));
@@ -193,7 +190,7 @@ impl<T: Store> Replica<T> {
         let found = read.await.unwrap_or_default();
         let state = &mut *self.state.borrow_mut();
         for (place, stored) in found {
-            // Another read of the key could arrive after the key has changed and left memory again.
+            // Another read in flight could finish after the key has been written and evicted.
             if !state.loading.waiting.contains_key(&place) {
                 state.records.insert(&place.1, stored.bytes().clone());
             }

@@ -1,8 +1,7 @@
-//! Changes the records of this server.
+//! Writes to records.
 //!
-//! Each change takes effect at once, on the newest entry. It returns the commit that has to be done before
-//! the change is acknowledged. The entry must be at hand. The expiry of a request is checked right before the
-//! change, because a server that was paused must not replace newer writes.
+//! A write applies at once to the newest entry, which must be cached. It returns the commit that its acknowledgement
+//! must wait for. The lease is checked right before the write, so that a paused server cannot replace newer data.
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
@@ -27,38 +26,36 @@ use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
 use crate::disk::{key_at, note, place_of};
 
-/// The refusal of a record that exceeds its layout.
+/// The refusal message for a record that exceeds the format's limits.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
 
-/// Deletes and repairs need this part of `disk_free_bytes_min`. The rest is for the engine, which writes a whole
-/// file at a time.
+/// Deletes and repairs need a quarter of `disk_free_bytes_min`. That is left for the engine, which writes whole files.
 const BACKGROUND_SHARE: u64 = 4;
 
 /// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
 const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// Part of the room for changes that clients' puts may fill. The rest is for other servers, for which
-/// clients' puts wait.
+/// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for.
 const CLIENTS_SHARE: usize = 2;
 
-/// The conditions of a change.
+/// The options of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// How durable the change has to be, if that is more than the server's own level.
+    /// The required durability, if above the server's own level.
     pub durability: message::Durability,
-    /// Whether the change is a client's value or upkeep, which may use the last free space.
+    /// Whether this is a client's value or a background write, which may use the reserved disk space.
     pub cause: Cause,
     /// The copies that the request asks for; see [`Entry::copies`].
     pub copies: u16,
 }
 
 impl Terms {
-    /// For work that makes copies equal.
+    /// The options for repairs and other background writes.
     pub const BACKGROUND: Self =
         Self { durability: message::Durability::Memory, cause: Cause::Background, copies: 0 };
 }
 
-/// A level that was asked for, as the store knows it.
+/// Converts a durability level from the wire to the store's type.
 pub(crate) fn level(asked: message::Durability) -> Durability {
     match asked {
         message::Durability::Memory => Durability::Memory,
@@ -67,46 +64,45 @@ pub(crate) fn level(asked: message::Durability) -> Durability {
     }
 }
 
-/// A value or deletion that a client asks to be written.
+/// A client's put or delete.
 #[derive(Clone, Debug)]
 pub struct ClientWrite {
-    /// The name of the write.
+    /// The operation ID.
     pub op: OpId,
     /// The value, or the deletion.
     pub body: Body,
     /// The events that the client has seen; `None` if it sent no context.
     pub context: Option<VersionVector>,
-    /// Until when readers are to be shown it.
+    /// When the value expires.
     pub expires: Option<Expiry>,
-    /// The timestamp of the value, if it is written again and not new.
+    /// The original timestamp, if an existing value is being rewritten.
     pub written: Option<Hlc>,
 }
 
-/// An event that was made here.
+/// The result of a coordinated write.
 #[derive(Clone, Debug)]
 pub struct Made {
     /// The event.
     pub event: Event,
-    /// The key's record with the event in it, in its bytes.
+    /// The encoded record, including the event.
     pub record: Bytes,
     /// The commit that has it.
     pub commit: u64,
 }
 
-/// A record that was merged here.
+/// The result of a merge.
 #[derive(Clone, Debug)]
 pub struct Merged {
-    /// The events that this server knew before and the record had not heard of; see [`Record::missed_by`].
+    /// Events that this server had and the incoming record lacked; see [`Record::missed_by`].
     pub missed: Vec<Dot>,
     /// The commit that has it.
     pub commit: u64,
 }
 
 impl<T: Store> Replica<T> {
-    /// Refuses a change that has expired, or for which there is no room in memory or on the disk.
+    /// Refuses a write if its lease has expired, a commit has failed, or memory or disk space is short.
     pub(super) fn admit(&self, valid: &Lease, cause: Cause) -> Result<(), ReplicaError> {
-        // All that this server holds now was written before the request expires. So a change that passes
-        // replaces nothing newer.
+        // While the lease holds, everything stored here predates its expiry. So the write replaces nothing newer.
         if !valid.holds() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }
@@ -124,7 +120,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Refuses a client's put when its share of the room is full.
+    /// Refuses a client's put when the clients' share of the budget is spent.
     pub(super) fn admit_client(&self) -> Result<(), ReplicaError> {
         let state = self.state.borrow();
         let changes = state.change_bytes + state.under_way.change_bytes;
@@ -135,8 +131,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Refuses a change for which the disk has no space: a commit that runs out of it would stop all writes
-    /// until a restart.
+    /// Refuses a write if the disk is nearly full: a commit that hits `ENOSPC` stops all writes until a restart.
     fn admit_space(&self, cause: Cause) -> Result<(), ReplicaError> {
         let needed = self.free_space_needed();
         let free = self.free_space().unwrap_or(u64::MAX);
@@ -180,8 +175,8 @@ impl<T: Store> Replica<T> {
         Ok(self.made(state, key, event, terms))
     }
 
-    /// Makes a second event in place of this server's `first`, which also replaces the `missed` values.
-    /// Refused when the put has expired: the missed values may then be newer.
+    /// Replaces this server's `first` event with a second one that also supersedes the `missed` values. Refused once
+    /// the lease has expired, because the missed values may then be newer.
     pub fn supersede(
         &self,
         key: &Bytes,
@@ -205,7 +200,7 @@ impl<T: Store> Replica<T> {
         Made { event, record, commit: self.needed(state, state.records.commit_of(key), terms) }
     }
 
-    /// The commit that an answer has to wait for, if the change that it reports is in commit `newest`.
+    /// The commit that a reply must wait for, if its write is in commit `newest`.
     pub(super) fn needed(&self, state: &mut State, newest: u64, terms: Terms) -> u64 {
         let commit = state.commits.needed(newest, level(terms.durability));
         if state.commits.is_asked_for() {
@@ -265,9 +260,9 @@ impl<T: Store> Replica<T> {
         self.changed();
     }
 
-    // ----------------------------------------------------------------------------------------------- damage
+    // ------------------------------------------------------------------------------------------- corruption
 
-    /// Puts an incomplete entry in the place of a damaged one.
+    /// Quarantines a corrupt record and replaces it with an incomplete entry.
     pub(super) fn put_aside(&self, key: &Bytes, place: &Bytes, remains: Remains) {
         let state = &mut *self.state.borrow_mut();
         let mut entry = Entry { is_incomplete: true, ..Entry::default() };
@@ -275,15 +270,14 @@ impl<T: Store> Replica<T> {
         let before = Totals::of_one(!remains.was_deleted, place.len() + remains.bytes.len());
         let after = Totals::of(place, &stored);
         state.totals.replace(before, after);
-        // They replace the others when the commit is done.
+        // These totals overwrite `state.totals` when the commit in flight is done.
         state.under_way.totals.replace(before, after);
         state.records.insert(key, stored.bytes().clone());
         state.damage.put_aside(place, remains);
         self.stage(state, key, &mut entry);
     }
 
-    /// An entry on the disk seems damaged. If memory has it, it is written again; otherwise it is read again,
-    /// and put aside if it is damaged.
+    /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which quarantines it.
     pub(crate) fn look_for_damage(self: &std::rc::Rc<Self>, place: &Bytes) {
         let Some(key) = key_at(place) else { return };
         if self.is_at_hand(&key) {
@@ -300,9 +294,9 @@ impl<T: Store> Replica<T> {
         });
     }
 
-    /// Completes a record that was damaged here with the records of all other owners. `again` is the second number of
-    /// [`Replica::damage`] when the other owners were asked. If it has grown, this record may have been damaged once
-    /// more since, and is left as it is.
+    /// Repairs an incomplete record with the merged records of all other owners. `again` is the second counter of
+    /// [`Replica::damage`] from before they were asked. If it has grown, their replies may be stale and nothing is
+    /// done.
     pub fn repair(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
@@ -317,8 +311,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Drops the bytes of values that have expired long ago, and marks a record that holds nothing but
-    /// tombstones as such.
+    /// Drops the bytes of long-expired values, and adds a deleted record to the tombstone index.
     pub(crate) fn reclaim(&self, key: &Bytes) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
@@ -327,13 +320,13 @@ impl<T: Store> Replica<T> {
         if entry.record.drop_expired(self.clock.surely_long_ago()) || entry.is_deleted() {
             self.stage(state, key, &mut entry);
         } else if let Some(time) = stored.next_expiry() {
-            // The expiry index may have lost it. This has another server asked for the time.
+            // The expiry index may have lost it. This makes the expiry task ask a peer for the time.
             self.expires_at(time);
         }
         Ok(())
     }
 
-    /// Drops the values that an entry of the expiry index stands for, or else the entry: damage may have left it.
+    /// Drops the values for an entry of the expiry index. Deletes the entry if corruption has left it stale.
     pub(crate) fn expire(&self, expiring: &Expiring) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
@@ -347,10 +340,10 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    // ------------------------------------------------------------------------------------------- forgetting
+    // ----------------------------------------------------------------------------------------- tombstone GC
 
-    /// Takes a step towards forgetting a tombstone. Returns whether the key passes: this server holds the
-    /// same record or nothing, and no hint. Both the entry and the key's hints are at hand.
+    /// Takes a GC step for one key, whose entry and hints must be cached. The key passes only if this server has the
+    /// same tombstone or nothing, and no hint.
     pub fn forget_step(
         &self,
         from: ServerIndex,
@@ -374,8 +367,7 @@ impl<T: Store> Replica<T> {
         true
     }
 
-    /// Removes the copy of a key that this server does not own any more. It stays if the key has so many copies
-    /// that they `reach` this server.
+    /// Removes a key that this server no longer owns, unless its extra copies `reach` this server.
     pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
@@ -386,10 +378,10 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Writes down a fact about the server. It is on the disk when the returned commit is done.
+    /// Writes an item of server metadata. It is synced when the returned commit is done.
     pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
         match self.admit(&Lease::unlimited(), Cause::Background) {
-            // A server that cannot note a view stays on an old ring, and serves no reads either.
+            // A server that cannot persist a view stays on the old ring, and cannot even serve reads.
             Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
             admitted => admitted?,
         }

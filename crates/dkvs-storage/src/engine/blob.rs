@@ -5,7 +5,7 @@
 //!   directory      for each value: u8 tree | u64 offset | u16 key length | key
 //! ```
 //! A file is written once. A value's checksum is in its [`Pointer`]. Only [garbage collection](super::blob_gc) reads
-//! the directory: it tells whom to ask whether a value is still in use.
+//! the directory, which names the key to look up to see whether a value is live.
 
 use super::{manifest::BlobFile, value::Pointer};
 use crate::{StoreError, files};

@@ -1,7 +1,7 @@
 //! Garbage collection of blob files: copies the live values of the emptiest files to a new one, and deletes them.
 //!
-//! A step is small, so it works on a nearly full disk, and flushes take turns with it. A value is live if its tree
-//! points to it. Nothing else changes the trees' entries meanwhile, because flushes run on the same thread.
+//! A step is small, so it works on a nearly full disk and interleaves with flushes. A value is live if its tree points
+//! to it. Nothing else changes the trees' entries meanwhile, because flushes run on the same thread.
 
 use super::{
     Engine,
@@ -26,7 +26,7 @@ const SLACK: u64 = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct BlobGc {
-    /// Files of which corruption hides what is live. They stay.
+    /// Files whose live values cannot be determined because of corruption. They are kept.
     stuck: BTreeSet<u64>,
 }
 
@@ -96,7 +96,7 @@ fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Re
         };
         rest.resize(pointer.len as usize, 0);
         match engine.blobs.read_at(id, offset, &mut rest) {
-            // The checksum tells readers of what the disk did not return.
+            // The checksum reports unreadable bytes to later readers.
             Ok(()) | Err(StoreError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }

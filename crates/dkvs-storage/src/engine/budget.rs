@@ -7,7 +7,7 @@
 //! |---|---|
 //! | is busy with flushes | half of its live bytes |
 //! | is quiet | a fifth of them |
-//! | nears the end of its disk | half of the room that is left for new data |
+//! | nears the end of its disk | half of the space that is left for new data |
 
 use crate::files;
 use std::{
@@ -65,7 +65,7 @@ impl Planner {
 }
 
 impl GarbageBudget {
-    /// The garbage that may stay beside `live` bytes, in one of `parts` that share the room.
+    /// The garbage allowed beside `live` bytes, in one of `parts` that share the free space.
     pub(crate) fn garbage_max(self, live: u64, parts: usize) -> u64 {
         let share = if self.is_quiet { QUIET_SHARE } else { BUSY_SHARE };
         (live / share).min(self.capacity / 2 / parts as u64)

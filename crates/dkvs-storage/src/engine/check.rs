@@ -1,4 +1,4 @@
-//! Checks the files of an LSM tree in which the library believes every byte.
+//! Verifies the files of an LSM tree that the library trusts without checking.
 //!
 //! `lsm-tree` checks each block of a table when it reads it. But it takes a tree without `current` for a new one.
 //! And one flipped bit in these places is enough to lose acknowledged writes silently, to bring back replaced ones,

@@ -7,7 +7,7 @@
 //!              u64 checksum
 //! ```
 //! Live bytes only steer garbage collection. After a crash they may be too low, which causes a collection that
-//! counts them anew. No data is ever removed on their word.
+//! counts them anew. They never cause data to be removed.
 
 use super::tree::TREES;
 use crate::{StoreError, files};

@@ -106,7 +106,7 @@ impl Engine {
         self.trees.iter().map(Tree::disk_bytes).sum::<u64>() + self.blob_bytes.load(Ordering::Relaxed)
     }
 
-    /// The free space that the largest compaction needs, less what compactions under way have taken already.
+    /// The free space that the largest compaction needs, less what running compactions have already taken.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         let largest = self.trees.iter().map(Tree::disk_bytes).max().unwrap_or(0);
         largest.saturating_sub(self.trees.iter().map(Tree::unfinished_bytes).sum())
@@ -124,7 +124,7 @@ impl Reader<'_> {
         self.engine.trees[tree_of(keyspace, key)].get(key)
     }
 
-    /// The entries behind a key, in order.
+    /// The entries after a key, in order.
     pub(crate) fn after(
         &self,
         keyspace: Keyspace,

@@ -155,7 +155,7 @@ impl Tree {
         found.map(|bytes| self.decode(&bytes)).transpose()
     }
 
-    /// The entries behind a key, in order.
+    /// The entries after a key, in order.
     pub(crate) fn after(
         &self,
         after: Option<&[u8]>,
@@ -234,7 +234,7 @@ impl Tree {
         self.lsm().as_ref().map_or(0, AbstractTree::disk_space)
     }
 
-    /// The bytes that a compaction under way has written so far.
+    /// The bytes that the running compaction has written so far.
     pub(crate) fn unfinished_bytes(&self) -> u64 {
         if self.compacting.try_lock().is_ok() {
             return 0;

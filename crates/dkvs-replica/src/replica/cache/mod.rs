@@ -1,17 +1,14 @@
-//! The table of entries in memory: the committed ones, and newer ones.
+//! The entry cache, which also holds uncommitted writes.
 //!
 //! ```text
-//!             committed         under way            staged
+//!             committed         in flight            staged
 //!   key       readers see it    in the commit that   in the next commit;
-//!                               is being written     changes build on it
+//!                               is being written     writes build on it
 //! ```
-//! An entry is read from the store once, and then stays until the table needs its room. Changed entries stay
-//! until they are committed. The others leave in the order of a queue. An entry that was used since its last
-//! turn in the queue gets another round. An entry that a request waits for stays until the request has used
-//! it, also where the table has room for nothing.
+//! Eviction is FIFO with a second chance (CLOCK). Dirty entries stay until they are committed. An entry that a request
+//! waits for is pinned until it is used, even if the capacity is zero.
 //!
-//! If the store was empty at the start and no entry has left the table since, the table knows every key. A
-//! key that it does not have is then new, and needs no read.
+//! If the store was empty at startup and nothing has been evicted, the cache is *complete*: a miss needs no read.
 
 pub(super) mod queue;
 pub(super) mod table;
@@ -23,20 +20,19 @@ use bytes::Bytes;
 use super::cache::queue::Queue;
 use super::cache::table::{Key, Row, Table};
 
-/// Memory that an entry takes beside its key and its values, for the table, the queue and the counters of
-/// shared bytes.
+/// Memory per entry beyond its key and value: hash table, queue and reference counts.
 const CELL_LEN: usize = 240;
 
-/// How many recently used entries get another round each time room is made.
+/// The most second chances per eviction pass.
 const SPARED_MAX: usize = 16;
 
-/// One key's entry. Empty bytes stand for nothing.
+/// One key's versions. Empty bytes mean that the key is absent.
 #[derive(Debug, Default)]
 struct CacheEntry {
     committed: Bytes,
     under_way: Option<Bytes>,
     staged: Option<Bytes>,
-    /// The commit of the newest one; 0 for one that was read from the store.
+    /// The commit of the newest version; 0 if it was loaded from the store.
     commit: u64,
     is_used: bool,
     is_queued: bool,
@@ -47,7 +43,7 @@ impl CacheEntry {
         self.staged.as_ref().or(self.under_way.as_ref()).unwrap_or(&self.committed)
     }
 
-    /// Whether the store has the same entry.
+    /// Whether the entry is clean.
     fn is_settled(&self) -> bool {
         self.under_way.is_none() && self.staged.is_none()
     }
@@ -65,29 +61,26 @@ pub(crate) struct Change {
     pub(crate) after: Bytes,
 }
 
-/// The entries of one keyspace that are in memory.
+/// The cache of one keyspace.
 #[derive(Debug)]
 pub(crate) struct Cache {
     cache: Table<CacheEntry>,
-    /// Keys in the order in which they may leave. One that is changed or awaited need not be here: it comes
-    /// back when it is committed or released.
+    /// The eviction queue. A dirty or pinned entry may be absent; it returns when it is committed or released.
     queue: Queue<Row>,
-    /// Bytes of the entries that the store has as well, and the most there may be. The others are counted as
-    /// changes.
+    /// Bytes of clean entries, and their limit. Dirty entries count against `change_bytes_max`.
     len: usize,
     len_max: usize,
-    /// Keys that requests wait for, and how many do. Their entries may exceed the limit, so that they can be
-    /// used at all.
+    /// Pin counts. Pinned entries may exceed the limit.
     awaited: HashMap<Bytes, usize>,
-    /// Whether the store has no key that is not here.
+    /// Whether every key of the store is cached.
     is_complete: bool,
-    /// Keys with a staged entry, in the order in which they were changed first.
+    /// Rows with a staged version, in the order of their first change.
     staged: Vec<Row>,
     under_way: Vec<Row>,
 }
 
 impl Cache {
-    /// A table for one keyspace. `is_empty` says that the store has nothing there.
+    /// `is_empty` says that the store has nothing in this keyspace.
     pub(crate) fn new(len_max: usize, is_empty: bool) -> Self {
         Self {
             cache: Table::new(),
@@ -101,35 +94,35 @@ impl Cache {
         }
     }
 
-    /// Bytes of the entries that could be read from the store again, without those that requests wait for.
+    /// Bytes of clean, unpinned entries.
     pub(crate) fn len(&self) -> usize {
         let awaited = self.awaited.keys().filter_map(|key| Some(&self.cache[self.cache.find(key)?]));
         let awaited = awaited.filter(|(_, cell)| cell.is_settled()).map(|(key, cell)| cell.len(key));
         self.len - awaited.sum::<usize>()
     }
 
-    /// Whether the key's entry is known without a look into the store.
+    /// Whether the key can be served without reading the store.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.is_complete || self.cache.find(key).is_some()
     }
 
-    /// The newest entry of a key that is [here](Self::has). Changes build on it.
+    /// The newest version of a [cached](Self::has) key. Writes build on it.
     pub(crate) fn newest(&mut self, key: &[u8]) -> Bytes {
         self.used(key).map(|cell| cell.newest().clone()).unwrap_or_default()
     }
 
-    /// The entry that readers see, of a key that is [here](Self::has).
+    /// The committed version of a [cached](Self::has) key.
     pub(crate) fn committed(&mut self, key: &[u8]) -> Bytes {
         self.used(key).map(|cell| cell.committed.clone()).unwrap_or_default()
     }
 
-    /// The entry that readers see, if it is [here](Self::has).
+    /// The committed version, if the key is [cached](Self::has).
     pub(crate) fn committed_if_here(&mut self, key: &[u8]) -> Option<Bytes> {
         let committed = self.used(key).map(|cell| cell.committed.clone());
         committed.or_else(|| self.is_complete.then(Bytes::new))
     }
 
-    /// The commit that has, or will have, the newest entry of a key; 0 for one that the store had before.
+    /// The commit of the key's newest version; 0 if it was loaded from the store.
     pub(crate) fn commit_of(&self, key: &[u8]) -> u64 {
         self.cache.find(key).map_or(0, |row| self.cache[row].1.commit)
     }
@@ -141,12 +134,12 @@ impl Cache {
         Some(cell)
     }
 
-    /// Keeps the key's entry here, once it has arrived, until [`Cache::release`] is called as often.
+    /// Pins a key, even before it is loaded, until a matching [`Cache::release`].
     pub(crate) fn hold(&mut self, key: &Bytes) {
         *self.awaited.entry(key.clone()).or_default() += 1;
     }
 
-    /// Lets the key's entry leave the next time that room is made, not before.
+    /// Unpins a key. Its entry stays at least until the next eviction pass.
     pub(crate) fn release(&mut self, key: &Bytes) {
         let Some(waiting) = self.awaited.get_mut(key) else { return };
         *waiting -= 1;
@@ -161,7 +154,7 @@ impl Cache {
         }
     }
 
-    /// Takes an entry that was read from the store. One that is here already is as new or newer.
+    /// Adds an entry read from the store, unless the key is cached: the cached one is at least as new.
     pub(crate) fn insert(&mut self, key: &Bytes, committed: Bytes) {
         if self.cache.find(key).is_none() {
             self.evict();
@@ -170,7 +163,7 @@ impl Cache {
         }
     }
 
-    /// Changes a key that is [here](Self::has), in the commit of this number.
+    /// Stages a write to a [cached](Self::has) key for `commit`.
     pub(crate) fn stage(&mut self, key: &Bytes, entry: Bytes, commit: u64) {
         let found = self.cache.find(key);
         let row = found.unwrap_or_else(|| self.cache.add(key, CacheEntry::default()));
@@ -184,12 +177,11 @@ impl Cache {
         }
     }
 
-    /// Whether something waits for a commit.
     pub(crate) fn has_staged(&self) -> bool {
         !self.staged.is_empty()
     }
 
-    /// Hands the staged entries to a commit. None may be under way.
+    /// Moves the staged entries into a commit. No other commit may be in flight.
     pub(crate) fn take_staged(&mut self) -> Vec<Change> {
         debug_assert!(self.under_way.is_empty(), "one commit at a time");
         let next = Vec::with_capacity(self.staged.len());
@@ -204,7 +196,7 @@ impl Cache {
         changes
     }
 
-    /// The commit is done: readers see its entries.
+    /// Makes the finished commit visible to readers.
     pub(crate) fn committed_all(&mut self) {
         for row in std::mem::take(&mut self.under_way) {
             let (_, cell) = &mut self.cache[row];
@@ -216,7 +208,7 @@ impl Cache {
         self.evict();
     }
 
-    /// The commit has failed: only committed entries are left.
+    /// Rolls back all uncommitted versions after a failed commit.
     pub(crate) fn forget_newer(&mut self) {
         let (under_way, staged) = (std::mem::take(&mut self.under_way), std::mem::take(&mut self.staged));
         for row in under_way.into_iter().chain(staged) {
@@ -229,7 +221,7 @@ impl Cache {
         self.evict();
     }
 
-    /// Counts an entry that may leave from now on, unless there is something newer.
+    /// Counts and enqueues an entry if it is clean.
     fn settled(&mut self, row: Row) {
         let (key, cell) = &mut self.cache[row];
         if cell.is_settled() {
@@ -240,7 +232,7 @@ impl Cache {
         }
     }
 
-    /// Removes unchanged entries until the rest fits.
+    /// Evicts clean entries until the rest fits.
     fn evict(&mut self) {
         let mut spared = 0;
         while self.len > self.len_max

@@ -1,11 +1,9 @@
-//! A long queue in short pieces.
+//! A chunked FIFO queue.
 //!
-//! A `VecDeque` that grows moves all that it has. With a million keys that takes 30 ms, and all requests
-//! would wait.
+//! A growing `VecDeque` copies all its elements. With a million keys, that blocks the event loop for 30 ms.
 
 use std::collections::VecDeque;
 
-/// Entries in one piece.
 const PIECE_LEN: usize = 1_024;
 
 #[derive(Debug)]

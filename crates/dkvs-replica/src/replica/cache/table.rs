@@ -1,13 +1,12 @@
-//! Values by their keys, in a table that grows without long pauses.
+//! A sharded hash table that grows without long pauses.
 //!
 //! ```text
 //!   hash of the key ──> one of many small maps ──> row ──> page: key and value
 //! ```
-//! A map that grows moves all that it has. With one map for a million entries, all requests would wait for
-//! half a second. So there are many maps.
+//! Rehashing a single map of a million entries would block the event loop for half a second, so there are many maps.
 //!
-//! A map whose keys come and go is two thirds empty. So the maps hold only numbers of rows, and the values lie
-//! side by side in pages. A value stays in its row, and a caller that knows the row needs no search.
+//! A map with high churn is two thirds empty. So the maps hold only row numbers, and values are packed in pages. A
+//! value never moves, so a caller that knows its row needs no lookup.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Index, IndexMut};
@@ -15,16 +14,14 @@ use std::ops::{Index, IndexMut};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-/// How many maps the table has.
 const MAPS: u64 = 1_024;
 
-/// Rows on one page.
 const PAGE_LEN: usize = 512;
 
-/// A short key lies in the table itself. Elsewhere it would cost a cache miss for each lookup.
+/// Short keys are inline, which saves a CPU cache miss per lookup.
 pub(crate) type Key = SmallVec<[u8; 24]>;
 
-/// The place of a key and its value, until they are removed.
+/// A handle to a key and its value, valid until they are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row(usize);
 

@@ -1,26 +1,24 @@
-//! One commit at a time, and the answers that rest on it.
+//! Group commit: one commit is in flight while the next collects writes.
 //!
 //! ```text
-//!   turn ──changes──> next commit ──> under way (the store writes it) ──> done ──> answers leave
-//!                     gathers while the one before is under way
+//!   writes ──> next commit ──> in flight (the store writes it) ──> done ──> replies are released
 //! ```
-//! Every acknowledgement waits in [`Commits`] until its commit is done, whether it leaves by datagram or by
-//! stream. It waits even if its request changed nothing, because an earlier change may still be under way. So
-//! the rule *no acknowledgement before its commit* has one home.
+//! Every acknowledgement, over UDP or TCP, waits in [`Commits`] for its commit. It waits even if its request changed
+//! nothing, because an earlier write of the key may still be in flight.
 //!
-//! After a failed commit the contents of the disk are unknown. The commit and the changes that were gathered
-//! on top of it count as failed. The server refuses all writes until it is started again.
+//! After a failed commit the state of the disk is unknown. That commit and all writes staged on top of it fail. The
+//! server refuses writes until it restarts.
 
 mod task;
 
 use dkvs_storage::{Durability, StoreError};
 
-/// An action that waits for a commit, usually the sending of an answer.
+/// A callback that waits for a commit, usually to send a reply.
 pub(crate) type Release = Box<dyn FnOnce(Result<(), StoreError>)>;
 
-/// The commits of one replica, by their numbers.
+/// Numbers a replica's commits and holds their callbacks.
 pub(crate) struct Commits {
-    /// The commit that gathers changes.
+    /// The commit that collects writes.
     next: u64,
     is_under_way: bool,
     /// How durable the next commit has to be.
@@ -42,7 +40,6 @@ impl Commits {
         Self { next: 1, is_under_way: false, durability: level, level, held: Vec::new(), failure: None }
     }
 
-    /// The number of the commit that gathers changes.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
@@ -52,9 +49,8 @@ impl Commits {
         self.failure.as_ref()
     }
 
-    /// The commit that has to be done before an answer may leave. `newest` is the commit of the newest change
-    /// that the answer reports. If the request asks for more durability than the server's level, the answer
-    /// waits for the next commit: it makes everything before it as durable.
+    /// The commit that a reply must wait for. `newest` holds the newest write that it reports. A request for more than
+    /// the server's durability waits for the next commit, which raises all earlier ones to that level.
     pub(crate) fn needed(&mut self, newest: u64, asked: Durability) -> u64 {
         if asked <= self.level {
             return newest;
@@ -63,7 +59,7 @@ impl Commits {
         self.next
     }
 
-    /// Whether a request waits for a commit that may have no changes.
+    /// Whether a request needs the next commit for durability, even if it is empty.
     pub(crate) fn is_asked_for(&self) -> bool {
         self.durability > self.level
     }
@@ -72,7 +68,7 @@ impl Commits {
         commit < self.next - u64::from(self.is_under_way)
     }
 
-    /// Keeps `release` until a commit is done. Returns it at once if the commit is done already.
+    /// Holds `release` until `commit` is done. Returns it at once if that is done or any commit has failed.
     pub(crate) fn hold(&mut self, commit: u64, release: Release) -> Option<Release> {
         if self.is_done(commit) || self.failure.is_some() {
             return Some(release);
@@ -81,8 +77,7 @@ impl Commits {
         None
     }
 
-    /// Begins the next commit, and says how durable it has to be. `None` while one is under way, or after one
-    /// has failed.
+    /// Begins the next commit and returns its durability. `None` while one is in flight, or after a failure.
     pub(crate) fn begin(&mut self) -> Option<Durability> {
         if self.is_under_way || self.failure.is_some() {
             return None;
@@ -92,8 +87,7 @@ impl Commits {
         Some(std::mem::replace(&mut self.durability, self.level))
     }
 
-    /// The commit under way has ended. Returns the actions that waited for it; after a failure, all actions
-    /// that wait for any commit.
+    /// Ends the commit in flight and returns its callbacks; after a failure, all callbacks.
     pub(crate) fn end(&mut self, result: &Result<(), StoreError>) -> Vec<Release> {
         self.is_under_way = false;
         self.failure = result.as_ref().err().cloned();

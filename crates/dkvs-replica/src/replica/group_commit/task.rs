@@ -1,4 +1,4 @@
-//! Commits changes, one commit at a time, and releases the answers that rest on them.
+//! The task that writes commits to the store and releases their replies.
 
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use crate::replica::metadata::totals::Totals;
 use crate::replica::{Replica, UnderWay};
 
 impl<T: Store> Replica<T> {
-    /// Calls `release` once a commit is done or has failed; at once, if it is already.
+    /// Calls `release` when `commit` is done or has failed, which may be at once.
     pub fn after(&self, commit: u64, release: impl FnOnce(Result<(), StoreError>) + 'static) {
         let release: Release = Box::new(release);
         let (now, failure) = {
@@ -131,8 +131,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Waits until all changes are committed, writes down the hash tree and the identity, and closes the
-    /// store. Nothing may change records from now on.
+    /// Commits all writes, saves the Merkle leaves and the identity, and closes the store. No writes may follow.
     ///
     /// # Errors
     /// When the store cannot promise that everything is on disk.
@@ -142,8 +141,7 @@ impl<T: Store> Replica<T> {
             let newest = self.state.borrow().newest_commit();
             self.done(newest).await?;
             let state = &mut *self.state.borrow_mut();
-            // A read that was under way may have found damage and changed the record. No commit begins after
-            // this one.
+            // A read in flight may have found corruption and staged a write. No commit begins after this one.
             if !state.has_staged() && state.commits.begin().is_some() {
                 state.tree.stage(&mut batch);
                 state.identity.stage(&mut batch);

@@ -1,20 +1,15 @@
-//! Records that other servers have missed, kept for them until they have them (DeCandia et al. 2007, §4.6).
+//! Hint storage for hinted handoff (DeCandia et al. 2007, §4.6).
 //!
-//! An owner that did not acknowledge a write (it was down, too slow, or refused) gets a *hint* at the write's
-//! coordinator: the key and the record as it was sent. There is one hint for each target and key, and a later
-//! one is merged into it. The hint goes away when its target has acknowledged it, unless it has changed
-//! meanwhile.
+//! When an owner does not acknowledge a write, the coordinator stores a *hint*: the key and the record as sent. There
+//! is one hint per target and key, and later writes merge into it. The hint is deleted when its target acknowledges it,
+//! unless it has changed meanwhile.
 //!
-//! The hint contains the whole record, although the coordinator has a copy of its own. So the hint survives
-//! damage to that copy, and a server that does not own the key can keep one as well.
+//! A hint holds the whole record. So it survives corruption of the coordinator's copy, and a non-owner can hold one.
 //!
-//! A server that *stands in* for an owner keeps a hint that *counts*: it took the owner's place in a quorum.
-//! Such a hint is kept whatever the budget is, and is delivered as durably as its write was to be. The server
-//! also answers sloppy reads from its hints, and makes the event of a put on top of them when it coordinates
-//! the put itself.
+//! A stand-in's hint *counts* towards a sloppy quorum. It is exempt from the budget, and is delivered at least as
+//! durably as its write required. A stand-in also serves sloppy reads from its hints, and coordinates puts on them.
 //!
-//! The hints of one target have a budget in bytes. Over it, and for a hint that is damaged, the two servers
-//! are compared instead.
+//! Each target has a byte budget. Anti-entropy takes over for hints that exceed it or are corrupt.
 
 mod write;
 
@@ -31,29 +26,28 @@ use crate::disk::hint::{Hint, Target, place_of, read_place};
 use crate::disk::pages;
 use crate::replica::cache::Cache;
 
-/// Entries looked at in one go at the start.
+/// The page size for counting hints at startup.
 const OPEN_PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 4 << 20 };
 
-/// Memory for hints that were read or changed lately.
+/// The capacity of the hint cache.
 const CELLS_LEN_MAX: usize = 16 << 20;
 
-/// How much is kept for one target.
+/// The hints stored for one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// The number of hints.
     pub hints: u64,
-    /// Bytes of their places and values.
+    /// Bytes of their storage keys and values.
     pub bytes: u64,
 }
 
 type Tallies = BTreeMap<Target, Tally>;
 
-/// How a hint was kept.
+/// The outcome of storing a hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeping {
     Kept,
-    /// Something is not kept: it is over the budget, or an earlier hint was damaged. The two servers have to
-    /// be compared.
+    /// A write is not in the hint: it is over a limit, or the earlier hint was corrupt. Anti-entropy must run.
     Compare,
 }
 
@@ -61,7 +55,7 @@ pub(crate) enum Keeping {
 #[derive(Debug, Default)]
 pub(crate) struct Counted {
     tallies: Tallies,
-    /// Whether some could not be counted, because their bytes are damaged.
+    /// Whether corruption cut the count short.
     is_damaged: bool,
 }
 
@@ -72,16 +66,15 @@ pub(crate) struct Hints {
     bytes_max: u64,
     /// The servers for which there may be hints that were not counted.
     uncounted: Vec<Target>,
-    /// Three counts: with all changes, with those up to the commit under way, and with committed ones only.
+    /// Tallies as of the staged writes, the commit in flight, and the last finished commit.
     newest: Tallies,
     under_way: Tallies,
     committed: Tallies,
-    /// Writes that an owner missed and that could not be kept for it, as the store took nothing.
+    /// Hints that were lost because the store refused them.
     pub(crate) unkept: u64,
 }
 
 impl Hints {
-    /// Counts the hints that an earlier run has left.
     pub(crate) fn count(contents: &dyn Contents) -> Result<Counted, StoreError> {
         let mut counted = Counted::default();
         let mut after: Option<Bytes> = None;
@@ -127,20 +120,20 @@ impl Hints {
         self.committed.iter().filter(|(_, tally)| tally.hints > 0).map(|(target, _)| *target).collect()
     }
 
-    /// How much is kept for a server, as committed.
+    /// The committed tally for a target.
     pub(crate) fn tally(&self, target: Target) -> Tally {
         self.committed.get(&target).copied().unwrap_or_default()
     }
 
-    /// The places of all hints that there may be for a key.
+    /// The storage keys of all possible hints for a key.
     pub(crate) fn places(&self, key: &[u8]) -> Vec<Bytes> {
         let counted = self.newest.iter().filter(|(_, tally)| tally.hints > 0).map(|(target, _)| target);
         let targets: BTreeSet<_> = counted.chain(&self.uncounted).collect();
         targets.into_iter().map(|&target| place_of(target, key)).collect()
     }
 
-    /// The merge of all hints for a key, whose `places` are at hand, and the last event that this server made
-    /// in the hint for `target`. Damaged hints are left out.
+    /// Merges all intact hints for a key; they must be cached. Also returns this server's last event in the hint for
+    /// `target`.
     pub(crate) fn merged(&mut self, target: Target, key: &[u8]) -> (Record, Option<Dot>) {
         let (mut all, mut own) = (Record::new(), None);
         let this = place_of(target, key);
@@ -155,13 +148,13 @@ impl Hints {
         (all, own)
     }
 
-    /// Whether there is a hint for a key, whose `places` are at hand.
+    /// Whether a key has a hint. Its `places` must be cached.
     pub(crate) fn has(&mut self, key: &[u8]) -> bool {
         self.places(key).iter().any(|place| !self.cache.newest(place).is_empty())
     }
 
-    /// Keeps a record for a server. A hint that `counts` is kept even over the budget. `None` when the record
-    /// exceeds its layout.
+    /// Merges a hint into the stored one. A hint that `counts` ignores the budget, and gives `None` if the record
+    /// exceeds the format's limits.
     pub(crate) fn keep(
         &mut self,
         target: Target,
@@ -197,8 +190,7 @@ impl Hints {
         Some(keeping)
     }
 
-    /// The target has acknowledged the record with this fingerprint, and made it so durable. The hint goes,
-    /// unless it has changed since.
+    /// Deletes a hint that its target has acknowledged, if the digest still matches and the durability suffices.
     pub(crate) fn delivered(
         &mut self,
         target: Target,
@@ -217,7 +209,7 @@ impl Hints {
         }
     }
 
-    /// A damaged hint goes: its target is compared with this server instead.
+    /// Deletes a hint if it is corrupt. Anti-entropy delivers its writes instead.
     pub(crate) fn drop_damaged(&mut self, target: Target, key: &[u8], commit: u64) {
         let place = place_of(target, key);
         if Hint::decode(&self.cache.newest(&place)).is_err() {

@@ -1,7 +1,6 @@
-//! Changes the hints of this server: the records that it keeps for others.
+//! Writes to hints.
 //!
-//! A hint for an owner that has missed a write only has to reach it. A hint of a stand-in also counts in a
-//! quorum, so it is as durable as the write asks.
+//! A coordinator's hint is best effort. A stand-in's hint counts towards a quorum, so it is as durable as the write.
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event};
@@ -20,8 +19,7 @@ use crate::replica::write::{ClientWrite, Made, Merged, Terms, level, refusal, to
 use crate::replica::{Replica, ReplicaError, State};
 
 impl<T: Store> Replica<T> {
-    /// Makes the event of a put in the hint for a server for which this one stands in, on top of all hints
-    /// for the key. This server's own record is not touched.
+    /// Coordinates a put as a stand-in for `target`, on top of all hints for the key. The local record is untouched.
     pub fn put_in_hint(
         &self,
         target: Target,
@@ -39,8 +37,7 @@ impl<T: Store> Replica<T> {
         self.made_in_hint(state, target, key, event, entry, terms)
     }
 
-    /// [`Replica::supersede`] in a hint. The hint of the first event may have been delivered, and is gone
-    /// then.
+    /// [`Replica::supersede`] in a hint. The first event's hint may already be delivered and deleted.
     pub fn supersede_in_hint(
         &self,
         target: Target,
@@ -77,8 +74,7 @@ impl<T: Store> Replica<T> {
         Ok(Made { event, record: bytes, commit })
     }
 
-    /// Keeps a record for a server for which this one stands in. Its `missed` events are those that this
-    /// server keeps for others.
+    /// Stores a record as a stand-in for `target`. The `missed` events come from this server's hints.
     pub fn stand_in(
         &self,
         target: Target,
@@ -97,8 +93,7 @@ impl<T: Store> Replica<T> {
         Ok(Merged { missed, commit })
     }
 
-    /// Keeps a hint that counts in a quorum. It is written even if nothing in it is new: the hint that is
-    /// there may be less durable.
+    /// Stores a hint that counts towards a quorum. It is always written, as the existing hint may be less durable.
     fn hold(
         &self,
         state: &mut State,
@@ -115,8 +110,7 @@ impl<T: Store> Replica<T> {
         Ok(self.needed(state, commit, terms))
     }
 
-    /// How durable an owner has to make a hint, before it is deleted here: its copy takes the place of one
-    /// that may be on the disk by then.
+    /// The durability that the owner must reach before the hint is deleted. The hint may be synced by then.
     fn delivered_as(&self, asked: message::Durability) -> message::Durability {
         match self.config.durability.max(level(asked)) {
             Durability::Memory => message::Durability::Memory,
@@ -124,8 +118,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Keeps a record for an owner that has missed it. Returns the commit, and whether the two servers have
-    /// to be compared.
+    /// Stores a hint for an owner that missed a write. Returns the commit, and whether anti-entropy must run.
     pub fn keep_hint(
         &self,
         target: Target,
@@ -145,8 +138,8 @@ impl<T: Store> Replica<T> {
         Ok((commit, keeping != Some(Keeping::Kept)))
     }
 
-    /// An owner has acknowledged the record with this fingerprint that was kept for it. `None` stands for a
-    /// damaged hint. Returns the commit after which the hint is gone.
+    /// Deletes the hint with this digest once its owner has acknowledged it; `None` deletes a corrupt hint. Returns the
+    /// commit of the deletion.
     pub fn hint_delivered(
         &self,
         target: Target,
@@ -166,7 +159,7 @@ impl<T: Store> Replica<T> {
         Ok(if state.hints.cache.has_staged() { commit } else { commit - 1 })
     }
 
-    /// A record could not be kept for an owner that has missed it. Returns how many there were.
+    /// Counts a hint that could not be stored. Returns the total.
     pub fn hint_not_kept(&self) -> u64 {
         let unkept = &mut self.state.borrow_mut().hints.unkept;
         *unkept += 1;

@@ -1,12 +1,11 @@
-//! The numbers in this server's dots: its incarnation, and the epochs that it has used.
+//! The actor in this server's dots: its incarnation and its epochs.
 //!
 //! ```text
 //!   meta/"identity"   u8 layout version, 3 | u64 incarnation | u32 first epoch that is not spent |
 //!                     u32 CRC-32 of all before
 //! ```
-//! A clean stop writes down the next free epoch, and the next start goes on from there. After any other end
-//! the server cannot know its last dots, so it draws a new incarnation. Therefore the identity need not be
-//! written for each event.
+//! A clean shutdown saves the next unused epoch, and the next start continues from it. After an unclean shutdown the
+//! server draws a new incarnation instead. So no event needs to write the identity.
 
 use bytes::Bytes;
 use dkvs_core::causal::version::{Dot, Dots, VersionVector};
@@ -19,22 +18,21 @@ use crate::disk::pages::or_damaged;
 const KEY: &[u8] = b"identity";
 const LAYOUT_VERSION: u8 = 3;
 
-/// The stored identity: the incarnation and the first epoch that was not spent at the last clean stop. `None`
-/// when there is none, or it is damaged.
+/// The incarnation and the first unused epoch at the last clean shutdown; `None` if missing or corrupt.
 pub(crate) fn stored(contents: &dyn Contents) -> Result<Option<(u64, u32)>, StoreError> {
     let bytes = or_damaged(contents.get(Keyspace::Meta, KEY))?.unwrap_or_default();
     Ok(bytes.as_ref().and_then(decode))
 }
 
-/// This server's numbering of events.
+/// Allocates this server's dots.
 pub(crate) struct Identity {
     dots: Dots,
     random: StdRng,
 }
 
 impl Identity {
-    /// Goes on with the `stored` identity after a clean stop, and draws a new one after anything else. The
-    /// caller writes the new one at once. Otherwise the run after a clean stop could go on with the old one.
+    /// Resumes the `stored` identity after a clean shutdown, and otherwise draws a new one. The caller must persist it
+    /// at once, or a later run could resume the old one.
     pub(crate) fn new(stored: Option<(u64, u32)>, start: Start, mut random: StdRng) -> Self {
         let found = stored.filter(|_| start == Start::Clean);
         let (incarnation, next_epoch) = found.unwrap_or_else(|| (random.next_u64(), 1));
@@ -45,8 +43,8 @@ impl Identity {
         self.dots.incarnation()
     }
 
-    /// The dot of the next event on a key; see [`Dots::next`]. Another server or a context may name events
-    /// that this server never made. The loop skips their epochs; one vector names only a limited number.
+    /// The dot of the next event on a key; see [`Dots::next`]. A peer or a context may claim events that this server
+    /// never made. The loop skips their epochs, and ends because a version vector is bounded.
     pub(crate) fn next_dot(&mut self, known: &VersionVector, own: Option<Dot>) -> Dot {
         loop {
             match self.dots.next(known, own) {
@@ -57,7 +55,6 @@ impl Identity {
         }
     }
 
-    /// Writes down how far the server has counted.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         let bytes = encode(self.dots.incarnation(), self.dots.next_epoch());
         batch.put(Keyspace::Meta, Bytes::from_static(KEY), bytes);
@@ -114,7 +111,7 @@ mod tests {
         assert_ne!(identity(kept(&before), Start::Unclean, 2).incarnation(), before.incarnation());
     }
 
-    /// An identity that reads as an earlier one would number events twice.
+    /// Misreading the identity could reuse dots.
     #[test]
     fn a_flipped_bit_in_the_identity_makes_it_unreadable() {
         let bytes = encode(7, 1_025);

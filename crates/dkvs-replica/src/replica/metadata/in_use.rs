@@ -1,7 +1,6 @@
-//! Keys on which requests or background work are busy, and keys that are watched before they are forgotten.
+//! Tracks the keys that operations are using, and the keys that tombstone GC watches.
 //!
-//! [`dkvs_core::tombstone_gc`] has the rules. This file adds the clock, and a guard that reports the end of the
-//! work.
+//! [`dkvs_core::tombstone_gc`] has the rules. This module adds the clock and a guard for each operation.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,7 +24,7 @@ pub struct InUse {
     start: Instant,
 }
 
-/// Work that may hold a record of the key in memory, until dropped.
+/// A guard for an operation that may hold a record of the key in memory.
 #[derive(Debug)]
 pub struct UnderWay {
     in_use: InUse,
@@ -66,19 +65,19 @@ impl InUse {
         self.start.elapsed()
     }
 
-    /// Work begins that reads, holds or sends records of this key.
+    /// Registers an operation that reads, holds or sends records of this key.
     pub fn begin(&self, key: &Bytes) -> UnderWay {
         let number = self.watches.borrow_mut().begin(key);
         UnderWay { in_use: self.clone(), key: key.clone(), number }
     }
 
-    /// This server's record of a key, or a hint for it, changes.
+    /// Reports a write to the key's record or hints.
     pub(crate) fn changed(&self, key: &[u8]) {
         self.gc_pace.changed();
         self.watches.borrow_mut().changed(std::iter::once(key));
     }
 
-    /// Takes a step with a key; see [`Watches::step`].
+    /// Takes a GC step for a key; see [`Watches::step`].
     pub(crate) fn step(&self, from: ServerIndex, round: u64, step: ForgetStep, key: &Bytes) -> bool {
         let watches = &mut *self.watches.borrow_mut();
         let passes = watches.step(from, round, step, key, self.now());

@@ -1,4 +1,4 @@
-//! Facts about all entries of a replica. Each changes in the same commit as the entries.
+//! Replica-wide metadata: the identity, the keys in use, and the totals.
 
 pub(crate) mod identity;
 pub(crate) mod in_use;

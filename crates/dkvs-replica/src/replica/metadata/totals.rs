@@ -1,4 +1,4 @@
-//! How much this server holds. The store keeps these numbers too, and each commit updates them.
+//! Key and byte counts, persisted with each commit.
 
 use bytes::Bytes;
 use dkvs_storage::{Batch, Keyspace};
@@ -7,14 +7,14 @@ use crate::disk::entry::Stored;
 
 pub(crate) const KEY: &[u8] = b"totals";
 
-/// How much there is.
+/// The size of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Keys with a value.
     pub keys: u64,
-    /// Keys of which only deletions are left.
+    /// Keys without a live value.
     pub tombstones: u64,
-    /// Bytes of all places and entries.
+    /// Bytes of all storage keys and entries.
     pub bytes: u64,
 }
 
@@ -27,12 +27,10 @@ impl Totals {
         Self::of_one(stored.is_live(), place.len() + stored.len())
     }
 
-    /// The share of an entry with this number of bytes.
     pub(crate) fn of_one(is_live: bool, len: usize) -> Self {
         Self { keys: u64::from(is_live), tombstones: u64::from(!is_live), bytes: len as u64 }
     }
 
-    /// An entry takes the place of another one.
     pub(crate) fn replace(&mut self, before: Self, after: Self) {
         let replace =
             |total: &mut u64, before: u64, after: u64| *total = (*total + after).saturating_sub(before);

@@ -1,5 +1,5 @@
-//! One replica on disks that fail at random. An acknowledged write is read back, or reported as damaged. The
-//! facts about all records are true whenever no commit is under way.
+//! Random disk faults on one replica. An acknowledged write is read back or reported as corrupt. The metadata is exact
+//! whenever no commit is in flight.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ impl Run {
         format!("key-{}", self.random.random_range(0..KEYS)).into()
     }
 
-    /// Writes some values, most of them while the commits of others are under way.
+    /// Writes some values, mostly while other commits are in flight.
     async fn write(&mut self) {
         let mut writes = Vec::new();
         for _ in 0..self.random.random_range(1..5) {
@@ -89,7 +89,7 @@ impl Run {
         }
     }
 
-    /// Reads every key. A damaged one stays damaged, because this server has no other to repair it from.
+    /// Reads every key. A corrupt one stays corrupt, because there is no peer to repair it from.
     async fn check_values(&self) {
         for (key, expected) in &self.expected {
             // The disk may not answer at the moment.
@@ -105,7 +105,7 @@ impl Run {
         }
     }
 
-    /// Compares the totals, the hash tree and the list of tombstones with the records on the disk.
+    /// Checks the totals, the Merkle tree and the tombstone index against the records on disk.
     async fn check_metadata(&self) {
         while self.life.read_tree_page().await.unwrap() {}
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
@@ -133,7 +133,7 @@ impl Run {
         }
     }
 
-    /// The server ends in some way, and starts again.
+    /// Restarts the server after a clean stop, a crash or a power cut.
     async fn end(&mut self) {
         self.disk.set(|disk| *disk = Conditions::GOOD);
         let stops_in_order = self.random.random_bool(0.3) && self.life.close().await.is_ok();

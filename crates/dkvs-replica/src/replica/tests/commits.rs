@@ -1,8 +1,8 @@
-//! The commit for which an answer waits, and the values that readers see meanwhile.
+//! Group commit: which commit a reply waits for, and what readers see meanwhile.
 
 use super::*;
 
-/// The first put's commit is under way, and a second put to the same key waits for the next one.
+/// Leaves one put in flight, and a second put to the same key staged.
 async fn overlapping(disk: &Disk, life: &Life) -> [Made; 2] {
     disk.set(|disk| disk.is_frozen = true);
     let first = life.begin_put(1, value("first")).unwrap();
@@ -100,7 +100,7 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
             let third = life.has_put(3, value("third")).await.event.dot;
             assert_eq!(third == Dot { counter: 3, ..second.event.dot }, is_clean);
             assert_eq!(third.actor.incarnation == second.event.dot.actor.incarnation, is_clean);
-            // No record shows that the first epoch is spent, as for a key that was forgotten.
+            // No record shows that the first epoch is used, as after tombstone GC.
             let other = Bytes::from_static(b"other");
             life.load(&other).await.unwrap();
             let made = life.put(&other, client_write(4, value("v")), PUT, &Lease::unlimited()).unwrap();
@@ -109,7 +109,6 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
     });
 }
 
-/// Whether the disk of a server has everything that was answered.
 #[test]
 fn an_answer_waits_for_the_disk_if_the_server_or_the_request_asks_for_it() {
     use message::Durability::{Fsync, Memory};
@@ -164,7 +163,7 @@ fn an_expired_request_changes_nothing() {
     });
 }
 
-/// Clients wait for other servers, so clients must not take all the room from them.
+/// Clients' puts wait for peers' writes, so clients must not take the whole budget.
 #[test]
 fn while_the_disk_is_slow_clients_leave_capacity_for_other_servers() {
     play(async {
@@ -179,7 +178,7 @@ fn while_the_disk_is_slow_clients_leave_capacity_for_other_servers() {
             life.merge(&KEY, &from_elsewhere(number, value("w")), Terms::BACKGROUND, &Lease::unlimited())
         };
         let refused = (2_000..2_030).map(merge).find_map(Result::err);
-        assert!(refused.is_some_and(is_overloaded), "their room has a limit too");
+        assert!(refused.is_some_and(is_overloaded), "their budget has a limit too");
         disk.set(|disk| disk.is_frozen = false);
         life.done(merged.commit).await.unwrap();
         life.has_put(1_001, value("v")).await;

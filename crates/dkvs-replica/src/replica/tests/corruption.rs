@@ -1,4 +1,4 @@
-//! Records whose bytes on the disk have changed.
+//! Detection and repair of corrupt records.
 
 use dkvs_core::merkle::Leaves;
 
@@ -6,12 +6,12 @@ use crate::disk::partition_at;
 
 use super::*;
 
-/// Makes room for no entry but the one that was read last.
+/// Shrinks the cache to the last entry read.
 fn no_memory(config: &mut ReplicaConfig) {
     config.table_bytes_max = 0;
 }
 
-/// Flips bits of the key's record on the disk, and has another entry take its place in memory.
+/// Evicts the key's record, and flips a bit of it on disk.
 async fn flip(disk: &Disk, life: &Life) {
     life.load(&"another key".into()).await.unwrap();
     assert!(disk.flip(&KEY) && !life.is_at_hand(&KEY));
@@ -29,7 +29,7 @@ async fn has_repaired(life: &Life, theirs: &Record, again: u64) {
     sleep(A_WHILE).await;
 }
 
-/// The sum over the records on the disk, as the hash tree should know it.
+/// The Merkle root computed from the records on disk.
 async fn true_sum(life: &Life) -> Option<EntryHash> {
     let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let page = life.read(move |contents| pages::page(contents, Keyspace::Records, None, all)).await.unwrap();
@@ -58,7 +58,7 @@ fn after_a_repair_there_is_as_much_as_before_the_damage() {
             let before = (life.totals(), life.tombstones().await, true_sum(&life).await);
             flip(&disk, &life).await;
             if is_busy {
-                // The damage is found while a commit is under way.
+                // The corruption is found while a commit is in flight.
                 disk.set(|disk| disk.commit_ms_max = 2_000);
                 life.keep_hint(target(1), &KEY, record.clone(), message::Durability::Memory).unwrap();
                 sleep(Duration::from_millis(1)).await;
@@ -91,7 +91,7 @@ fn a_damaged_record_takes_writes_and_stays_incomplete_also_after_a_restart() {
     });
 }
 
-/// The answers to the first question may be older than the write that was lost then.
+/// Replies from before the second corruption may lack the write that it lost.
 #[test]
 fn a_record_damaged_twice_is_repaired_only_with_answers_from_after_the_second_time() {
     play(async {
@@ -114,7 +114,7 @@ fn a_record_damaged_twice_is_repaired_only_with_answers_from_after_the_second_ti
     });
 }
 
-/// A put that took it for nothing would drop siblings.
+/// A put that treated it as missing would drop siblings.
 #[test]
 fn a_record_that_cannot_be_read_now_is_an_error_and_no_missing_one() {
     play(async {
@@ -130,7 +130,7 @@ fn a_record_that_cannot_be_read_now_is_an_error_and_no_missing_one() {
     });
 }
 
-/// After a crash all records are read for the hash tree. One of them is damaged, but memory has it.
+/// The Merkle rebuild after a crash finds a corrupt record that is cached.
 #[test]
 fn the_hash_tree_knows_a_record_that_memory_has_repaired() {
     play(async {
@@ -146,7 +146,7 @@ fn the_hash_tree_knows_a_record_that_memory_has_repaired() {
     });
 }
 
-/// The read began before the stop, and finds the damage while the last commit is under way.
+/// The read begins before the shutdown, and finds the corruption during the last commit.
 #[test]
 fn damage_that_is_found_during_a_stop_leaves_the_hash_tree_true() {
     play(async {

@@ -1,7 +1,7 @@
 //! A disk in memory that fails, delays and crashes as a test asks.
 //!
 //! ```text
-//!   log of batches    synced ───────── answered ─────── under way
+//!   log of batches    synced ───────── answered ─────── in flight
 //!                     a power cut      a crash of the   a crash may
 //!                     leaves these     process leaves   leave this one
 //!                     and some more    these as well    or not
@@ -20,7 +20,6 @@ use tokio::time::sleep;
 
 use crate::disk::place_of;
 
-/// How often a frozen disk looks whether it may go on.
 const FROZEN_PAUSE: Duration = Duration::from_millis(1);
 
 /// How the disk behaves now.
@@ -33,7 +32,7 @@ pub(crate) struct Conditions {
     pub(crate) commit_fault: f64,
     /// Free bytes. Without any, all commits fail.
     pub(crate) free: u64,
-    /// Reads and commits come to no end.
+    /// Reads and commits hang.
     pub(crate) is_frozen: bool,
 }
 
@@ -115,7 +114,7 @@ impl Disk {
         state.synced < state.answered
     }
 
-    /// Spoils an entry so that the engine refuses to read it.
+    /// Makes reads of an entry fail as corrupt.
     pub(crate) fn spoil(&self, keyspace: Keyspace, place: Bytes) {
         self.lock().unreadable = Some((keyspace, place));
     }

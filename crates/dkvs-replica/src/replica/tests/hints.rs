@@ -1,4 +1,4 @@
-//! Records that are kept for other servers.
+//! Hint storage.
 
 use super::*;
 
@@ -11,7 +11,7 @@ impl Life {
         made
     }
 
-    /// Keeps a record for an owner that has missed it. Returns whether the two servers have to be compared.
+    /// Stores a hint. Returns whether anti-entropy must run.
     async fn has_kept(&self, target: Target, record: &Record) -> bool {
         self.load_hints(Some(target), &KEY).await.unwrap();
         let durability = message::Durability::Memory;
@@ -28,7 +28,7 @@ impl Life {
         merged
     }
 
-    /// The owner has this record now, and has made it so durable.
+    /// Reports that the owner has acknowledged this record at this durability.
     async fn has_delivered(&self, target: Target, record: &Record, durability: message::Durability) {
         self.load_hints(Some(target), &KEY).await.unwrap();
         let fingerprint = EntryHash::of(&KEY, record);
@@ -121,7 +121,7 @@ fn a_damaged_hint_is_no_answer_to_readers_and_its_owner_is_compared() {
     });
 }
 
-/// The owner's copy takes the place of one that may be on this server's disk.
+/// The owner's copy replaces one that may already be synced here.
 #[test]
 fn a_hint_that_counts_goes_only_to_the_owner_s_disk_unless_memory_was_enough() {
     use message::Durability::{Fsync, Interval, Memory};
@@ -203,7 +203,7 @@ fn no_dot_is_used_twice_when_a_hint_is_behind() {
     });
 }
 
-/// Counting ends at the damage. If the rest counted as no hints, a deletion would be forgotten too early.
+/// Counting stops at the corruption. If later hints were overlooked, GC would remove a tombstone too early.
 #[test]
 fn hints_behind_a_damaged_one_are_found_after_a_restart() {
     play(async {

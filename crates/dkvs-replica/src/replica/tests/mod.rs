@@ -36,7 +36,7 @@ pub(crate) const KEY: Bytes = Bytes::from_static(b"k");
 
 const MESSAGE_LIFE: Duration = Duration::from_secs(1);
 
-/// Longer than a disk in order takes for anything.
+/// Longer than any operation on a healthy disk.
 const A_WHILE: Duration = Duration::from_millis(20);
 
 /// A client's put that is as durable as the server's own level.
@@ -48,7 +48,7 @@ pub(crate) fn play(story: impl Future<Output = ()>) {
     LocalSet::new().block_on(&runtime.expect("a runtime"), story);
 }
 
-/// One life of a server's replica, with the task that commits. To drop it is like a crash of the process.
+/// One run of a replica with its commit task. Dropping it simulates a process crash.
 pub(crate) struct Life {
     pub(crate) replica: Rc<Replica<DiskStore>>,
     start: Start,
@@ -78,7 +78,6 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Opens the replica on a disk.
 pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfig)) -> Life {
     let (store, start) = disk.open();
     let mut config = ReplicaConfig {
@@ -133,7 +132,7 @@ impl Life {
         self.record().await.values(0).into_iter().map(|sibling| sibling.write.body.clone()).collect()
     }
 
-    /// The places on the list of tombstones.
+    /// The storage keys in the tombstone index.
     async fn tombstones(&self) -> Vec<Bytes> {
         let all = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         let page = self.read(move |contents| pages::page(contents, Keyspace::Tombstones, None, all)).await;

@@ -1,4 +1,4 @@
-//! This server's part in forgetting a tombstone. The rules for the steps are told in `dkvs_core`.
+//! The replica's part in tombstone GC. `dkvs_core` has the rules.
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::ForgetStep::{self, Confirm, Fence, Forget, Watch};
