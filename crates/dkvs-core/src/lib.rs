@@ -1,32 +1,27 @@
-//! The values and pure functions of DKVS.
+//! The data types and algorithms of DKVS, as pure code.
 //!
-//! Much of a Dynamo is arithmetic: the place of a key, the events that a version covers, the answers that
-//! make a quorum. This crate has that arithmetic and nothing else. No function here waits, reads a clock,
-//! opens a file or draws a random number. Time and randomness are arguments, so the same input gives the same
-//! output in a server, in a test and in a simulation.
+//! Much of Dynamo (DeCandia et al. 2007) needs no I/O: placing a key, merging versions, counting a quorum. No function
+//! here blocks, reads a clock, opens a file or draws a random number. Time and randomness are arguments, so the same
+//! input gives the same output in a server, a test and the simulator.
 //!
 //! ```text
 //!   key ──SHA-1──> Position ──top 16 bits──> Partition ──Ring──> preference list (owners, fallbacks)
 //!   put ──Record::event──> Record ──Record::merge──> Record           (stored by each owner)
-//!   records ──EntryHash──> Leaves ──Node──> where two replicas differ
+//!   records ──EntryHash──> Leaves ──Node──> where two replicas differ (Merkle tree)
 //! ```
-//! State machines decide the steps of longer tasks. They send nothing themselves: they receive reports and
-//! return the next step.
+//! State machines drive the protocols. They send nothing: the caller reports events, and they return the next step.
 //!
 //! ```text
 //!   operation ──Route──> the server that coordinates it
-//!   preference list ──Slots──> the owners, and the servers that stand in for them
-//!   put ──Write──> merge, stand in, answer, hint
-//!   get ──Read──> fetch, repair, answer
-//!   ends of calls ──FailureDetector──> up, suspect, down
-//!   tombstones ──Watches──> which may be forgotten
+//!   preference list ──Slots──> the owners and their stand-ins
+//!   put ──Write──> replicate, answer, hinted handoff
+//!   get ──Read──> fetch, read repair, answer
+//!   RPC outcomes ──FailureDetector──> up, suspect, down
+//!   tombstones ──Watches──> which are safe to remove
 //! ```
 //!
-//! Reading order: [`position`], [`servers`], [`ring`], [`placement`], [`view`], [`vote`]; [`version`], [`record`],
-//! [`hlc`]; [`quorum`], [`slots`], [`mod@write`], [`read`], [`route`]; [`liveness`], [`forgetting`]; [`hash_tree`];
-//! [`limits`], [`text`], [`utc`].
-//!
-//! The layout of records and messages in bytes is in `dkvs-proto`.
+//! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`]. The helpers are
+//! [`limits`], [`text`] and [`utc`]. The wire and disk formats are in `dkvs-proto`.
 
 pub mod ring;
 
@@ -44,7 +39,7 @@ pub mod limits;
 pub mod text;
 pub mod utc;
 
-// Programs name the types in the signatures of `dkvs` by these paths too.
+// Aliases: programs also name the types in the signatures of `dkvs` by these paths.
 #[doc(hidden)]
 pub use self::{
     causal::{entry, hlc, record, version},

@@ -1,9 +1,9 @@
-//! How two replicas find out where they differ, at a cost that follows the difference (DeCandia et al. 2007, §4.7).
+//! The Merkle tree for anti-entropy (DeCandia et al. 2007, §4.7): two replicas find where they differ, at a cost
+//! proportional to the difference.
 //!
-//! A replica sums up each [`Partition`] in one number, its *leaf*: the XOR of the [`EntryHash`]es of its
-//! keys. When the record of a key changes, the XOR of the old and the new hash updates the leaf, and no other
-//! record has to be read. An inner node stands for all partitions whose numbers begin with the same digits.
-//! Its hash is the XOR of their leaves, so inner nodes need not be stored.
+//! Each [`Partition`] has one *leaf*: the XOR of the [`EntryHash`]es of its keys. A write XORs the old and the new hash
+//! into the leaf, and reads no other record. An inner node covers the partitions with a common hexadecimal prefix. Its
+//! hash is the XOR of their leaves, computed on demand.
 //!
 //! ```text
 //!   level 0   root        all 65,536 partitions
@@ -12,20 +12,18 @@
 //!         3   dbd
 //!         4   dbdb        one partition: a leaf
 //! ```
-//! Two servers compare the partitions that both own: first the root, then the sixteen children of each node
-//! that differs. This is the walk of a Merkle tree (Merkle 1987), but the hashes are sums. Each pair of
-//! servers shares another set of partitions, and a sum over any set is easy to compute.
+//! Two servers compare the partitions that both own: first the root, then the sixteen children of each node that
+//! differs. Unlike in Merkle 1987, inner hashes are XOR sums. Each pair of servers shares a different set of
+//! partitions, and one array of leaves gives the sum over any set.
 //!
 //! # Invariants
-//! Two replicas with equal entries in a set of partitions have equal sums over it. If their entries differ,
-//! the sums are equal with a chance of 2^-128. Nobody can raise that chance by choosing keys, because an
-//! entry's hash depends on the random incarnations in its dots.
-//!
-//! A leaf that is not known is not guessed: [`Leaves::sum`] is then `None`.
+//! - Equal entries give equal sums. Different entries collide with probability 2^-128. Choosing keys cannot raise that,
+//!   because an entry's hash depends on the random incarnations in its dots.
+//! - A sum over an unknown leaf is unknown: [`Leaves::sum`] returns `None`.
 //!
 //! # Limits
-//! The tree does not cover values. A dot never names two values, so a record's version and dots stand for all
-//! of it. Checksums find values with flipped bits.
+//! Values are not hashed. A dot names only one value, so the vector and the dots identify a record. Checksums detect
+//! corrupt values.
 
 use std::fmt;
 use std::ops::{BitXor, BitXorAssign, RangeInclusive};
@@ -46,15 +44,15 @@ const LEVEL_BITS: u32 = FAN_OUT.ilog2();
 
 const _: () = assert!(1 << (LEVEL_BITS * LEAF_LEVEL as u32) == PARTITIONS, "a leaf is one partition");
 
-/// Fingerprint of a key and its record, or the XOR of some. 16 bytes of SHA-256.
+/// The digest of a key and its record (16 bytes of SHA-256), or the XOR of several.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EntryHash([u8; 16]);
 
 impl EntryHash {
-    /// The sum of nothing.
+    /// The sum over no entries.
     pub const ZERO: Self = Self([0; 16]);
 
-    /// The fingerprint of a key and its record. Two are equal exactly when their keys and records are.
+    /// The digest of a key and its record. It covers the vector and the dots, not the values' bytes.
     #[must_use]
     pub fn of(key: &[u8], record: &Record) -> Self {
         let mut hash = Sha256::new();
@@ -99,12 +97,12 @@ impl fmt::Debug for EntryHash {
     }
 }
 
-/// A set of partitions: 8 KiB.
+/// A bitmap of partitions: 8 KiB.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PartitionSet(Box<[u64]>);
 
 impl PartitionSet {
-    /// The partitions that `is_member` says.
+    /// The partitions for which `is_member` holds.
     #[must_use]
     pub fn of(is_member: impl Fn(Partition) -> bool) -> Self {
         let word = |word: usize| {
@@ -186,7 +184,7 @@ impl fmt::Debug for PartitionSet {
     }
 }
 
-/// A node of the tree: the partitions whose number begins with so many hexadecimal digits.
+/// A node of the Merkle tree: the partitions with a common prefix of hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Node {
     level: u8,
@@ -194,7 +192,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Over all partitions.
+    /// The node that covers all partitions.
     pub const ROOT: Self = Self { level: 0, digits: 0 };
 
     /// The node of this level with these digits; `None` when there is none.
@@ -204,13 +202,13 @@ impl Node {
         (level <= LEAF_LEVEL && u32::from(digits) < nodes).then_some(Self { level, digits })
     }
 
-    /// How many digits.
+    /// The length of the prefix, in digits.
     #[must_use]
     pub const fn level(self) -> u8 {
         self.level
     }
 
-    /// The digits, as a number.
+    /// The prefix, as a number.
     #[must_use]
     pub const fn digits(self) -> u16 {
         self.digits
@@ -238,7 +236,7 @@ impl Node {
 #[derive(Clone, Debug)]
 pub struct Leaves {
     sums: Box<[EntryHash]>,
-    /// The partitions whose sums are not zero. A replica with few keys has few, and is summed up fast.
+    /// The partitions with non-zero leaves. Summing skips the others, which is fast on a replica with few keys.
     not_zero: PartitionSet,
     unknown: PartitionSet,
     unknown_len: usize,
@@ -256,7 +254,7 @@ impl Leaves {
         }
     }
 
-    /// The leaves of a replica before its records were read.
+    /// The leaves of a replica whose records have not been scanned yet.
     #[must_use]
     pub fn unknown() -> Self {
         Self { unknown: PartitionSet::of(|_| true), unknown_len: PARTITIONS, ..Self::empty() }
@@ -317,7 +315,7 @@ impl Leaves {
         Some(sum)
     }
 
-    /// The leaves that are not zero, to be kept; `None` when one is not known.
+    /// The non-zero leaves, for persisting; `None` if any leaf is unknown.
     #[must_use]
     pub fn known(&self) -> Option<Vec<(Partition, EntryHash)>> {
         let leaf = |partition| self.get(partition).map(|sum| (partition, sum));

@@ -1,8 +1,8 @@
-//! Text files and paths as people save and type them.
+//! Decoding of text files and paths that users supply.
 //!
-//! DKVS reads UTF-8. Editors and shells also write byte order marks, UTF-16 and other line ends, and a parser would
-//! report those as nonsense in line 1. All readers of users' files go through this module, so that each such file
-//! reads like a clean one, or is refused with its cause. No error repeats a file's content, which may be secret.
+//! DKVS reads UTF-8, but editors and shells also write byte order marks, UTF-16 and other line endings. A parser would
+//! report those as a syntax error in line 1. All readers of users' files go through this module, which normalises a
+//! file or names the problem. Errors never quote the content, which may be secret.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ pub enum NotText {
     Line(usize),
 }
 
-/// A path begins with something that only a shell replaces.
+/// A path begins with something that only a shell expands.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("only a shell expands {start}: write the full path, or ./{start} for a directory with this name")]
 pub struct Unexpanded {

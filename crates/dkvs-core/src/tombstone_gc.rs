@@ -1,32 +1,31 @@
-//! When may a tombstone be forgotten? This is one server's part in the answer.
+//! Tombstone GC: one server's part in proving that a tombstone is safe to remove.
 //!
-//! A tombstone says that older values of its key are deleted. If it is removed while such a value is left
-//! anywhere, the value comes back. So the first owner of a key asks *all* servers of the ring for a proof
-//! that nothing is left, step by step. It begins a step when all servers have passed the one before. Each
-//! server keeps [`Watches`] to answer:
+//! Removing a tombstone while an older value survives anywhere resurrects that value. So the key's first owner leads a
+//! *round* in which *all* servers of the ring prove that none is left. Each step begins once all servers have passed
+//! the previous one. A server answers from its [`Watches`]:
 //!
 //! ```text
 //!   Watch     I hold only these tombstones, or nothing, and no hint. I shall notice every change.
-//!   Fence     Nothing has changed. Operations under way here may still have an older value at hand.
+//!   Fence     Nothing has changed. Operations in flight here may still hold an older value.
 //!   (pause, longer than any message lives)
-//!   Confirm   Nothing has changed, those operations are over, and nobody begins their messages.
+//!   Confirm   Nothing has changed, those operations have ended, and their messages have expired.
 //!   Confirm   Nothing has changed since the others confirmed, either.
 //!   Forget    I remove the record.
 //! ```
-//! docs/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and
-//! hints. The steps in between need no check, because any change ends the watch.
-//! Times are durations since a moment that the caller chooses, the same for all calls.
+//! docs/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and hints. The
+//! steps in between need no check, because any change ends the watch. Times are durations since an origin that the
+//! caller chooses.
 //!
-//! A round has all keys that were deleted during the one before, so it may have millions. A watch therefore holds a
-//! digest of its key and one time, in 20 bytes.
+//! A round covers all keys deleted during the previous one, possibly millions. So a watch is only 20 bytes: a digest of
+//! the key, and a time.
 //!
 //! # Invariants
 //! - A step passes only if the key was watched in the same round, and has not changed since.
 //! - A proof stays true: once no older value is left, none can appear. So a round may end at any point, and
 //!   the last step may come late or twice.
 //!
-//! It leaves out an older copy of a disk that is put back afterwards: servers notice that by other means. Pairs that a
-//! server is given at its start are never forgotten, because the next start would bring them back.
+//! A disk restored from an older backup is left to rollback detection. Tombstones of initial pairs are never removed,
+//! because the next start would resurrect the values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -42,27 +41,26 @@ use crate::ring::servers::ServerIndex;
 /// Most keys that a server watches, in all rounds together.
 pub const WATCHES_MAX: usize = 1 << 24;
 
-/// A round has so many hash tables, because a table that grows moves all its entries at once.
+/// Hash tables per round. Sharding bounds the pause when a table grows and rehashes.
 const SHARDS: usize = 256;
 
-/// A round without a step for this long, and for four lives of a message, was abandoned by its leader.
+/// A round is abandoned after this long without a step, or after four message lifetimes if that is longer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
-/// Messages live at least this long, however short the requests of a server are.
+/// Lower bound of a message's lifetime, however short the request timeouts are.
 const MESSAGE_LIFE_MIN: Duration = Duration::from_secs(1);
 
-/// The sender's clock and the receiver's may differ by one part in 1,024. This allows for twice as much.
+/// Allows for clock drift of one part in 512, twice what sender and receiver may have.
 const DRIFT: u32 = 512;
 
-/// How long a message may wait before its receiver begins it, if requests take `timeout_max` at most.
+/// How long a message can be delayed and still be executed, if no request timeout exceeds `timeout_max`.
 #[must_use]
 pub fn message_life(timeout_max: Duration) -> Duration {
     let longest = timeout_max.max(MESSAGE_LIFE_MIN);
     longest + longest / DRIFT
 }
 
-/// A step towards forgetting a key. In each step, a key passes only if the server holds the record in
-/// question or nothing, and no hint.
+/// A step of tombstone GC. A key passes only if the server holds the leader's record or nothing, and no hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ForgetStep {
     /// Watch the key: from now on, any change of the server's record or hints ends the watch.
@@ -71,15 +69,15 @@ pub enum ForgetStep {
     Fence,
     /// The key is still watched, those operations ended long ago, and all of it is on disk.
     Confirm,
-    /// Forget the key.
+    /// Remove the record.
     Forget,
 }
 
-/// The keys that this server watches for others, and the operations that it has under way.
+/// A server's tombstone GC state: the keys it watches, and the operations in flight.
 #[derive(Clone, Debug)]
 pub struct Watches {
     message_life: Duration,
-    /// Keys that this server was given at its start.
+    /// The keys of this server's initial pairs.
     given: BTreeSet<Bytes>,
     /// How many operations are under way on each key.
     under_way: BTreeMap<Bytes, u64>,
@@ -87,7 +85,7 @@ pub struct Watches {
     last: u64,
     /// The number of the fence that began last.
     last_fence: u64,
-    /// The rounds of the servers that want to forget.
+    /// The current round of each leader.
     rounds: BTreeMap<ServerIndex, Round>,
     /// The keys in all rounds, and their limit.
     watched: usize,
@@ -113,8 +111,7 @@ struct KeyDigest([u8; 16]);
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     key: KeyDigest,
-    /// From when on the key may be confirmed, in milliseconds since the round began. `None` without a fence, and while
-    /// the fence is draining.
+    /// Earliest time to confirm, in milliseconds since the round began. `None` until a fence has drained.
     confirm_at_ms: Option<NonZeroU32>,
 }
 
@@ -126,8 +123,7 @@ struct Fence {
 }
 
 impl Watches {
-    /// For a server whose messages live so long ([`message_life`]) and that was given these keys at its
-    /// start.
+    /// `message_life` comes from [`message_life`], and `given` has the keys of the server's initial pairs.
     #[must_use]
     pub fn new(message_life: Duration, given: BTreeSet<Bytes>) -> Self {
         let (under_way, rounds) = (BTreeMap::new(), BTreeMap::new());
@@ -143,7 +139,7 @@ impl Watches {
         }
     }
 
-    /// The same with another limit than [`WATCHES_MAX`].
+    /// Sets a limit other than [`WATCHES_MAX`].
     #[must_use]
     pub fn with_limit(self, watched_max: usize) -> Self {
         Self { watched_max, ..self }
@@ -155,8 +151,7 @@ impl Watches {
         self.watched
     }
 
-    /// An operation begins that reads, holds or sends records of this key. Returns its number for
-    /// [`Watches::ended`].
+    /// Registers an operation that reads, holds or sends records of `key`. Returns its number for [`Watches::ended`].
     pub fn begin(&mut self, key: &Bytes) -> u64 {
         *self.under_way.entry(key.clone()).or_default() += 1;
         self.last += 1;
@@ -187,7 +182,7 @@ impl Watches {
         }
     }
 
-    /// The records or hints that this server holds of these keys have changed.
+    /// Ends the watches on these keys, because their records or hints have changed.
     pub fn changed<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
         if self.watched == 0 {
             return;
@@ -197,16 +192,15 @@ impl Watches {
         }
     }
 
-    /// Drops the rounds that their leaders have abandoned, so that others can have their capacity.
+    /// Drops abandoned rounds, to free their capacity.
     pub fn expire(&mut self, now: Duration) {
         let life = ABANDONED_AFTER.max(4 * self.message_life);
         self.rounds.retain(|_, round| now <= round.last_step + life);
         self.watched = self.rounds.values().map(|round| round.len).sum();
     }
 
-    /// Takes a step with a key for the server `from`, in its round of this number. For Watch and Forget, the
-    /// caller has checked that this server holds the record in question or nothing, and no hint. Returns whether the
-    /// key passes.
+    /// Runs one step for `key` in round `round` of leader `from`, and returns whether the key passes. For Watch and
+    /// Forget, the caller must have checked that this server holds the leader's record or nothing, and no hint.
     pub fn step(
         &mut self,
         from: ServerIndex,
@@ -277,7 +271,7 @@ impl Round {
         self.len += 1;
     }
 
-    /// Sets the time from which on a key may be confirmed, rounded up. Returns whether the key is watched.
+    /// Sets the earliest time to confirm a key, rounded up. Returns whether the key is watched.
     fn confirm_at(&mut self, key: KeyDigest, time: Option<Duration>) -> bool {
         let ms = time.map(|time| time.saturating_sub(self.began).as_nanos().div_ceil(1_000_000).max(1));
         let at_ms = ms.and_then(|ms| NonZeroU32::new(u32::try_from(ms).ok()?));

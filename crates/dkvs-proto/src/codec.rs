@@ -1,10 +1,9 @@
-//! Bodies of messages: bincode 2 in its standard configuration, with a limit, and nothing after the message.
+//! Message bodies: bincode 2 in its standard configuration, with a size limit and no trailing bytes.
 //!
-//! This is the only module that names bincode. That crate is no longer maintained. So docs/protocol.md
-//! specifies its bytes, and golden tests check them: another encoder can take its place.
+//! Only this module names bincode, which is no longer maintained. docs/protocol.md specifies the bytes and golden tests
+//! check them, so another encoder can replace it.
 //!
-//! A hostile body may claim any length. So all fields of variable length go through the module `wire`, which
-//! takes memory only for bytes that have arrived.
+//! A hostile body may claim any length. So variable-length fields use `wire`, which allocates only for bytes received.
 
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
@@ -12,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::BODY_LEN_MAX;
 
-/// Why bytes are not the message they should be. They are dropped and counted.
+/// Why a body could not be decoded. The message is dropped and counted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Not an encoding of the message.
@@ -36,7 +35,7 @@ pub fn encode<T: Serialize>(message: &T, into: &mut Vec<u8>) {
         .expect("a message of known lengths can be written to memory");
 }
 
-/// Appends to a buffer. Most pieces that bincode writes are single bytes, so those take a short way.
+/// Appends to a buffer, with a fast path for single bytes, which are most of bincode's writes.
 struct Appending<'a>(&'a mut Vec<u8>);
 
 impl Writer for Appending<'_> {
@@ -50,7 +49,7 @@ impl Writer for Appending<'_> {
     }
 }
 
-/// Room for most messages, in bytes. A buffer that grows from nothing is moved several times.
+/// Initial capacity in bytes, so that most messages need no reallocation.
 const USUAL_LEN: usize = 256;
 
 /// The message's bytes.

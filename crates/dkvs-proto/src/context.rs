@@ -1,15 +1,13 @@
-//! Contexts: tokens that say which values of a key a client has seen. A token is a version vector, bound to
-//! its key.
+//! Causal contexts: the version vector that a client has seen, as a token bound to its key.
 //!
 //! ```text
 //!   u8 version, 2 | u16 entries | per entry: u64 incarnation, u32 epoch, u64 counter | u64 checksum
 //! ```
-//! The checksum is a SipHash of the key's length, the key and everything before it in the token. Its key is a
-//! secret of the servers. So only servers can make a token, and a put never replaces values that its client has
-//! not seen: a client that invents a huge counter would hide all later writes. The checksum also finds damaged
-//! tokens, and tokens of another key.
+//! The checksum is a MAC: a SipHash, under the servers' secret, of the key's length, the key and the rest of the token.
+//! So clients cannot forge a context, such as one with a huge counter that would hide all later writes. The checksum
+//! also detects corrupt tokens, and tokens of another key.
 //!
-//! An empty token covers no value. A client may send it without having got one.
+//! An empty token covers no value, and is always valid.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -26,10 +24,10 @@ const TOKEN_VERSION: u8 = 2;
 const HEAD_LEN: usize = 3;
 const CHECKSUM_LEN: usize = 8;
 
-/// Bytes of a key for checksums.
+/// Length of a MAC key, in bytes.
 pub const CONTEXT_KEY_LEN: usize = 16;
 
-/// The token is damaged, of another version or key, or its secret is no longer accepted. Nothing was done with it.
+/// The token is corrupt, of another version or key, or made with a retired secret. Nothing was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the context is damaged, too old, or of another key: read the key again for a fresh one")]
 pub struct ContextError;
@@ -37,7 +35,7 @@ pub struct ContextError;
 /// Makes and checks the contexts of a cluster.
 #[derive(Clone)]
 pub struct ContextKeys {
-    /// Makes tokens.
+    /// Signs new tokens.
     first: SipHasher24,
     /// Tokens of these keys are accepted, too.
     others: Vec<SipHasher24>,
@@ -60,13 +58,13 @@ impl ContextKeys {
         Self { first: SipHasher24::new_with_key(first), others }
     }
 
-    /// For a cluster without a secret, in which everybody can make tokens.
+    /// For a cluster without a secret, where anyone can make tokens.
     #[must_use]
     pub fn open() -> Self {
         Self::new(&[0; CONTEXT_KEY_LEN], [])
     }
 
-    /// The token that says "has seen `vv`" of `key`.
+    /// Encodes `vv` as a context for `key`.
     #[must_use]
     pub fn encode(&self, key: &[u8], vv: &VersionVector) -> Bytes {
         if vv.is_empty() {
@@ -97,7 +95,7 @@ impl ContextKeys {
     }
 }
 
-/// Reads a token without a look at its checksum, as only servers can check it.
+/// Parses a token without verifying its checksum, which only servers can do.
 #[must_use]
 pub fn read(token: &[u8]) -> Option<VersionVector> {
     if token.is_empty() {

@@ -1,4 +1,4 @@
-//! A datagram: a header that everybody can read, and sealed contents.
+//! The UDP datagram: a plaintext header and sealed contents.
 //!
 //! ```text
 //!    0      2         3      4          8         16       24
@@ -7,14 +7,12 @@
 //! ```
 //! Integers are big-endian. The tag covers the header, too.
 //!
-//! - `receiver` is the number under which the receiver finds the keys. It drew the number itself, in a
-//!   handshake. In a hello, which begins one, the field is 0.
-//! - `counter` counts the datagrams that were sealed with one key. With the key, it makes each seal unique, and
-//!   shows the receiver a repetition. In a handshake it is 0.
-//! - `oldest` is the lowest request id of the sender that still awaits an answer from this receiver. Answers to
-//!   older requests need not be remembered any longer (Lee et al. 2015, *RIFL*, §3).
+//! - `receiver` selects the session keys. The receiver chose the number in the handshake. It is 0 in a hello.
+//! - `counter` counts the datagrams sealed with one key. It is the nonce, and reveals replays. It is 0 in a handshake.
+//! - `oldest` is the sender's lowest request id that still awaits an answer from this receiver. The receiver may
+//!   discard its cached answers to older requests (Lee et al. 2015, *RIFL*, §3).
 //!
-//! How keys are agreed on, and how contents are sealed, is not known here.
+//! Key agreement and sealing are in `dkvs-net`.
 
 use crate::frame::{Frame, FrameHeader, Kind, OLDEST_LEN};
 use crate::read::Reader;
@@ -22,10 +20,10 @@ use crate::read::Reader;
 /// Bytes before the contents.
 pub const HEADER_LEN: usize = 16;
 
-/// Bytes of the tag that ends a sealed text.
+/// Length of the authentication tag, in bytes.
 pub const TAG_LEN: usize = 16;
 
-/// Bytes of a sealed datagram beside its frames.
+/// Overhead of a sealed datagram beyond its frames, in bytes.
 pub const ENVELOPE_LEN: usize = HEADER_LEN + OLDEST_LEN + TAG_LEN;
 
 /// The version of the protocol.
@@ -119,7 +117,7 @@ impl Header {
     }
 }
 
-/// Reads contents that were opened: `oldest`, and the frames in order. One malformed frame spoils all.
+/// Parses unsealed contents into `oldest` and the frames. One malformed frame rejects the whole datagram.
 ///
 /// # Errors
 /// Contents without `oldest`, and malformed frames.

@@ -1,4 +1,4 @@
-//! One message with its header. Datagrams and streams carry the same frames.
+//! A frame: one message with its header. UDP and TCP carry the same frames.
 //!
 //! ```text
 //!   0      1                  9              13                21
@@ -7,11 +7,11 @@
 //! ```
 //! Integers are big-endian; the length is the body's.
 //!
-//! The receiver must not begin a request after its *expiry*, because the caller may have turned to another
-//! server by then. The expiry is a time on the receiver's own clock, which a handshake tells, so no two
-//! clocks have to agree. 0 stands for "never". A repetition of a request may carry a later expiry.
+//! The receiver must not begin a request after its *expiry*, because the caller may have failed over by then. The
+//! expiry is on the receiver's clock, which the caller learns in the handshake, so clocks need not be synchronised. 0
+//! means never. A retransmission may carry a later expiry.
 //!
-//! A request without a body *announces* a long one: "Do you take it by stream?"
+//! A request without a body *announces* a large one: it asks whether the receiver will take it over TCP.
 
 use crate::limits::BODY_LEN_MAX;
 use crate::read::Reader;
@@ -22,7 +22,7 @@ pub const FRAME_HEADER_LEN: usize = 13;
 /// Bytes of expiry that follow them in a request.
 pub const EXPIRY_LEN: usize = 8;
 
-/// Bytes of the field `oldest`. On a stream it follows the expiry; in a datagram it comes before all frames.
+/// Bytes of the field `oldest`. Over TCP it follows the expiry; in a datagram it precedes all frames.
 pub const OLDEST_LEN: usize = 8;
 
 /// The kind of a message. Answers have the top bit set, notices of the transport the top two.
@@ -41,15 +41,15 @@ pub enum Kind {
     ReplicaAnswer = 0x82,
     /// The server's answer about itself.
     AdminAnswer = 0x83,
-    /// "It was too late to begin your request." Nothing was done. The body is the server's clock, a u64.
+    /// The request expired before it began. Nothing was done. The body is the server's clock, a u64.
     Expired = 0xC0,
-    /// "Your request is being executed." The answer to a repetition that came too early. No body.
+    /// The request is still executing. Sent in reply to a retransmission. No body.
     Working = 0xC1,
-    /// "Ask by stream." The answer does not fit a datagram, or a long request was announced. No body.
+    /// Retry over TCP: the answer does not fit a datagram, or a large request was announced. No body.
     UseStream = 0xC2,
-    /// "Too much to do." Nothing was done, and nothing will be. No body.
+    /// The request was shed. Nothing was done, and nothing will be. No body.
     Overloaded = 0xC3,
-    /// "Requests wait in line here, so send fewer at a time." It comes right before the answer. No body.
+    /// Backpressure: requests wait in the admission queue, so send fewer at a time. Precedes the answer. No body.
     Busy = 0xC4,
 }
 
@@ -96,15 +96,14 @@ impl Kind {
     }
 }
 
-/// A message in its bytes.
+/// An encoded message with its header fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     /// The kind of the message.
     pub kind: Kind,
-    /// The caller chooses it, and uses it once in a session. The answer repeats it.
+    /// Chosen by the caller, and unique within a session. The answer echoes it.
     pub id: u64,
-    /// The time on the receiver's clock after which a request must not be begun; 0 for never. In answers and
-    /// notices it is 0, and not sent.
+    /// The deadline for beginning a request, on the receiver's clock; 0 for none. Not sent in answers and notices.
     pub expires: u64,
     /// The message, encoded by [`crate::codec`].
     pub body: &'a [u8],
@@ -173,7 +172,7 @@ pub fn end_frame(frame: &mut [u8]) {
     frame[FRAME_HEADER_LEN - 4..FRAME_HEADER_LEN].copy_from_slice(&len.to_be_bytes());
 }
 
-/// The head of a frame, as read from a stream before its body has come.
+/// A frame's header, as read from a TCP connection before the body arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// The kind of the message.

@@ -1,24 +1,22 @@
-//! The messages between servers and clients of DKVS, and their bytes.
+//! The messages of DKVS, and its wire and record formats.
 //!
 //! ```text
-//!   Request / Answer ──codec──> body ──frame──> kind, id, length, body ──datagram──> one of several in it
-//!                                                                      └─stream────> one of many on a connection
+//!   Request / Answer ──codec──> body ──frame──> kind, id, length, body ──UDP──> several frames in a datagram
+//!                                                                      └─TCP──> many frames on a connection
 //! ```
 //!
-//! - [`message`] has the messages as closed enums: between a client and a server, between two servers, and
-//!   between an operator and a server. So a new message does not compile until every `match` handles it.
+//! - [`message`] has the client, replica and admin messages. They are closed enums, so a new message does not compile
+//!   until every `match` handles it.
 //! - [`frame`] and [`datagram`] are laid out by hand, and depend on no serialisation library.
 //! - [`codec`] turns the enums into bodies and back. It is the only module that names `bincode`.
-//! - [`record`] and [`context`] have layouts of their own, because disks and clients keep them for longer
-//!   than a message lives.
+//! - [`record`] and [`context`] have their own versioned formats, because disks and clients store them.
 //!
-//! Bytes come from networks and disks, so a decoder may get anything. It then returns an error. It never
-//! panics, and allocates at most a small multiple of the bytes that it got.
+//! Decoders treat all input as untrusted. They never panic, and allocate at most a small multiple of the input's size.
 //!
-//! docs/protocol.md specifies the bytes, with test vectors. This crate does not know what a message causes.
+//! docs/protocol.md specifies the bytes, with test vectors. This crate does not know how messages are handled.
 
-/// The newest protocol that this release speaks. It counts up with each message that older servers do not know. Such a
-/// message waits until [the view](message::view::ViewReport::protocol) has the same number.
+/// The newest protocol that this release speaks. Each message that older servers do not know raises it. Such a message
+/// is not sent until [the view](message::view::ViewReport::protocol) has reached that number.
 pub const PROTOCOL: u16 = 1;
 
 pub mod limits;

@@ -3,23 +3,22 @@
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
 use dkvs_core::ring::servers::SERVERS_MAX;
 
-/// Longest datagram by default, in bytes. With its headers it fits an MTU of 1,280, the minimum of IPv6, so
-/// no path has to fragment it.
+/// Default datagram limit, in bytes. With IP and UDP headers it fits IPv6's minimum MTU of 1,280, so it never
+/// fragments.
 pub const DATAGRAM_LEN_DEFAULT: usize = 1_200;
 
-/// The least that can be configured for it, in bytes. Every IPv4 host must accept a datagram of this length.
+/// Smallest configurable datagram limit, in bytes. Every IPv4 host must accept this length.
 pub const DATAGRAM_LEN_MIN: usize = 508;
 
-/// The most that can be configured for it, in bytes. UDP over IPv4 carries no more.
+/// Largest configurable datagram limit, in bytes: the maximum of UDP over IPv4.
 pub const DATAGRAM_LEN_MAX: usize = 65_507;
 
-/// Longest body of a message, in bytes. No merge is refused for its length, and several coordinators may each
-/// have let a key grow to its limit, so a body may have several times that length.
+/// Longest message body, in bytes. It exceeds the record limit because merges are never refused for size, and several
+/// coordinators may each have grown a key to that limit.
 pub const BODY_LEN_MAX: usize = 4 * RECORD_LEN_MAX;
 
-/// Most elements of a list in a message: servers, siblings, dots, the entries of a page. An element of one
-/// byte takes dozens of bytes in memory, so the length of the body alone does not limit the memory of a
-/// reader.
+/// Most elements of a list in a message. One byte on the wire can take dozens in memory, so the body limit alone does
+/// not bound a decoder's memory.
 pub const LIST_LEN_MAX: usize = 65_536;
 
 const _: () = assert!(SIBLINGS_LEN_MAX <= LIST_LEN_MAX, "all siblings of a record must fit an answer");
@@ -27,5 +26,5 @@ const _: () = assert!(SERVERS_MAX <= LIST_LEN_MAX, "all servers of a ring must f
 const _: () = assert!(DATAGRAM_LEN_MIN <= DATAGRAM_LEN_DEFAULT && DATAGRAM_LEN_DEFAULT <= DATAGRAM_LEN_MAX);
 const _: () = assert!(BODY_LEN_MAX <= u32::MAX as usize, "a body's length travels in 32 bits");
 
-/// Bytes of copies in the answer to a read of many keys. With its headers, the answer fits the shortest usual datagram.
+/// Budget for the copies in the answer to a batch read, in bytes. The whole answer then fits a default datagram.
 pub const COPIES_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 100;

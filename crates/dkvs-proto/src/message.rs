@@ -1,7 +1,7 @@
 //! All messages, in three groups. A request has an answer of the same group.
 //!
-//! Two processes with different `servers.txt` place keys differently. So each request that depends on the
-//! ring names its ring, and servers refuse requests for another one.
+//! Processes on different rings place keys differently. So each request that depends on placement carries a ring id,
+//! and servers refuse requests for another ring.
 
 pub mod admin;
 pub mod client;
@@ -85,8 +85,7 @@ impl Request {
         }
     }
 
-    /// Whether the answer may wait for other servers or for the disk. A repetition is then answered
-    /// [`Kind::Working`].
+    /// Whether the answer may wait for other servers or the disk. A retransmission then gets [`Kind::Working`].
     #[must_use]
     pub fn takes_time(&self) -> bool {
         match self {
@@ -137,7 +136,7 @@ impl Answer {
     /// Its kind and its body.
     #[must_use]
     pub fn encode(&self) -> (Kind, Vec<u8>) {
-        // The answer to a put fits. A server keeps many of them.
+        // Small, because a server caches many answers to puts, but large enough for one.
         let mut body = Vec::with_capacity(64);
         self.encode_into(&mut body);
         (self.kind(), body)
@@ -186,16 +185,16 @@ impl Answer {
 /// Why a server refused a request. Nothing was done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The server has too much to do. Try again later, or elsewhere.
+    /// The server is overloaded. Retry later, or elsewhere.
     Overloaded,
-    /// The request was made for another ring: the two `servers.txt` differ.
+    /// The request is for another ring: the sender has another view or `servers.txt`.
     WrongRing {
         /// The ring the server is on.
         ring: RingId,
     },
-    /// The server does not own the key, and the request was not to be passed on.
+    /// The server does not own the key, and may not forward the request.
     NotOwner,
-    /// The context is damaged, belongs to another key, or was made with a secret that is no longer accepted.
+    /// The context is corrupt, belongs to another key, or was made with a retired secret.
     BadContext,
     /// Something is longer than the server accepts.
     TooLong {
@@ -207,7 +206,7 @@ pub enum Refusal {
         /// The longest accepted, in bytes.
         len_max: u64,
     },
-    /// The request contradicts itself.
+    /// The request is invalid; the text says why.
     Invalid(#[serde(with = "wire::text")] String),
     /// The server's storage failed; the text is for the operator.
     Storage(#[serde(with = "wire::text")] String),
@@ -215,15 +214,15 @@ pub enum Refusal {
     Stopping,
     /// Too little space is left on the server's disk. Deletes, reads and repairs go on.
     DiskFull {
-        /// Where the data is.
+        /// The data directory.
         #[serde(with = "wire::text")]
         path: String,
-        /// Bytes left.
+        /// Bytes free.
         free: u64,
-        /// Bytes that have to be left for this request.
+        /// Free bytes that this request requires.
         needed: u64,
     },
-    /// The server's copy of the key is damaged, and is being repaired from the other owners. Ask those.
+    /// The server's copy of the key is corrupt, and awaits repair. Ask the other owners.
     Damaged,
     /// The put would leave the key with too many siblings.
     TooManySiblings {
@@ -238,12 +237,10 @@ pub enum Refusal {
     AnotherServer,
 }
 
-/// How durable a change has to be, at least, before it is acknowledged. A server's own level counts if it is
-/// stronger.
+/// The minimum durability of a write before it is acknowledged. The server's own level applies if it is stronger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Durability {
-    /// Written: it survives the end of the process. As this is the weakest level, the server's own level
-    /// counts.
+    /// Handed to the kernel, so it survives a process crash. The weakest level: it defers to the server's own.
     #[default]
     Memory,
     /// As `Memory`, and flushed to disk within the server's flush interval.

@@ -1,4 +1,4 @@
-//! A record's bytes: the same on every disk and in every message, so that equal records are equal bytes.
+//! The record format. It is the same on disk and on the wire, and equal records have equal bytes.
 //!
 //! ```text
 //!   u8   layout version, 1
@@ -29,7 +29,7 @@ const FLAG_EXPIRES: u8 = 2;
 const CRC_LEN: usize = 4;
 pub(crate) const DOT_LEN: usize = 20;
 
-/// Why bytes are not a record. On a disk: damage, to be repaired from another replica.
+/// Why a record could not be decoded. On disk this means corruption, to be repaired from another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The bytes are not those that were written.
@@ -46,7 +46,7 @@ pub enum RecordError {
 /// Appends the record's bytes.
 ///
 /// # Panics
-/// When the record exceeds its layout; see [`Record::fits`].
+/// When the record exceeds the limits of the format; see [`Record::fits`].
 pub fn encode(record: &Record, into: &mut Vec<u8>) {
     let start = into.len();
     let count = |len: usize| u16::try_from(len).expect("a record within its limits").to_be_bytes();
@@ -67,7 +67,7 @@ pub fn to_vec(record: &Record) -> Vec<u8> {
     bytes
 }
 
-/// How many bytes [`encode`] appends, or a few more.
+/// An upper bound on the bytes that [`encode`] appends.
 #[must_use]
 pub fn encoded_len(record: &Record) -> usize {
     const HEAD_AND_CRC: usize = 9;
@@ -78,8 +78,7 @@ pub fn encoded_len(record: &Record) -> usize {
         + record.value_len()
 }
 
-/// Whether one of the record's values expires, or has lost its bytes after its time. Reads only as much as it
-/// needs. The bytes must be a record's.
+/// Whether any sibling has an expiry, without a full decode. `bytes` must be a valid record.
 #[must_use]
 pub fn has_expiry(bytes: &[u8]) -> bool {
     let mut reader = Reader(bytes);
@@ -103,8 +102,8 @@ pub fn has_expiry(bytes: &[u8]) -> bool {
     skip_siblings().is_none()
 }
 
-/// Makes the bytes of the same record with an empty value, from the beginning of its bytes. `None` unless it has a
-/// single sibling, and `start` reaches its value. Nothing here checks `start` for damage.
+/// Encodes the same record with an empty value, given only a prefix of its bytes. `None` unless the record has exactly
+/// one sibling, and `start` reaches its value. `start` is not checked for corruption.
 #[must_use]
 pub fn without_value(start: &[u8]) -> Option<Vec<u8>> {
     let mut reader = Reader(start);
@@ -157,8 +156,7 @@ pub fn decode(bytes: &Bytes) -> Result<Record, RecordError> {
     decode_trusted(bytes)
 }
 
-/// [`decode`] without the checksum, for bytes that have stayed in this process since they were checked or
-/// written.
+/// [`decode`] without the checksum, for bytes that have stayed in memory since they were verified or encoded.
 ///
 /// # Errors
 /// As for [`decode`].

@@ -1,10 +1,8 @@
-//! Fields of variable length. Readers take memory for bytes that have arrived, never for a length that was
-//! only claimed.
+//! Variable-length fields that allocate for the bytes received, never for a claimed length.
 //!
 //! serde reserves up to 1 MiB for a `Vec` of any claimed length, and the whole length for a byte string. Use
 //! these modules with `#[serde(with = "...")]`.
 
-/// Byte strings.
 pub(crate) mod bytes {
     use std::fmt;
 
@@ -35,7 +33,6 @@ pub(crate) mod bytes {
     }
 }
 
-/// Texts.
 pub(crate) mod text {
     use std::fmt;
 
@@ -65,8 +62,7 @@ pub(crate) mod text {
     }
 }
 
-/// Lists. The elements must take at least one byte each. An element of one byte may take dozens in memory, so
-/// a list is refused beyond [`LIST_LEN_MAX`](crate::limits::LIST_LEN_MAX) elements.
+/// Lists of at most [`LIST_LEN_MAX`](crate::limits::LIST_LEN_MAX) elements. Each must take at least one byte.
 pub(crate) mod list {
     use std::fmt;
     use std::marker::PhantomData;
@@ -76,7 +72,7 @@ pub(crate) mod list {
 
     use crate::limits::LIST_LEN_MAX;
 
-    /// Room for so many elements is taken on the word of the sender.
+    /// Caps preallocation for untrusted lengths.
     const TRUSTED_LEN_MAX: usize = 8;
 
     pub(crate) fn serialize<S: Serializer, T: Serialize>(list: &[T], to: S) -> Result<S::Ok, S::Error> {

@@ -1,17 +1,15 @@
-//! The entry that one server keeps for a key, and its changes.
+//! One server's copy of a key, and the operations that change it.
 //!
-//! An [`Entry`] is the key's record and two notes of this server about it: the last event that it made
-//! itself, so that it can count on, and whether something of the record was lost here.
+//! An [`Entry`] is the key's record plus local metadata: the last dot that this server issued, whether data was lost to
+//! corruption, and the number of copies requested.
 //!
 //! ```text
-//!   put         new value, next dot of this server ──> the values that its context covers are gone
-//!   supersede   the same value once more, with a later dot, in place of values that the put had missed
-//!   merge       another server's record
-//!   mend        the records of all other owners, for an entry that was lost
+//!   put         adds a value under this server's next dot, and drops the values that its context covers
+//!   supersede   rewrites that value under a later dot, and drops the values that the put missed
+//!   merge       merges another server's record
+//!   repair      rebuilds a corrupt entry from the records of all other owners
 //! ```
-//! Everything here is a function of its arguments: dots and timestamps come from the caller.
-//!
-//! The caller checks whether there is room on the disk, and whether the request has expired.
+//! The caller supplies dots and timestamps. It also checks free disk space and the request's deadline.
 
 use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::record::{Body, OpId, Record, Sibling, Write};
@@ -23,12 +21,11 @@ use crate::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 pub struct Entry {
     /// The key's record.
     pub record: Record,
-    /// The last event that this server made on the key.
+    /// The last dot that this server issued for the key.
     pub own: Option<Dot>,
-    /// Whether this server has lost part of the record. The record then contains only later writes, and is
-    /// not shown to readers.
+    /// Whether this server lost part of the record. It then holds only later writes, and is hidden from readers.
     pub is_incomplete: bool,
-    /// The most copies that a request has asked for, if these are more than the cluster's number; otherwise 0.
+    /// The largest N that a request has asked for, if it exceeds the cluster's N; otherwise 0.
     pub copies: u16,
 }
 
@@ -39,17 +36,16 @@ pub struct Wanted {
     pub op: OpId,
     /// The value or deletion.
     pub body: Body,
-    /// The versions that the client has seen. Without a context, the put replaces everything that this server
-    /// holds.
+    /// The versions that the client has seen. Without a context, the put replaces all that this server holds.
     pub context: Option<VersionVector>,
-    /// The time from which readers are not shown the value, unless an earlier copy of the put has chosen one.
+    /// The expiry time. A retry keeps the time that its first attempt chose.
     pub expires: Option<WallMs>,
 }
 
 /// An event that this server made.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Its name.
+    /// The event's dot.
     pub dot: Dot,
     /// The value or deletion that it wrote.
     pub write: Write,
@@ -57,26 +53,25 @@ pub struct Event {
     pub seen: VersionVector,
 }
 
-/// Why an entry was left as it was.
+/// Why a change was refused. The entry is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// All values together would be longer than a record may be.
+    /// The siblings' total size would exceed the record limit.
     TooLong {
         /// Their length in bytes.
         len: usize,
     },
-    /// Too many values would stand side by side.
+    /// The put would leave too many siblings.
     TooManySiblings {
         /// How many there are now.
         siblings: usize,
     },
-    /// The record would name more versions than its layout holds. Another server or a context has named
-    /// events that no server made.
+    /// The record would exceed the limits of its format: a peer or a context named events that no server made.
     TooManyVersions,
 }
 
 impl Entry {
-    /// Makes the event of a put. If an earlier copy of the put was done already, its event is returned.
+    /// Applies a put and returns its event. A retry of a put that was already applied returns the original event.
     ///
     /// # Errors
     /// When the record would exceed a limit; see [`Refused`].
@@ -88,8 +83,8 @@ impl Entry {
         next_dot: impl FnOnce(&VersionVector, Option<Dot>) -> Dot,
     ) -> Result<Event, Refused> {
         let record = &self.record;
-        // A coordinator that failed may have begun the put. If the put had a context, everything that it
-        // replaces is gone. If not, it has replaced only the values that the coordinator held.
+        // A failed coordinator may have applied this put already. With a context, that attempt replaced all it had to.
+        // Without one, it replaced only the values that its coordinator held.
         let nothing_to_replace = || record.siblings().iter().all(|sibling| sibling.write.op == op);
         let begun = record.written_by(op);
         if let Some(begun) = begun
@@ -112,11 +107,10 @@ impl Entry {
         Ok(Event { dot, write, seen: self.record.seen_after(&context, dot) })
     }
 
-    /// The second round of a put without a context: a second event that replaces the first one and all values
-    /// that it had missed.
+    /// The second round of a blind put: a new event that replaces the first one and all values that it missed.
     ///
-    /// It is made even if another put has replaced the first event meanwhile. That put may never be
-    /// acknowledged, and then the missed values would stay.
+    /// The event is made even if another put has replaced the first one meanwhile. That put may never be acknowledged,
+    /// and the missed values would then survive.
     ///
     /// # Errors
     /// As [`Entry::put`].
@@ -136,7 +130,7 @@ impl Entry {
     /// Merges another server's record. Returns whether anything changed.
     ///
     /// # Errors
-    /// When the record would exceed its layout.
+    /// When the record would exceed the limits of its format.
     pub fn merge(&mut self, theirs: &Record) -> Result<bool, Refused> {
         if self.record.includes(theirs) {
             return Ok(false);
@@ -150,7 +144,7 @@ impl Entry {
         Ok(true)
     }
 
-    /// Completes an entry of which something was lost, with the records of all other owners.
+    /// Completes an entry after corruption. `theirs` is the merge of all other owners' records.
     ///
     /// # Errors
     /// As [`Entry::merge`].
@@ -160,33 +154,33 @@ impl Entry {
         Ok(())
     }
 
-    /// Notes that a request has asked for so many copies. Returns whether that is news.
+    /// Records that a request asked for N = `copies`. Returns whether that raised the stored number.
     pub fn ask_copies(&mut self, copies: u16) -> bool {
         let is_more = copies > self.copies;
         self.copies = self.copies.max(copies);
         is_more
     }
 
-    /// Whether there is nothing: a server then keeps nothing on its disk either.
+    /// Whether the entry is empty. An empty entry is not stored.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         *self == Self { copies: self.copies, ..Self::default() }
     }
 
-    /// Whether there is nothing in it but tombstones.
+    /// Whether the entry is complete and holds only tombstones.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         !self.is_incomplete && self.record.is_deleted(0)
     }
 
-    /// Whether a get would find a value. One that has expired counts until its bytes are dropped: how much a
-    /// server holds must not change by itself.
+    /// Whether the entry holds a value. An expired value counts until its bytes are dropped, so that key counts do not
+    /// depend on the clock.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.record.winner(0).is_some_and(|winner| winner.write.body != Body::Tombstone)
     }
 
-    /// Refuses a put that would leave too many siblings, unless it leaves fewer than there are.
+    /// Refuses a put that would leave too many siblings, unless it reduces their number.
     fn admit(&self, context: &VersionVector, siblings_max: usize) -> Result<(), Refused> {
         let siblings = self.record.siblings();
         let stays = siblings.iter().filter(|sibling| stays(sibling, context)).count();
@@ -217,8 +211,7 @@ impl Entry {
     }
 }
 
-/// Whether a value stays beside a new one whose put has this context. An event replaces initial values
-/// whatever its context.
+/// Whether a sibling survives a put with this context. Initial values never do.
 fn stays(sibling: &Sibling, context: &VersionVector) -> bool {
     !sibling.dot.actor.is_initial() && !context.covers(sibling.dot)
 }

@@ -4,9 +4,8 @@
 //! integers compares time. A new timestamp is larger than any this server has made or seen, and stays close to the
 //! wall clock.
 //!
-//! Nothing depends on it but the order of *concurrent* siblings: which of two values that nobody ordered is shown
-//! first. Causality is the version vector's business. So a peer whose clock is far ahead must not drag ours along:
-//! a timestamp more than the allowed skew ahead of our wall clock is reported and otherwise ignored.
+//! Timestamps only order *concurrent* siblings for display; version vectors track causality. A peer's clock must not
+//! drag ours forward, so a timestamp beyond the allowed skew is reported and otherwise ignored.
 
 use std::fmt;
 
@@ -52,14 +51,14 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// A peer's timestamp lies further ahead of our wall clock than allowed. The clock did not move.
+/// A peer's timestamp exceeds the allowed skew. The clock did not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooFarAhead {
     /// How far ahead of our wall clock it is, in milliseconds.
     pub skew_ms: u64,
 }
 
-/// One server's clock. The wall time comes in with every call.
+/// One server's clock. The caller passes the wall time to every call.
 #[derive(Clone, Copy, Debug)]
 pub struct HybridClock {
     last: Hlc,
@@ -73,14 +72,13 @@ impl HybridClock {
         Self { last: Hlc::default(), skew_ms_max }
     }
 
-    /// A timestamp for an event here and now: larger than any made or observed before. When the counter of a
-    /// millisecond runs out it flows over into the next one.
+    /// Returns a timestamp later than any made or observed before. A counter overflow carries into the milliseconds.
     pub fn tick(&mut self, now_ms: WallMs) -> Hlc {
         self.last = Hlc(self.last.0.saturating_add(1)).max(Hlc::at(now_ms));
         self.last
     }
 
-    /// Takes note of a peer's timestamp, so that events here come after it.
+    /// Observes a peer's timestamp, so that later local events sort after it.
     ///
     /// # Errors
     /// [`TooFarAhead`] when it is further ahead than allowed; the clock is then unchanged.
@@ -118,8 +116,8 @@ mod tests {
     fn a_peer_far_ahead_does_not_move_the_clock() {
         let mut clock = HybridClock::new(60_000);
         clock.tick(1_000);
-        let mad = Hlc::at(1_000 + 60_001);
-        assert_eq!(clock.observe(mad, 1_000), Err(TooFarAhead { skew_ms: 60_001 }));
+        let skewed = Hlc::at(1_000 + 60_001);
+        assert_eq!(clock.observe(skewed, 1_000), Err(TooFarAhead { skew_ms: 60_001 }));
         assert_eq!(
             clock.observe(Hlc::from_bits(u64::MAX), 1_000).map_err(|e| e.skew_ms > 1 << 40),
             Err(true)

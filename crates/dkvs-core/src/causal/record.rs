@@ -1,4 +1,4 @@
-//! The record of a key on one of its owners: the current values, and the history of the replaced ones.
+//! A key's record on one replica: its siblings and its causal history.
 //!
 //! A [`Record`] is a *dotted version vector set* (Almeida et al. 2014, *Scalable and Accurate Causality Tracking
 //! for Eventually Consistent Stores*): one version vector for the whole key, and siblings that each carry only the
@@ -14,20 +14,16 @@
 //!
 //! Invariants:
 //! - The record's own vector covers the dot of each sibling.
-//! - `merge` is commutative, associative and idempotent, so replicas may exchange records in any order,
-//!   twice, late.
-//! - A value leaves a record only by [`Record::event`] or [`Record::discard`] with a context that covers it,
-//!   here or at a replica whose record was merged.
-//! - Replicas exchange whole records, never one value with a vector. If the vector covered more than the
-//!   values beside it, the receiver would delete values of its own.
+//! - `merge` is commutative, associative and idempotent, so records may be reordered, duplicated or delayed.
+//! - Only [`Record::event`] or [`Record::discard`] with a covering context removes a value. Merges spread the removal.
+//! - Replicas exchange whole records. A vector sent with only some of its siblings would delete the others.
 //!
 //! # Expiry
-//! A value may have a wall time at which it expires. From then on readers do not see it, but it remains a
-//! value that a put has to replace. Merges, events and fingerprints ignore the clock, so replicas with
-//! different clocks still hold equal records. Long after that time [`Record::drop_expired`] drops the value's
-//! bytes. A tombstone with the same dot and expiry remains, and replaces the value in every merge.
+//! An expired value is hidden from readers, but remains a sibling that a put has to replace. Merges, events and digests
+//! ignore the clock, so replicas with skewed clocks still hold equal records. Long after the expiry,
+//! [`Record::drop_expired`] turns the value into a tombstone with the same dot, which wins over it in every merge.
 //!
-//! A record never forgets a tombstone by itself. That needs proof that no replica holds an older value.
+//! A record never drops a tombstone by itself: see [`crate::tombstone_gc`].
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -40,7 +36,7 @@ use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 
-/// Names one operation of one client, so that a retry can be told from a second operation. 16 bytes.
+/// Identifies a client's operation, so that retries can be deduplicated. 16 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpId {
     /// Drawn at random by each client.
@@ -60,7 +56,7 @@ impl fmt::Debug for OpId {
 pub enum Body {
     /// A value, possibly empty.
     Value(Bytes),
-    /// A deletion, kept as a value so that replicas can tell "deleted" from "never heard of".
+    /// A deletion, kept as a sibling so that replicas can tell "deleted" from "never written".
     Tombstone,
 }
 
@@ -106,11 +102,11 @@ pub struct Write {
     pub hlc: Hlc,
     /// Absolute wall time from which the value is hidden, chosen once by the coordinator.
     pub expires: Option<WallMs>,
-    /// The value or tombstone. A tombstone that expires is a value whose bytes were dropped after its time.
+    /// The value or tombstone. A tombstone with an expiry is an expired value whose bytes were dropped.
     pub body: Body,
 }
 
-/// One value that nobody has replaced.
+/// A value or tombstone that no later write has replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sibling {
     /// The event that wrote it.
@@ -125,24 +121,24 @@ impl Sibling {
         (self.write.hlc, self.dot)
     }
 
-    /// Whether readers do not see this sibling at this time. A value without its bytes is hidden at any time.
+    /// Whether the sibling has expired at `now`. One whose bytes were dropped has expired at any time.
     #[must_use]
     pub fn is_expired(&self, now: WallMs) -> bool {
         self.write.expires.is_some_and(|at| at <= now) || self.is_dropped()
     }
 
-    /// Whether it is a value that has lost its bytes after its time.
+    /// Whether this is an expired value whose bytes were dropped.
     #[must_use]
     pub fn is_dropped(&self) -> bool {
         self.write.expires.is_some() && self.write.body == Body::Tombstone
     }
 }
 
-/// All that one replica knows of one key.
+/// One replica's state of one key.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Record {
     vv: VersionVector,
-    /// In the order of their dots; no dot twice; all covered by `vv`.
+    /// Sorted by dot, without duplicates, all covered by `vv`.
     siblings: SmallVec<[Sibling; 1]>,
 }
 
@@ -153,8 +149,7 @@ impl Record {
         Self::default()
     }
 
-    /// A record from its parts, as read from a disk or a message. The vector learns the siblings' dots.
-    /// Returns `None` when a dot stands twice.
+    /// Builds a record from decoded parts, and adds the siblings' dots to the vector. `None` if a dot occurs twice.
     #[must_use]
     pub fn from_parts(mut vv: VersionVector, siblings: impl IntoIterator<Item = Sibling>) -> Option<Self> {
         let mut siblings: SmallVec<[Sibling; 1]> = siblings.into_iter().collect();
@@ -164,7 +159,7 @@ impl Record {
         distinct.then_some(Self { vv, siblings })
     }
 
-    /// The record of a pair given at start: older than any put, and the same wherever the pair is given.
+    /// The record of an initial pair: older than any put, and equal on every server that is given the pair.
     #[must_use]
     pub fn initial(key: &[u8], value: Bytes) -> Self {
         let actor = Actor::initial(key, &value);
@@ -174,28 +169,26 @@ impl Record {
         Self { vv: VersionVector::from_iter([dot]), siblings: smallvec![Sibling { dot, write }] }
     }
 
-    /// All events this record knows of.
+    /// The record's version vector.
     #[must_use]
     pub fn vv(&self) -> &VersionVector {
         &self.vv
     }
 
-    /// The values nobody has replaced, in the order of their dots. A retried put may stand here twice; see
-    /// [`Record::values`].
+    /// The siblings, sorted by dot. A retried put may appear twice; see [`Record::values`].
     #[must_use]
     pub fn siblings(&self) -> &[Sibling] {
         &self.siblings
     }
 
-    /// The siblings a reader is shown at this time: latest first, those of one operation as one, and none that has
-    /// expired.
+    /// The siblings that a reader sees at `now`: unexpired, latest first, one per operation.
     #[must_use]
     pub fn values(&self, now: WallMs) -> Vec<&Sibling> {
         self.latest_first(now).into_iter().filter(|sibling| !sibling.is_expired(now)).collect()
     }
 
-    /// All siblings, also the expired ones: latest first, those of one operation as one. If the copies of an
-    /// operation expire at different times, one that has expired stands beside one that has not.
+    /// All siblings, including expired ones: latest first, one per operation. An operation appears twice if only some
+    /// of its duplicates have expired.
     #[must_use]
     pub fn latest_first(&self, now: WallMs) -> SmallVec<[&Sibling; 2]> {
         let mut latest_first: SmallVec<[&Sibling; 2]> = self.siblings.iter().collect();
@@ -212,8 +205,8 @@ impl Record {
         shown
     }
 
-    /// The sibling that readers see first at this time: the latest by its timestamp, then by its dot. At time
-    /// 0 no value has expired, and only values without their bytes are left out.
+    /// The unexpired sibling with the latest timestamp; the dot breaks ties. With `now` = 0, only values whose bytes
+    /// were dropped are skipped.
     #[must_use]
     pub fn winner(&self, now: WallMs) -> Option<&Sibling> {
         let shown = self.siblings.iter().filter(|sibling| !sibling.is_expired(now));
@@ -232,11 +225,10 @@ impl Record {
         self.siblings.iter().map(|sibling| sibling.write.body.len()).sum()
     }
 
-    /// Adds a put or delete. It replaces all values that `context` covers, and the others stay beside the new
-    /// value. An initial value is older than any put, so it is always replaced.
+    /// Adds a put or delete. It replaces initial values and those that `context` covers. The others remain siblings.
     ///
     /// # Panics
-    /// When `dot` is already known: the caller's numbering is broken, and going on would lose a value.
+    /// When `dot` is already known. Reusing a dot would lose a value.
     pub fn event(&mut self, context: &VersionVector, dot: Dot, write: Write) {
         self.discard(context);
         assert!(!self.vv.covers(dot), "dot {dot:?} was used before: {:?} knows it", self.vv);
@@ -246,14 +238,13 @@ impl Record {
         self.siblings.insert(at, Sibling { dot, write });
     }
 
-    /// Drops the siblings that `context` covers, and remembers that they are gone.
+    /// Drops the siblings that `context` covers, and merges `context` into the vector.
     pub fn discard(&mut self, context: &VersionVector) {
         self.siblings.retain(|sibling| !context.covers(sibling.dot));
         self.vv.merge(context);
     }
 
-    /// Drops the bytes of values whose time came before `long_ago`. Returns whether there were any. Nothing else of the
-    /// record changes, nor does its fingerprint.
+    /// Drops the bytes of values that expired before `long_ago`, and returns whether any did. The digest is unchanged.
     pub fn drop_expired(&mut self, long_ago: WallMs) -> bool {
         let mut dropped = false;
         for Sibling { write, .. } in &mut self.siblings {
@@ -265,8 +256,7 @@ impl Record {
         dropped
     }
 
-    /// Whether the record has only tombstones and values that expired before `long_ago`. Returns `false` for
-    /// an empty record.
+    /// Whether the record has only tombstones and values that expired before `long_ago`. False for an empty record.
     #[must_use]
     pub fn is_deleted(&self, long_ago: WallMs) -> bool {
         let is_over = |Sibling { write, .. }: &Sibling| {
@@ -275,8 +265,8 @@ impl Record {
         !self.vv.is_empty() && self.siblings.iter().all(is_over)
     }
 
-    /// Learns all that `other` knows: keeps the siblings both have, and those of either that the other has not
-    /// heard of. Of one that has lost its bytes in either, the bytes are gone.
+    /// Merges `other`. A sibling survives if both records have it, or if the record without it does not cover its dot.
+    /// Bytes that either side has dropped stay dropped.
     pub fn merge(&mut self, other: &Self) {
         let ours = std::mem::take(&mut self.siblings);
         let mut theirs = other.siblings.iter().peekable();
@@ -301,26 +291,25 @@ impl Record {
         }
     }
 
-    /// Whether merging `other` into this would change nothing, but perhaps drop bytes that have expired.
+    /// Whether merging `other` would change nothing, apart from dropping expired bytes.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         self.vv.descends_from(&other.vv)
             && self.siblings.iter().all(|ours| other.holds(ours.dot) || !other.vv.covers(ours.dot))
     }
 
-    /// The dots of this record's siblings that `vv` has not heard of.
+    /// The dots of the siblings that `vv` does not cover.
     #[must_use]
     pub fn dots_unknown_to(&self, vv: &VersionVector) -> Vec<Dot> {
         self.siblings.iter().map(|sibling| sibling.dot).filter(|&dot| !vv.covers(dot)).collect()
     }
 
-    /// Returns the dots that an owner reports to a coordinator that has sent the record `sent`. They name the
-    /// values here that `sent` does not know. If there are any, they also include the latest dots of all
-    /// other events that `sent` does not know. A put without a context must then cover them all in a second
-    /// event. The values alone are not enough, because a third owner may hold values that they have replaced.
+    /// The dots that an owner reports to a coordinator that sent it `sent`. A blind put covers them in a second event.
     ///
-    /// The result is empty if a value of `sent` is already replaced here. The values here may be the ones
-    /// that replaced it, and a put must not undo later writes.
+    /// They are the local siblings that `sent` does not cover. If there are any, the uncovered entries of the local
+    /// vector are added, because a third owner may still hold values that those siblings replaced.
+    ///
+    /// The result is empty if a sibling of `sent` was already replaced here: a put must not undo later writes.
     #[must_use]
     pub fn missed_by(&self, sent: &Self) -> Vec<Dot> {
         let mut missed = self.dots_unknown_to(&sent.vv);
@@ -332,11 +321,10 @@ impl Record {
         missed
     }
 
-    /// Returns the context for a client whose put is event `dot` of this record. `before` is the client's
-    /// context before the put.
+    /// The context to return to a client whose put became event `dot`. `before` is the context that the client sent.
     ///
-    /// A vector that names the put's dot also covers its actor's dots before it. When one of those is a value here
-    /// that the client has not seen, the put itself must stay unseen too, or the client's next put would replace both.
+    /// A vector that covers `dot` also covers its actor's earlier dots. If one of those is a sibling that the client
+    /// has not seen, `dot` is left out. Otherwise the client's next put would replace that sibling too.
     #[must_use]
     pub fn seen_after(&self, before: &VersionVector, dot: Dot) -> VersionVector {
         let mut seen = before.clone();
@@ -345,20 +333,19 @@ impl Record {
         if covers_unseen { before.clone() } else { seen }
     }
 
-    /// Whether the value of this event is here.
+    /// Whether a sibling has this dot.
     #[must_use]
     pub fn holds(&self, dot: Dot) -> bool {
         self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot).is_ok()
     }
 
-    /// Whether the record is within the limits of its layout. Only nonsense from another server can make a
-    /// merge exceed them.
+    /// Whether the record is within the limits of its format. Only a faulty peer can make a merge exceed them.
     #[must_use]
     pub fn fits(&self) -> bool {
         self.vv.len() <= VERSION_VECTOR_LEN_MAX && self.siblings.len() <= SIBLINGS_LEN_MAX
     }
 
-    /// Hands out the bytes of the record's fingerprint, piece by piece.
+    /// Streams the input of the record's digest: the vector and the siblings' dots.
     pub(crate) fn feed(&self, to: &mut dyn FnMut(&[u8])) {
         let mut add = |dots: &mut dyn ExactSizeIterator<Item = Dot>| {
             to(&(dots.len() as u64).to_be_bytes());

@@ -1,9 +1,9 @@
 //! Dots and version vectors, which name events, and the actors that number them.
 //!
-//! A *dot* names one event on one key: the `counter`-th thing an *actor* did to it. A *version vector* summarises
-//! all events known: for each actor, the highest counter. It works because an actor's events on a key are
-//! numbered without gaps, and a replica always learns them together with everything the actor knew before
-//! (Preguiça et al. 2010, *Dotted Version Vectors*; Almeida et al. 2014).
+//! A *dot* names one event on one key: the `counter`-th write of an *actor*. A *version vector* summarises the known
+//! events as the highest counter of each actor. That suffices because an actor numbers its events on a key without
+//! gaps, and each event travels with its causal past (Preguiça et al. 2010, *Dotted Version Vectors*; Almeida et al.
+//! 2014).
 //!
 //! ```text
 //!   vv   { A: 3, B: 1 }      knows A's events 1, 2, 3 and B's event 1
@@ -11,20 +11,18 @@
 //! ```
 //!
 //! # An actor is not a server
-//! A counter is safe only while its owner remembers the last number. A server can forget it: a disk is lost,
-//! a backup is restored, a key is forgotten, the end of a log is torn. If the server then reuses a number,
-//! two values have one dot, and one of them vanishes without a trace (Riak's long-lived bug kv679). So a
-//! server numbers events as a new actor whenever it cannot prove that it remembers. Each start after an
-//! unclean stop has a random [`Actor::incarnation`]. Within it, each key that the server may have forgotten
-//! gets a new [`Actor::epoch`].
+//! A server can lose its counter: through a lost disk, a restored backup, tombstone GC or a torn WAL. If it then reused
+//! a number, two values would share a dot and one would silently vanish (Riak's bug kv679). So a server becomes a new
+//! actor whenever it cannot prove that it knows its last dot. Each start after an unclean stop draws a random
+//! [`Actor::incarnation`]. Within that, each key whose last dot may be lost gets a new [`Actor::epoch`].
 //!
 //! # Initial values
-//! Pairs given on a server's command line must be older than any put, and one value wherever they are given. Their
-//! actor is made from the pair itself and lies in epoch 0, which real events never use. A vector with any real
-//! entry covers every initial dot, and so has no need to name one.
+//! Pairs given on a server's command line must be older than any put, and equal on all servers. Their actor is a hash
+//! of the pair in epoch 0, which real events never use. A vector with any real entry implicitly covers all initial
+//! dots.
 //!
-//! Vectors keep the actors of servers that are long gone. A vector grows with the unclean restarts that wrote
-//! the key, not with clients or puts.
+//! Vectors are never pruned. They grow with the unclean restarts of servers that wrote the key, not with clients or
+//! puts.
 
 use std::fmt;
 
@@ -37,8 +35,8 @@ use smallvec::SmallVec;
 pub struct Actor {
     /// Drawn at random when a data directory is created, and after any start that does not follow a clean stop.
     pub incarnation: u64,
-    /// The server takes a new epoch from a persistent counter whenever it cannot prove that it remembers its
-    /// last event on a key. Real events have epochs from 1; epoch 0 marks an initial value.
+    /// Taken from a persistent counter whenever the server cannot prove that it knows its last dot on a key. Real
+    /// events have epochs from 1; epoch 0 marks an initial value.
     pub epoch: u32,
 }
 
@@ -74,7 +72,7 @@ impl fmt::Debug for Actor {
 pub struct Dot {
     /// The author of the event.
     pub actor: Actor,
-    /// Which of the actor's events on the key it was.
+    /// The event's number among the actor's events on the key.
     pub counter: u64,
 }
 
@@ -87,13 +85,12 @@ impl fmt::Debug for Dot {
 /// A summary of events: for each actor, the highest counter known.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
-    /// In the order of their actors, no actor twice. Either only real actors or only initial ones.
-    /// Most vectors never get a second entry.
+    /// Sorted by actor, without duplicates. The actors are all real or all initial. Most vectors have one entry.
     entries: SmallVec<[Dot; 1]>,
 }
 
 impl VersionVector {
-    /// The vector that knows nothing.
+    /// The empty vector.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -111,7 +108,7 @@ impl VersionVector {
         self.entries.len()
     }
 
-    /// The highest counter known of `actor`; 0 when it was never heard of.
+    /// The highest counter known of `actor`; 0 for an unknown actor.
     #[must_use]
     pub fn counter(&self, actor: Actor) -> u64 {
         self.place_of(actor).map_or(0, |place| self.entries[place].counter)
@@ -128,7 +125,7 @@ impl VersionVector {
         self.counter(dot.actor) >= dot.counter || (dot.actor.is_initial() && self.knows_a_put())
     }
 
-    /// Learns an event, and with it the actor's events before it.
+    /// Adds an event, and implicitly the actor's earlier events.
     pub fn add(&mut self, dot: Dot) {
         if dot.actor.is_initial() && self.knows_a_put() {
             return;
@@ -144,23 +141,22 @@ impl VersionVector {
         }
     }
 
-    /// Learns all that `other` knows: the pointwise maximum.
+    /// Takes the pointwise maximum with `other`.
     pub fn merge(&mut self, other: &Self) {
         other.iter().for_each(|dot| self.add(dot));
     }
 
-    /// Whether everything `other` knows is known here too.
+    /// Whether this vector covers every event of `other`.
     #[must_use]
     pub fn descends_from(&self, other: &Self) -> bool {
         other.iter().all(|dot| self.covers(dot))
     }
 
-    /// The entries are all real or all initial, so one of them tells.
+    /// The entries are all real or all initial, so the first one decides.
     fn knows_a_put(&self) -> bool {
         self.entries.first().is_some_and(|dot| !dot.actor.is_initial())
     }
 
-    /// Where an actor's entry is, or would have to be.
     fn place_of(&self, actor: Actor) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&actor, |dot| dot.actor)
     }
@@ -182,8 +178,7 @@ impl fmt::Debug for VersionVector {
 
 /// Numbers this server's events so that no dot is ever used twice.
 ///
-/// The server's current incarnation and the next free epoch. The caller must make both durable before a dot
-/// leaves the server; [`Dots::next_epoch`] is the epoch to store.
+/// The caller must persist the incarnation and [`Dots::next_epoch`] before a dot leaves the server.
 #[derive(Clone, Debug)]
 pub struct Dots {
     incarnation: u64,
@@ -191,7 +186,7 @@ pub struct Dots {
 }
 
 impl Dots {
-    /// A server whose epochs below `next_epoch` are spent. Epoch 0 is never handed out.
+    /// Resumes numbering at `next_epoch`. Epoch 0 is never issued.
     #[must_use]
     pub fn new(incarnation: u64, next_epoch: u32) -> Self {
         Self { incarnation, next_epoch: next_epoch.max(1) }
@@ -209,11 +204,11 @@ impl Dots {
         self.next_epoch
     }
 
-    /// The dot of this server's next event on a key, given all that is `known` about the key (the record and the
-    /// context of the request) and this server's `own` last dot on it.
+    /// The dot of this server's next event on a key. `known` is the record's vector merged with the request's context,
+    /// and `own` is this server's last dot on the key.
     ///
-    /// Counting goes on from `own` only when that is provably the last: same incarnation, and nobody knows of a
-    /// later one. Otherwise the dot is the first of a new epoch.
+    /// The counter continues from `own` only if that is provably the latest: it has the same incarnation, and `known`
+    /// agrees with it. Otherwise the dot starts a new epoch.
     ///
     /// Returns `None` when the incarnation has no epochs left; the caller must then draw a new incarnation.
     pub fn next(&mut self, known: &VersionVector, own: Option<Dot>) -> Option<Dot> {

@@ -1,28 +1,25 @@
-//! Which servers answer, as far as this server can tell (DeCandia et al. 2007, §4.8.3).
+//! A local failure detector, fed by the outcomes of RPCs (DeCandia et al. 2007, §4.8.3).
 //!
-//! Each call to another server teaches something when it ends. An answer of any kind shows that the server is
-//! up. Calls that wait in vain make it suspect, and then down:
+//! Any answer shows that a peer is up. Timeouts make it suspect, and then down:
 //!
 //! ```text
-//!              a call in vain          two more in a row
+//!                one timeout            two more in a row
 //!     up ────────────────────> suspect ──────────────────> down
 //!      ^                          │                          │
 //!      └──────── any answer ──────┴──────────────────────────┘
 //! ```
-//! A server that runs but serves nobody, for instance on the wrong disk, is down until it serves again.
+//! An *excluded* server runs but does not serve, for instance on the wrong disk. It is down until it serves again.
 //!
-//! Many calls may wait for one server at the same time, and then all end in vain. They count once: a call
-//! counts only if it began after the last thing that was learned about the server.
+//! Concurrent timeouts count once: a call counts only if it began after the last answer or counted timeout.
 //!
-//! Times are durations since a moment that the caller chooses, the same for all calls.
+//! Times are durations since an origin that the caller chooses.
 //!
 //! # Invariants
-//! - These views change only the order in which servers are asked, and delay work for servers that are down.
-//!   They never change the owners of a key, and an answer of a server that seemed down still counts.
-//! - The view of this server itself stays as it was at the start: up.
+//! - Liveness only reorders peers, and defers work for those that are down. It never changes the owners of a key, and
+//!   an answer from a peer that seemed down still counts.
+//! - A server always sees itself as up.
 //!
-//! Servers do not exchange their views. When the network between two servers is cut in one direction only,
-//! the two disagree.
+//! Liveness is not gossiped, so two servers may disagree, for instance in a one-way network partition.
 
 use std::fmt;
 use std::time::Duration;
@@ -31,17 +28,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::ring::servers::ServerIndex;
 
-/// Calls in vain, one after the other, after which a server counts as down.
+/// Consecutive timeouts after which a peer is down.
 const DOWN_CALLS: u32 = 3;
 
-/// How long a server is shown as unreachable by TCP after a connection to it could not be opened.
+/// How long a peer is shown as unreachable by TCP after a failed connect.
 const NO_STREAM_SHOWN: Duration = Duration::from_secs(60);
 
-/// For this long after the start, it is no news that a server is down which has never answered: it may be
-/// starting too.
+/// For this long after the start, a peer that has never answered is not reported as down: it may be starting too.
 const START_MAX: Duration = Duration::from_secs(10);
 
-/// Whether a server answers, as far as another one can tell.
+/// A peer's state in the failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Liveness {
     /// It answers.
@@ -52,18 +48,18 @@ pub enum Liveness {
     Down,
 }
 
-/// Why a server counts as up or not. The text follows the server's name.
+/// The evidence for a peer's liveness. Its text is printed after the peer's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// No call to it has ended yet.
     NotAsked,
     /// It answered the last call.
     Answered,
-    /// So many calls in a row waited in vain.
+    /// This many consecutive calls timed out.
     TimedOut(u32),
     /// No connection to this TCP port can be opened.
     NoStream(u16),
-    /// It runs, and serves nobody.
+    /// It runs, but is excluded from the cluster.
     Excluded,
 }
 
@@ -82,7 +78,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// How a call to a server has ended, as far as it tells something about the server.
+/// The outcome of a call, as evidence of the peer's liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallEnd {
     /// The server answered, even if the answer was of no use.
@@ -92,22 +88,22 @@ pub enum CallEnd {
         /// Where the server should listen.
         port: u16,
     },
-    /// The server answered a question that it also answers if it serves nobody.
+    /// The server answered a request that excluded servers answer too.
     Runs,
-    /// The server serves nobody.
+    /// The server is excluded from the cluster.
     Excluded,
     /// The server did not answer.
     Unanswered,
-    /// The call ended for reasons of this server's own.
+    /// The call ended for a local reason.
     SaysNothing,
 }
 
-/// A change that other parts of this server want to hear of.
+/// A change of liveness, for the caller to act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
     /// The server answers again.
     Up {
-        /// How long it did not answer, if its absence was news.
+        /// How long it was unreachable, if it was reported as down.
         away: Option<Duration>,
     },
     /// The server is down.
@@ -121,16 +117,15 @@ pub struct View {
     pub liveness: Liveness,
     /// Why this server thinks so.
     pub reason: Reason,
-    /// Since when it has had this liveness.
+    /// When its liveness last changed.
     pub since: Duration,
-    /// When it answered last. The time of the start, if it never did.
+    /// When it last answered, or the start time if it never has.
     pub heard: Duration,
-    /// When something was last learned about it.
+    /// When the last answer or counted timeout occurred.
     learned: Duration,
-    /// When a connection to it could not be opened although it answered by datagram, and to which port.
+    /// Time and port of the last failed TCP connect while it answered by UDP.
     no_stream: Option<(Duration, u16)>,
-    /// When it had answered last before its absence became news. `None` unless it is away now, and that was
-    /// news.
+    /// When it last answered before it was reported as down. `None` unless that outage continues.
     away_since: Option<Duration>,
 }
 
@@ -147,8 +142,7 @@ impl View {
         }
     }
 
-    /// The view that people are shown. A server that cannot be reached by TCP gets no long values, so people
-    /// are told that it is down, although it answers pings.
+    /// The view for operators. A peer that answers pings but not TCP cannot get large values, so it is shown as down.
     #[must_use]
     pub fn shown(self, now: Duration) -> Self {
         match self.no_stream {
@@ -161,7 +155,7 @@ impl View {
 
     fn answered(&mut self, now: Duration) {
         (self.heard, self.learned) = (now, now);
-        self.turn(Liveness::Up, Reason::Answered, now);
+        self.transition(Liveness::Up, Reason::Answered, now);
     }
 
     fn timed_out(&mut self, now: Duration) {
@@ -170,13 +164,13 @@ impl View {
             Reason::Excluded => DOWN_CALLS,
             Reason::NotAsked | Reason::Answered | Reason::NoStream(_) => 1,
         };
-        // A server that has ended had no TCP port a moment before. That was no firewall.
+        // A peer that times out has probably stopped, so the earlier failed connect was no sign of a firewall.
         (self.learned, self.no_stream) = (now, None);
         let liveness = if times < DOWN_CALLS { Liveness::Suspect } else { Liveness::Down };
-        self.turn(liveness, Reason::TimedOut(times), now);
+        self.transition(liveness, Reason::TimedOut(times), now);
     }
 
-    fn turn(&mut self, liveness: Liveness, reason: Reason, now: Duration) {
+    fn transition(&mut self, liveness: Liveness, reason: Reason, now: Duration) {
         if self.liveness != liveness {
             self.since = now;
         }
@@ -184,26 +178,24 @@ impl View {
     }
 }
 
-/// The views of all servers of the ring.
+/// This server's view of every server on the ring.
 #[derive(Clone, Debug)]
 pub struct FailureDetector {
-    /// In the order of the ring's servers.
+    /// Indexed by `ServerIndex`.
     views: Vec<View>,
-    /// The shortest time after which a missing answer says something.
+    /// Shorter calls do not count as timeouts.
     patience: Duration,
     start: Duration,
 }
 
 impl FailureDetector {
-    /// For a ring of so many servers. A call that ends without an answer says nothing if it took less than
-    /// `patience`.
+    /// A detector for `servers` servers. An unanswered call counts only if it waited for at least `patience`.
     #[must_use]
     pub fn new(servers: usize, patience: Duration, now: Duration) -> Self {
         Self { views: vec![View::new(now); servers], patience, start: now }
     }
 
-    /// The same views after the ring has changed. `before` has the place that each server of the new ring had
-    /// in the old one; `None` for a new server.
+    /// Carries the views over to a new ring. `before` gives each server's old index, or `None` for a new server.
     #[must_use]
     pub fn moved(&self, before: impl IntoIterator<Item = Option<ServerIndex>>, now: Duration) -> Self {
         let view = |before: Option<ServerIndex>| before.map_or(View::new(now), |before| self.view(before));
@@ -222,8 +214,7 @@ impl FailureDetector {
         self.view(server).liveness == Liveness::Up
     }
 
-    /// The same servers: first those that are up, then the suspects, and last those that are down. Otherwise
-    /// they keep their order.
+    /// Sorts `servers` stably: up, then suspect, then down.
     #[must_use]
     pub fn by_liveness(&self, servers: &[ServerIndex]) -> Vec<ServerIndex> {
         let mut ordered = servers.to_vec();
@@ -231,7 +222,7 @@ impl FailureDetector {
         ordered
     }
 
-    /// Learns from a call to `server` that began at `began` and has ended now.
+    /// Records the outcome of a call to `server` that ran from `began` to `now`.
     pub fn learn(
         &mut self,
         server: ServerIndex,
@@ -244,13 +235,13 @@ impl FailureDetector {
         match end {
             CallEnd::Runs if view.reason == Reason::Excluded => {}
             CallEnd::Runs => {
-                // The next ping stays due, and tells whether it serves.
+                // Keep the next ping due: it shows whether the peer serves.
                 let heard = view.heard;
                 view.answered(now);
                 view.heard = heard;
             }
             CallEnd::Answered => view.answered(now),
-            CallEnd::Excluded => view.turn(Liveness::Down, Reason::Excluded, now),
+            CallEnd::Excluded => view.transition(Liveness::Down, Reason::Excluded, now),
             CallEnd::NoStream { port } => {
                 view.no_stream = Some((now, port));
                 view.answered(now);

@@ -1,28 +1,26 @@
-//! The vote on the next view: single-decree Paxos (Lamport 2001, *Paxos Made Simple*), once for each epoch.
+//! Single-decree Paxos (Lamport 2001, *Paxos Made Simple*). Membership runs it once per epoch, to decide the next view.
 //!
-//! The servers of the old layout vote. Any server may propose. A proposal asks all voters twice:
+//! The servers of the old layout are the acceptors. Any server may propose, in two phases:
 //!
 //! ```text
-//!   1  Promise   take no older ballot any more, and tell the view that you have accepted, if any
-//!   2  Accept    the view that was accepted in the latest ballot; if there is none, my own
+//!   1  Promise   each acceptor rejects lower ballots from now on, and returns the value it has accepted, if any
+//!   2  Accept    the proposer sends the value of the highest ballot returned, or else its own
 //! ```
-//! A view is decided when a majority has accepted it in one ballot. Two operators may give commands at the same
-//! time: then both hear of the same view.
+//! A value is decided once a majority has accepted it in one ballot, so concurrent commands learn the same view.
 //!
 //! # Invariants
-//! - A voter's state is on disk before its answer leaves.
-//! - Each attempt has a ballot of its own. The random number in it makes that sure, even if a proposer has
-//!   forgotten its earlier ballots.
+//! - An acceptor's state is on disk before it answers.
+//! - Each attempt has a unique ballot. Its random part ensures that, even if a proposer has lost its earlier ballots.
 
 use serde::{Deserialize, Serialize};
 
 use crate::membership::view::View;
 pub use crate::membership::view::is_enough;
 
-/// The name of one attempt. Later attempts have greater ones.
+/// Identifies and orders the attempts of proposers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Counts the attempts that the proposer has heard of.
+    /// One more than the highest number that the proposer has seen.
     pub number: u64,
     /// Drawn for each attempt.
     pub random: u64,
@@ -36,12 +34,12 @@ impl Ballot {
     }
 }
 
-/// An acceptor's state in one decision, by default that on the next view.
+/// An acceptor's state in one Paxos instance. By default the value is the next view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Votes<V = View> {
-    /// The latest ballot that it has heard of.
+    /// The highest ballot promised.
     pub promised: Ballot,
-    /// The value that it has accepted, and when.
+    /// The accepted value, with its ballot.
     pub accepted: Option<(Ballot, V)>,
 }
 
@@ -51,15 +49,15 @@ impl<V> Default for Votes<V> {
     }
 }
 
-/// A voter takes part in a later ballot already.
+/// The acceptor has promised this higher ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLate(pub Ballot);
 
 impl<V> Votes<V> {
-    /// Promises to take no older ballot. Returns the value that was accepted before.
+    /// Promises to reject lower ballots. Returns the value accepted so far.
     ///
     /// # Errors
-    /// When there was a later ballot.
+    /// When a higher ballot was promised.
     pub fn promise(&mut self, ballot: Ballot) -> Result<Option<&(Ballot, V)>, TooLate> {
         if ballot < self.promised {
             return Err(TooLate(self.promised));
@@ -71,7 +69,7 @@ impl<V> Votes<V> {
     /// Accepts a value.
     ///
     /// # Errors
-    /// When there was a later ballot.
+    /// When a higher ballot was promised.
     pub fn accept(&mut self, ballot: Ballot, value: V) -> Result<(), TooLate> {
         self.promise(ballot)?;
         self.accepted = Some((ballot, value));
@@ -79,7 +77,7 @@ impl<V> Votes<V> {
     }
 }
 
-/// The value to propose, after a majority has promised: the one accepted last, or else the proposer's `own`.
+/// The value to propose once a majority has promised: that of the highest accepted ballot, or else `own`.
 #[must_use]
 pub fn chosen<V>(promises: impl IntoIterator<Item = Option<(Ballot, V)>>, own: V) -> V {
     let latest = promises.into_iter().flatten().max_by_key(|(ballot, _)| *ballot);

@@ -1,33 +1,32 @@
-//! Which servers a cluster has, also while some come and others go.
+//! Membership views, and the transitions of a membership change.
 //!
-//! A [`Layout`] places keys: a list of servers, and a number of copies. A [`View`] has the layout in force. While
-//! the servers change, it also has the *new* layout, which replaces the old one at the end:
+//! A [`Layout`] places keys: it is a list of servers and the number of copies, N. A [`View`] holds the current layout.
+//! During a membership change it also holds the *new* layout, which replaces the old one at the end:
 //!
 //! ```text
 //!   epoch 7: ABC ──command──> epoch 8: ABC and ABCD ──all have confirmed──> epoch 9: ABCD
 //!                                   ├──another command──> epoch 9: ABC and ABCE      the goal changes
 //!                                   └──abort──> epoch 9: ABC
 //! ```
-//! While two layouts are in force, each request needs its quorum in both ([`crate::quorum::slots`]). So it does not matter
-//! when a server hears of the change. The old layout ends when each server has confirmed two things: it is in the
-//! view, and all that it holds has been copied to the new owners.
+//! While two layouts are in force, each request needs a quorum in both ([`crate::quorum::slots`]), so servers may learn
+//! of the change at different times. The old layout ends once every server has confirmed that it is in the view and has
+//! copied its data to the new owners.
 //!
-//! A majority of the old servers decides on each next view ([`crate::membership::paxos`]).
+//! A majority of the old servers decides each next view ([`crate::membership::paxos`]).
 //!
 //! # Disks
-//! A server is known by its name and by its *disk*, a number that is drawn with the data directory. A server with
-//! another disk has lost all that it had acknowledged. So it does not count where the lost disk did. A change gives
-//! the old disk up as *lost*. If its server is in the new layout too, it has a new disk there.
+//! A server is identified by its name and its *disk*, a random id created with the data directory. A server on another
+//! disk has lost its acknowledged writes, so it cannot count in the old disk's place. A membership change declares the
+//! old disk *lost*. If its server is also in the new layout, it has a new disk there.
 //!
 //! # Protocols
-//! Servers of two releases may run side by side while a cluster is upgraded. A server that does not know a new kind of
-//! message drops it. So a view has the newest protocol that all its servers speak, and newer messages wait for a later
-//! view.
+//! Two releases run side by side during a rolling upgrade, and a server drops messages that it does not know. So a view
+//! records the newest protocol that all its servers speak. Newer messages are not sent until a view allows them.
 //!
 //! # Invariants
 //! - Epoch 0 is `servers.txt`. It names no disks. Epoch 1 adds them, once all servers have answered.
-//! - Two views of one epoch are the same.
-//! - A lost disk counts in no quorum. Nobody waits for it.
+//! - Two views of one epoch are equal.
+//! - A lost disk counts in no quorum, and nothing waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use crate::quorum::N_DEFAULT;
 use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError};
 
-/// The number of a server's disk.
+/// The random id of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskId(u64);
 
@@ -62,7 +61,7 @@ impl fmt::Debug for DiskId {
     }
 }
 
-/// Servers that keep keys, and how many of them keep each key.
+/// A list of servers, and the replication factor N.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// Copies of a key, unless a request asks for another number.
@@ -85,14 +84,14 @@ impl Layout {
     }
 }
 
-/// The layouts in force.
+/// The cluster's membership in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Counts the views.
+    /// Increases with each view.
     pub epoch: u64,
     /// The layout that holds all acknowledged writes.
     pub old: Layout,
-    /// The goal of a change; `None` if the servers stay.
+    /// The goal of a membership change; `None` if none is under way.
     pub new: Option<Layout>,
     /// The disks of all servers; empty in epoch 0.
     pub disks: BTreeMap<ServerName, DiskId>,
@@ -105,13 +104,13 @@ pub struct View {
 /// The protocol of the first release.
 pub const FIRST_PROTOCOL: u16 = 1;
 
-/// The epochs that a recovery leaves out. The lost servers may have decided on some of these views.
+/// Epochs that a recovery skips, because the lost servers may have decided some of them.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
 
-/// Why the servers cannot change so. Nothing has changed.
+/// Why a membership change was refused. Nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The result would be the same.
+    /// The change would have no effect.
     #[error("the cluster is so already")]
     Same,
     /// There are fewer servers than copies.
@@ -125,19 +124,19 @@ pub enum ChangeError {
         /// Copies.
         copies: usize,
     },
-    /// A key needs a copy.
+    /// N would be 0.
     #[error("a key needs at least one copy")]
     NoCopies,
-    /// An unknown server cannot have lost anything.
+    /// A server declared lost is not a member.
     #[error("{0} is not in the cluster")]
     Unknown(ServerName),
     /// Too many servers, or too many nodes.
     #[error("the old and the new servers together: {0}")]
     TooMany(#[from] ServersError),
-    /// No old server has its disk.
+    /// Every old server would have lost its disk.
     #[error("all disks would be lost")]
     AllLost,
-    /// No recovery is needed.
+    /// No recovery is needed: enough servers are left to vote.
     #[error("{left} of {servers} servers are left, and can decide by themselves")]
     Enough {
         /// Servers with their disks.
@@ -148,13 +147,13 @@ pub enum ChangeError {
     /// There is no change under way.
     #[error("no change is under way")]
     NothingToAbort,
-    /// A disk was given up in this change.
+    /// The change cannot be aborted, because it has declared a disk lost.
     #[error("the disk of {0} is lost, so the old servers cannot go on as before: let the change end")]
     Replaced(ServerName),
 }
 
 impl View {
-    /// Epoch 0.
+    /// The view of epoch 0.
     #[must_use]
     pub fn first(layout: Layout) -> Self {
         let (disks, lost, protocol) = (BTreeMap::new(), BTreeSet::new(), FIRST_PROTOCOL);
@@ -189,18 +188,18 @@ impl View {
         self.epoch <= 1 && self.new.is_none()
     }
 
-    /// Whether the next view has to name the servers' disks. A single server needs no proof of its disk, and stays
-    /// free to join a cluster.
+    /// Whether the next view must record the servers' disks. A single server does not, so it stays free to join a
+    /// cluster.
     #[must_use]
     pub fn lacks_disks(&self) -> bool {
         self.epoch == 0 && self.old.servers.len() > 1
     }
 
-    /// Whether so many old servers can decide on the next view, if `proposed` is the proposer's own.
+    /// Whether `votes` old servers suffice to decide the next view. `proposed` is the proposer's own value.
     ///
     /// That takes a majority, with two exceptions:
-    /// - In epoch 0 a voter may have lost its votes unnoticed. So all have to agree that are not given up.
-    /// - If each vote is needed, the others decide that one voter has a new disk. Each majority has them in it.
+    /// - In epoch 0 a voter may have lost its votes unnoticed, so all servers not declared lost must agree.
+    /// - If a majority needs every voter, the others alone may decide that one has a new disk. Every majority has them.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {
         let (servers, lost) = (self.old.servers.len(), self.lost.len());
@@ -212,11 +211,11 @@ impl View {
         is_enough(votes, servers, lost) && (self.epoch > 0 || votes + proposed.lost.len() >= servers)
     }
 
-    /// The next view after a command: the servers change to `goal`. `lost` names old servers whose disks are
-    /// lost, and `disks` has the present disks of all servers.
+    /// The view that starts a membership change to `goal`. `lost` names old servers whose disks are lost, and `disks`
+    /// has the current disks of all servers.
     ///
     /// # Errors
-    /// When that is impossible.
+    /// See [`ChangeError`].
     pub fn changed(
         &self,
         goal: Layout,
@@ -233,7 +232,7 @@ impl View {
         if let Some(unknown) = lost.iter().find(|name| !self.lists(name)) {
             return Err(ChangeError::Unknown(unknown.clone()));
         }
-        // A new disk can be lost too. Only the old layout holds writes that no other has, so only its losses count.
+        // A new disk can be lost too, but only losses in the old layout count: it alone may hold the only copies.
         let has_new_disk = lost.iter().any(|name| goal.has(name));
         let lost: BTreeSet<ServerName> =
             self.lost.union(lost).filter(|name| self.old.has(name)).cloned().collect();
@@ -249,10 +248,10 @@ impl View {
         Ok(next)
     }
 
-    /// The next view when too few servers are left for a vote: they go on alone. `lost` names the other servers, and
-    /// `disks` has the present disks of all servers.
+    /// The view in which a minority continues alone, because too few servers are left to vote. `lost` names the other
+    /// servers, and `disks` has the current disks of all servers.
     ///
-    /// Nobody votes on it. If a lost server runs after all, there are two clusters.
+    /// There is no vote. If a lost server is in fact running, the result is a split brain.
     ///
     /// # Errors
     /// When that is impossible, or not needed.
@@ -268,7 +267,7 @@ impl View {
             layout.servers.iter().filter(|entry| !lost.contains(&entry.name)).cloned().collect()
         };
         let (servers, mut left) = (self.old.servers.len(), without(&self.old));
-        // A disk that was given up earlier in this change has no vote, even if its server has a new one.
+        // A disk declared lost earlier in this change has no vote, even if its server has a new one.
         left.retain(|entry| !self.lost.contains(&entry.name));
         if left.is_empty() {
             return Err(ChangeError::AllLost);
@@ -284,17 +283,18 @@ impl View {
         Ok(Self { epoch: self.epoch + RECOVERY_EPOCHS, ..self.changed(goal, &lost, disks)? })
     }
 
-    /// The next view when all servers have confirmed this one: the new layout alone. `None` if no change is under
-    /// way.
+    /// The view that completes a change, once all servers have confirmed: the new layout alone. `None` without a
+    /// change.
     #[must_use]
     pub fn finished(&self) -> Option<Self> {
         Some(self.alone(self.new.clone()?))
     }
 
-    /// The next view if the change is given up: the old layout alone.
+    /// The view that aborts a change: the old layout alone.
     ///
     /// # Errors
-    /// When there is no change, or no way back: a disk that was given up has missed deletions that may be forgotten.
+    /// When no change is under way, or it has declared a disk lost. That disk may have missed deletes whose tombstones
+    /// are gone.
     pub fn aborted(&self) -> Result<Self, ChangeError> {
         match (&self.new, self.lost.first()) {
             (None, _) => Err(ChangeError::NothingToAbort),
@@ -303,8 +303,8 @@ impl View {
         }
     }
 
-    /// The next view when all servers speak this protocol. `None` while the servers change, and if the view has that
-    /// protocol and the disks already.
+    /// The view that records `protocol` as spoken by all servers. `None` during a membership change, or if the view
+    /// already has that protocol and the disks.
     #[must_use]
     pub fn upgraded(&self, protocol: u16) -> Option<Self> {
         let is_due = protocol > self.protocol || protocol == self.protocol && self.lacks_disks();
@@ -319,8 +319,8 @@ impl View {
     }
 }
 
-/// Whether so many votes decide: more than half of the old servers, lost ones included. If too many are lost for that,
-/// more than half of the others decide. Only a recovery leads there ([`View::recovered`]).
+/// Whether `votes` are a majority of the old servers, including lost ones. If too many are lost for that, a majority of
+/// the rest suffices. Only [`View::recovered`] leads to that case.
 #[must_use]
 pub fn is_enough(votes: usize, servers: usize, lost: usize) -> bool {
     let left = servers - lost;

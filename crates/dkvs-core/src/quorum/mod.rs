@@ -1,15 +1,14 @@
-//! How many copies a key has, and how many servers must answer (DeCandia et al. 2007, §4.5).
+//! Quorums: N, R and W (DeCandia et al. 2007, §4.5).
 //!
-//! A key is kept `n` times. A write is done when `w` owners hold it, a read when `r` owners agree. If `r + w
-//! > n`, every read meets at least one owner that holds the latest write:
+//! A key has `n` copies. A write succeeds when `w` owners hold it, a read when `r` owners agree. If `r + w > n`, every
+//! read quorum contains an owner that holds the latest write:
 //!
 //! ```text
 //!   n = 3, w = 2, r = 2      written to   A  B
 //!                            read from       B  C
 //! ```
-//! Invariant: a [`Quorum`] is possible, 1 ≤ r, w ≤ n.
-//!
-//! [`crate::quorum::write`] and [`crate::quorum::read`] count the answers.
+//! [`route`] picks the coordinator, [`slots`] tracks owners and stand-ins, and [`mod@write`] and [`read`] are the
+//! coordinator's state machines.
 
 pub mod read;
 pub mod route;
@@ -19,7 +18,7 @@ pub mod write;
 /// Copies kept of a key unless a request or a configuration says otherwise.
 pub const N_DEFAULT: usize = 3;
 
-/// How many copies, and how many of them a read and a write wait for: 1 ≤ r, w ≤ n.
+/// Valid values of N, R and W: 1 ≤ r, w ≤ n.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorum {
     n: usize,
@@ -27,16 +26,16 @@ pub struct Quorum {
     w: usize,
 }
 
-/// Numbers that make no quorum. Nothing was sent.
+/// N, R or W is invalid. Nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuorumError {
-    /// A quorum of nothing.
+    /// N, R or W is 0.
     #[error("{name} is 0; it must be at least 1")]
     Zero {
         /// `n`, `r` or `w`.
         name: &'static str,
     },
-    /// A quorum of more copies than there are.
+    /// R or W exceeds N.
     #[error("{name} is {value}; it must be at most {n}, the number of copies (n)")]
     MoreThanCopies {
         /// `r` or `w`.
@@ -73,8 +72,7 @@ impl Quorum {
         Ok(Self { n, r, w })
     }
 
-    /// Adds defaults to a request, on a ring of `servers`: 3 copies, or fewer if there are fewer servers, and
-    /// majorities of them.
+    /// Fills in the defaults for a ring of `servers`: N is 3, capped at `servers`, and R and W are majorities of N.
     ///
     /// # Errors
     /// As [`Quorum::new`], and when `n` exceeds the number of servers.
@@ -122,19 +120,19 @@ pub enum Progress {
     Unreachable,
 }
 
-/// One owner's part in a request, as a report to the client names it. `E` is the reason of a failure.
+/// One owner's outcome, as reported to the client. `E` is the reason of a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer<E> {
-    /// Nothing was heard of it.
+    /// It has not answered.
     Waiting,
-    /// The server has done its part.
+    /// It succeeded.
     Ok,
-    /// It did not, or nobody knows whether it did.
+    /// It failed, or its outcome is unknown.
     Failed(E),
 }
 
 impl<E> Answer<E> {
-    /// The same answer, with the reason left where it is.
+    /// Borrows the reason, like `Option::as_ref`.
     #[must_use]
     pub fn by_reference(&self) -> Answer<&E> {
         match self {

@@ -1,9 +1,8 @@
-//! One get at its coordinator: from the first reply to an answer on which R owners agree.
+//! The coordinator's state machine for a get, with read repair (DeCandia et al. 2007, §4.5 and §5).
 //!
-//! A get is done when R owners hold the same record. When the first R replies differ, their merge becomes the
-//! get's *target*. The coordinator sends the target to the owners that have less, and the get is done when R
-//! owners hold it: a get makes the agreement it needs. Without this, two gets during one put could see the
-//! new value first, and then the old one.
+//! The merge of the first R replies is the get's *target*. The coordinator sends it to the stale owners, and answers
+//! once R owners hold it. Read repair thus comes before the answer. Otherwise two gets during one put could see the new
+//! value first, and then the old one.
 //!
 //! ```text
 //!   R = 2    B: {1}  C: {2}      target {1, 2}, Repair(B), Repair(C)     both acknowledge: Answer
@@ -12,18 +11,15 @@
 //! [`Read`] decides each step. The caller carries out the steps, reports the results, and then asks for steps
 //! until it gets [`ReadStep::Wait`] or [`ReadStep::Answer`].
 //!
-//! In a sloppy get another server may stand in for an owner ([`crate::quorum::slots`]). It sends the records that it
-//! keeps for others in hints. They are merged into the target like an owner's record. A stand-in is never
-//! repaired: it keeps writes for owners, not copies. So a sloppy get makes owners agree, and not those that
-//! stand in for them.
+//! In a sloppy get, a stand-in ([`crate::quorum::slots`]) replies with the hints that it holds for the key. They are
+//! merged into the target like an owner's record. Read repair skips stand-ins, because they hold hints and no copies.
 //!
 //! # Invariants
 //! - The first R replies fix the target. It does not change afterwards.
 //! - An owner that is known to hold the target counts, even if it failed before.
-//! - Each owner is asked for its record once, and to take the target once.
+//! - Each owner gets at most one fetch and one repair.
 //!
-//! A reply that comes after the first R and knows more than the target is neither waited for nor returned.
-//! The comparison of servers brings its values to the other owners.
+//! Newer values in a reply after the first R are not returned. Anti-entropy spreads them to the other owners.
 
 use std::collections::BTreeMap;
 
@@ -37,18 +33,18 @@ use crate::ring::servers::ServerIndex;
 pub enum ReadStep {
     /// Ask this owner for its record. It is never the coordinator.
     Fetch(ServerIndex),
-    /// Ask `server` for the records of the key that it keeps for others. It may be the coordinator.
+    /// Ask `server` for its hints for the key. It may be the coordinator.
     FetchHints {
         /// The owner that fails or stays silent.
         owner: ServerIndex,
         /// The server that stands in for it.
         server: ServerIndex,
     },
-    /// Have this owner merge the [target](Read::target). It may be the coordinator.
+    /// Read repair: have this owner merge the [target](Read::target). It may be the coordinator.
     Repair(ServerIndex),
     /// Answer the client: [`Read::progress`] is `Reached` or `Unreachable`. The get is over.
     Answer,
-    /// Do nothing before there is something to report.
+    /// Wait for the next reply or timer.
     Wait,
 }
 
@@ -68,7 +64,7 @@ pub struct Read<E> {
 #[derive(Clone, Debug)]
 struct Owner<E> {
     reply: OwnerReply<E>,
-    /// Whether the owner was asked: first for its record, and once it is stale, to take the target.
+    /// Whether the current request was sent: first the fetch and, once the owner is stale, the repair.
     is_asked: bool,
 }
 
@@ -77,19 +73,19 @@ enum OwnerReply<E> {
     Waiting,
     /// It replied before the target was known.
     Replied(Record),
-    /// It has less than the target.
+    /// Its record does not include the target.
     Stale,
     /// It holds the target.
     Holds,
     /// It did not reply.
     Failed(E),
-    /// It has less than the target, and did not take it.
+    /// It is stale, and read repair failed.
     RepairFailed(E),
 }
 
 impl<E> Read<E> {
-    /// A get that waits for `r` owners. If the coordinator is an owner, [`Read::replied`] or [`Read::failed`]
-    /// tells of its own record before the first step. With R = 1 no other owner is asked then.
+    /// A get that waits for `r` owners. If the coordinator is an owner, report its own record with [`Read::replied`] or
+    /// [`Read::failed`] before the first step. With R = 1, a local reply then suffices.
     #[must_use]
     pub fn new(slots: Slots, r: impl Into<Needed>, coordinator: ServerIndex) -> Self {
         let owner = |owner| (owner, Owner { reply: OwnerReply::Waiting, is_asked: owner == coordinator });
@@ -119,7 +115,7 @@ impl<E> Read<E> {
         }
     }
 
-    /// `owner` did not send its record, or did not take the target.
+    /// The fetch from `owner`, or its read repair, failed.
     pub fn failed(&mut self, owner: ServerIndex, reason: E) {
         let Some(Owner { reply, .. }) = self.owners.get_mut(&owner) else { return };
         match reply {
@@ -141,8 +137,7 @@ impl<E> Read<E> {
         }
     }
 
-    /// `server` stands in for `owner`, and keeps `record` of the key for others. It is the empty record if
-    /// the server keeps nothing.
+    /// `server` replied in place of `owner`. `record` is the merge of its hints for the key, and may be empty.
     pub fn stood_in(&mut self, owner: ServerIndex, server: ServerIndex, record: Record) {
         if self.slots.stood_in(owner, server) && !self.has_target {
             self.merged.merge(&record);
@@ -150,24 +145,22 @@ impl<E> Read<E> {
         }
     }
 
-    /// `server` did not send the records that it keeps for others.
+    /// `server` did not send its hints.
     pub fn stand_in_failed(&mut self, owner: ServerIndex, server: ServerIndex) {
         self.slots.stand_in_failed(owner, server);
     }
 
-    /// Owners that have said nothing have had their time: other servers may now stand in for them. This
-    /// changes nothing in a strict request.
+    /// Lets stand-ins replace the owners that have not answered yet. No effect on a strict request.
     pub fn impatient(&mut self) {
         self.is_impatient = true;
     }
 
-    /// The time of the request is up: the client gets its answer.
+    /// The deadline has passed: the next step answers the client.
     pub fn time_is_up(&mut self) {
         self.is_time_up = true;
     }
 
-    /// Fixes the target once R slots have replied, and tells the owners that hold it from those that have
-    /// less.
+    /// Fixes the target once R slots have replied, and marks each owner that replied as current or stale.
     fn compare(&mut self) {
         let has_replied = |owner| match self.owners[&owner].reply {
             OwnerReply::Replied(_) => Answer::Ok,
@@ -243,7 +236,7 @@ impl<E> Read<E> {
         self.has_target.then_some(&self.merged)
     }
 
-    /// Each owner's part: ok when it replied, unless it then failed to take the target.
+    /// Each owner's outcome: `Ok` if it replied, unless its read repair then failed.
     pub fn answers(&self) -> impl Iterator<Item = (ServerIndex, Answer<&E>)> {
         self.owners.iter().map(|(&server, owner)| (server, owner.reply.answer()))
     }

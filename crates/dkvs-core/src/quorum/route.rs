@@ -1,9 +1,8 @@
-//! Which server is asked to coordinate an operation, and which one after it.
+//! Failover between coordinators: which server gets an operation next.
 //!
-//! A client sends an operation to one server after the other until one answers. A server that does not own
-//! the key does the same with a put. For a read this is simple: if a server does not answer, the next one is
-//! asked. A write must not be done twice, and certainly not after the client's next write. So each reply to a
-//! write raises two questions:
+//! A client tries one server after another until one answers. So does a server that forwards a put. A read can always
+//! be retried. A write must not be applied twice, and above all not after the client's next write. So each failed
+//! attempt at a write raises two questions:
 //!
 //! ```text
 //!                                    may it have been done?   may it still be begun?   then
@@ -11,21 +10,21 @@
 //!   silent for a while               yes                      no: it has expired       ask the next server
 //!   connection broken                yes                      yes                      stop
 //! ```
-//! At the end, a write that may have been done has an unknown outcome. A refusal then proves nothing: it says
-//! only that the refusing server has not done the write, while an earlier one may have.
+//! A write that may have been applied ends with an unknown outcome. A later refusal does not change that, because an
+//! earlier server may have applied it.
 //!
 //! # Invariants
-//! - A write goes to the next server only if the servers before will not begin it any more.
+//! - A write moves to the next server only if no earlier server can still begin it.
 //! - Each server is asked once.
 //!
 //! The caller chooses the order of the servers, and how long to wait for each.
 
 use crate::ring::servers::ServerIndex;
 
-/// The way of one operation from server to server.
+/// The failover state of one operation.
 #[derive(Clone, Debug)]
 pub struct Route {
-    /// The servers that were not asked yet, in the order in which they are.
+    /// The servers left to try, in order.
     servers: std::vec::IntoIter<ServerIndex>,
     is_write: bool,
     maybe_done: bool,
@@ -41,7 +40,7 @@ pub enum RouteReply {
     Refused,
     /// The server cannot take the operation now. Another one may. It has done nothing.
     Unable,
-    /// The server has answered another question. It may have done anything.
+    /// The reply does not match the request. The server may have done anything.
     Nonsense,
     /// The server has not answered.
     Unanswered {
@@ -75,10 +74,10 @@ impl Route {
         if self.may_begin { None } else { self.servers.next() }
     }
 
-    /// Learns the reply of a server. Returns whether the reply is final: the operation ends with it.
+    /// Records a server's reply. Returns whether it ends the operation.
     ///
-    /// `maybe_done_before` says that the server was restarted meanwhile. It then speaks for the new process
-    /// only: the old one may have begun the operation, and others may be at work on its behalf.
+    /// `maybe_done_before` means that the server restarted during the call. The reply then covers only the new process:
+    /// the old one may have begun the operation, and other servers may still be working on it.
     pub fn heard(&mut self, reply: RouteReply, maybe_done_before: bool) -> bool {
         if !self.is_write {
             return matches!(reply, RouteReply::Coordinated | RouteReply::Refused);
@@ -98,8 +97,7 @@ impl Route {
         false
     }
 
-    /// Whether a server may have done the write without saying so. If another one then does it, it was done
-    /// twice.
+    /// Whether a server may have applied the write without confirming it. A retry may then apply it twice.
     #[must_use]
     pub fn maybe_done(&self) -> bool {
         self.maybe_done

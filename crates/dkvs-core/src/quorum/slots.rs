@@ -1,23 +1,22 @@
-//! The owners of a key for one request, and the servers that stand in for them (DeCandia et al. 2007, §4.6).
+//! Strict and sloppy quorums: which servers count towards R and W (DeCandia et al. 2007, §4.6).
 //!
-//! A request has one *slot* for each of the key's N owners. In a strict request only the owner itself fills
-//! its slot. In a *sloppy* request another server may fill it when the owner fails or stays silent: the next
-//! server of the preference list that is up and has no slot yet. That server *stands in* for the owner.
+//! A request has one *slot* for each of the key's N owners. In a strict request only the owner fills its slot. In a
+//! *sloppy* request a *stand-in* may fill it when the owner fails or stays silent. The stand-in is the next server of
+//! the preference list that is up and has no slot yet.
 //!
 //! ```text
 //!   preference list   B  C  A │ D  E  F        N = 3; C and A are down, and so is E
 //!   slots             B  C  A
 //!   filled by         B  D  F                  1 owner, 2 stand-ins
 //! ```
-//! If the stand-in fails too, the next server is asked. A put may also be coordinated by a server that owns
-//! nothing, when no owner answers it. That server then stands in for the first owner ([`Slots::take_over`]).
+//! If a stand-in fails, the next server is asked. If no owner answers, a non-owner may coordinate a put. It then stands
+//! in for the first owner ([`Slots::take_over`]).
 //!
-//! Invariants: a slot counts once, whether its owner or another server fills it. A server fills at most one
-//! slot. An owner never fills the slot of another owner. Only the server that was asked to stand in can fill
-//! a slot for its owner.
+//! # Invariants
+//! - A slot counts once, and a server fills at most one slot.
+//! - Only a slot's owner, or the stand-in that was asked, can fill it. An owner is never a stand-in.
 //!
-//! It does not know which servers are up: the caller says so each time. Two coordinators may see this
-//! differently and choose different stand-ins. A sloppy read can then miss a sloppy write.
+//! The caller supplies liveness. Two coordinators may choose different stand-ins, so a sloppy read can miss a write.
 
 use smallvec::SmallVec;
 
@@ -29,7 +28,7 @@ use crate::ring::servers::ServerIndex;
 /// The number of layouts that can be in force.
 const LAYOUTS: usize = 2;
 
-/// How many slots have to be filled in each layout. A number alone is for a ring with one layout.
+/// The number of slots to fill in each layout. A plain number converts to the case of one layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Needed([usize; LAYOUTS]);
 
@@ -40,7 +39,7 @@ impl From<usize> for Needed {
 }
 
 impl Needed {
-    /// The numbers of a request with these quorums, one for each layout.
+    /// Takes R or W, as `number` selects, from the quorum of each layout.
     #[must_use]
     pub fn of(quorums: &[Quorum], number: impl Fn(Quorum) -> usize) -> Self {
         let mut needed = [0; LAYOUTS];
@@ -49,8 +48,8 @@ impl Needed {
     }
 }
 
-/// The slots of one request. [`Write`](crate::quorum::write::Write) and [`Read`](crate::quorum::read::Read) keep the answers
-/// of the owners themselves, and pass them in where needed.
+/// The slots of one request. The owners' answers are kept by [`Write`](super::write::Write) and
+/// [`Read`](super::read::Read), which pass them in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slots {
     /// In order of preference.
@@ -69,7 +68,7 @@ struct Slot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StandIn {
-    /// No server is asked at the moment. A server is looked for as soon as the owner fails or stays silent.
+    /// No stand-in is being asked. One is chosen as soon as the owner fails or stays silent.
     Possible,
     /// This server was asked and has not answered.
     Asked(ServerIndex),
@@ -86,9 +85,8 @@ impl Slots {
         Self::new(owners, StandIn::Nobody, Vec::new())
     }
 
-    /// The slots of a sloppy request. The first `n` servers of the preference list are the owners, the others
-    /// may stand in for them. If the coordinator is one of the others, it is asked first, as that costs no
-    /// message.
+    /// The slots of a sloppy request. The first `n` servers of the preference list are the owners, and the rest may
+    /// stand in. Among those the coordinator is asked first, as that costs no message.
     #[must_use]
     pub fn sloppy(preference: &[ServerIndex], n: usize, coordinator: ServerIndex) -> Self {
         let (owners, others) = preference.split_at(n.min(preference.len()));
@@ -102,8 +100,7 @@ impl Slots {
         Self { slots: owners.iter().map(slot).collect(), spare }
     }
 
-    /// The slots of a request on a ring, with one quorum for each of its layouts. `sloppy` has the coordinator
-    /// of a sloppy request.
+    /// The slots of a request with one quorum per layout. `sloppy` is the coordinator, or `None` for a strict request.
     #[must_use]
     pub fn on(ring: &Ring, partition: Partition, quorums: &[Quorum], sloppy: Option<ServerIndex>) -> Self {
         let stand_in = if sloppy.is_some() { StandIn::Possible } else { StandIn::Nobody };
@@ -138,9 +135,8 @@ impl Slots {
         self.slots.iter().map(|slot| slot.owner)
     }
 
-    /// Has the coordinator of a sloppy put stand in for the first owner, because no owner took the put.
-    /// Returns that owner: the coordinator makes the put's event in a hint for it. Returns `None` if the
-    /// request is strict or the coordinator is an owner itself.
+    /// Makes the coordinator of a sloppy put stand in for the first owner, because no owner took the put. Returns that
+    /// owner, in whose hint the event is made. `None` if the request is strict or the coordinator is an owner.
     pub fn take_over(&mut self, coordinator: ServerIndex) -> Option<ServerIndex> {
         let place = self.spare.iter().position(|&server| server == coordinator)?;
         let first = self.slots.first_mut()?;
@@ -148,7 +144,7 @@ impl Slots {
         Some(first.owner)
     }
 
-    /// This server will not be asked to stand in.
+    /// Excludes `server` from the stand-ins.
     pub(crate) fn leave_out(&mut self, server: ServerIndex) {
         self.spare.retain(|&spare| spare != server);
     }
@@ -160,11 +156,10 @@ impl Slots {
         self.slots.iter().find(is_it).map(|slot| slot.owner)
     }
 
-    /// Finds the next server to ask to stand in, and the owner for which it does so. `is_away` says which
-    /// owners have failed or stay silent. `None` when every such owner has a stand-in, or no server is left
-    /// for it.
+    /// Picks the next stand-in, and returns `(owner, stand-in)`. `is_away` tells which owners have failed or stay
+    /// silent. `None` when each of those has a stand-in, or no server is left.
     ///
-    /// An owner for which no server was up is not offered again: the request must be able to fail early.
+    /// A slot for which no server was up is not retried, so that the request can fail early.
     pub fn next_stand_in(
         &mut self,
         is_away: impl Fn(ServerIndex) -> bool,

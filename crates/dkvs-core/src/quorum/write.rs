@@ -1,34 +1,31 @@
-//! One put at its coordinator: from the event to the last owner.
+//! The coordinator's state machine for a put, with hinted handoff (DeCandia et al. 2007, §4.5 and §4.6).
 //!
-//! The coordinator makes the put's event, which gives it a record. Now every owner must get this record, and
-//! the client must hear when W owners have it. [`Write`] decides each step. The caller carries out the steps
-//! and reports the results:
+//! The coordinator applies the put locally and replicates the resulting record to every owner. It answers the client
+//! once W owners hold it. [`Write`] decides each step. The caller carries out the steps and reports the results:
 //!
 //! ```text
 //!   caller                              Write
 //!   next()                  ──────>     Merge(B), Merge(C), Wait         send the record to B and C
 //!   own_copy(Ok)            ──────>     Wait                             1 of W = 2 copies
 //!   acked(B)                ──────>     Answer, Wait                     tell the client
-//!   failed(C)               ──────>     Hint(C), Done                    keep the record for C
+//!   failed(C)               ──────>     Hint(C), Done                    store a hint for C
 //! ```
 //! After each report, the caller asks for steps until it gets [`WriteStep::Wait`] or [`WriteStep::Done`].
 //!
 //! # A second event
-//! A put without a context is *blind*: it replaces every value that was acknowledged before it. An owner may
-//! hold such a value while the coordinator has never heard of it. The owner then merges the record, keeps its
-//! value beside the new one, and names the value in its acknowledgement. Once W owners hold the record, the
-//! coordinator makes a second event, which replaces the first one and all the named values. A new round
-//! brings the second record to all owners, and only then is the client answered.
+//! A put without a context is *blind*: it replaces every value acknowledged before it. An owner may hold such a value
+//! that the coordinator has never seen. That owner keeps it as a sibling, and reports its dot in the acknowledgement.
+//! Once W owners hold the record, the coordinator makes a second event, which replaces the first one and all reported
+//! values. A second round replicates the new record, and only then is the client answered.
 //!
 //! # Invariants
 //! - The client is answered once, and [`Write::progress`] keeps that answer.
-//! - The coordinator's own copy counts like any other: when its commit is done.
-//! - Every owner acknowledges the record or gets a hint. No hint is kept for the coordinator itself, nor for
-//!   the owner for which it stands in: there the record lies in a hint from the start.
-//! - There is at most one second event, and none after the client was told.
+//! - The coordinator's own copy counts like any other, once its commit is done.
+//! - Every owner acknowledges the record or gets a hint. The exception is the slot that the coordinator fills: the
+//!   record is its own copy, or is in a hint from the start.
+//! - There is at most one second event, and none after the client was answered.
 //!
-//! Values that an owner names in the second round are not replaced. They were written while the put was under
-//! way, so they stay beside it as siblings.
+//! Values reported in the second round are concurrent with the put, so they remain as siblings.
 
 use crate::causal::version::{Dot, VersionVector};
 use crate::quorum::slots::{Needed, Slots};
@@ -40,7 +37,7 @@ use crate::ring::servers::ServerIndex;
 pub enum WriteStep {
     /// Have this owner merge the record. It is never the coordinator.
     Merge(ServerIndex),
-    /// Have `server` keep the record for `owner`.
+    /// Have `server` store the record as a hint for `owner`.
     StandIn {
         /// The owner that fails or stays silent.
         owner: ServerIndex,
@@ -51,9 +48,9 @@ pub enum WriteStep {
     SecondEvent(VersionVector),
     /// Answer the client: [`Write::progress`] is `Reached` or `Unreachable`.
     Answer,
-    /// Keep the record for this owner in a hint: it will not acknowledge the record itself.
+    /// Store a hint for this owner, which will not acknowledge the record.
     Hint(ServerIndex),
-    /// Do nothing before there is something to report.
+    /// Wait for the next reply or timer.
     Wait,
     /// The client was answered, and every owner has acknowledged the record or has a hint.
     Done,
@@ -67,13 +64,12 @@ pub struct Write<E> {
     slots: Slots,
     /// The slots before anybody was asked. The second round begins with them.
     slots_at_start: Slots,
-    /// In the order of their numbers. They are too few for a map.
+    /// Sorted by index. They are too few for a map.
     owners: Vec<(ServerIndex, Owner<E>)>,
-    /// Values that the record did not cover, as the owners named them.
+    /// Values that the owners reported as not covered by the record.
     missed: VersionVector,
     second_event: SecondEvent,
-    /// Why the coordinator failed at its own part. If it is an owner, the reason is in `owners` instead,
-    /// unless the second event failed.
+    /// Why the coordinator's hint or second event failed. A failure of its copy as an owner is in `owners`.
     own_failure: Option<E>,
     is_own_copy_over: bool,
     is_impatient: bool,
@@ -82,7 +78,7 @@ pub struct Write<E> {
     told: Option<Progress>,
 }
 
-/// One owner's part in this round.
+/// One owner's state in this round.
 #[derive(Clone, Debug)]
 struct Owner<E> {
     answer: Answer<E>,
@@ -92,7 +88,7 @@ struct Owner<E> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SecondEvent {
-    /// The put is blind, and no owner has named a value that it must replace.
+    /// The put is blind, and its second event has not begun.
     Possible,
     UnderWay,
     Failed,
@@ -122,7 +118,7 @@ impl<E> Write<E> {
         }
     }
 
-    /// The coordinator has its record, and asks itself nothing.
+    /// The owners at the start of a round. The coordinator has the record already, so it counts as asked.
     fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> Vec<(ServerIndex, Owner<E>)> {
         let owner =
             |owner| Owner { answer: Answer::Waiting, is_asked: owner == coordinator, has_hint: false };
@@ -137,7 +133,7 @@ impl<E> Write<E> {
 
     // ----------------------------------------------------------------------------------------------- reports
 
-    /// The commit with the coordinator's own copy is done, or has failed.
+    /// The commit of the coordinator's own copy has succeeded or failed.
     pub fn own_copy(&mut self, done: Result<(), E>) {
         self.is_own_copy_over = true;
         let coordinator = self.coordinator;
@@ -152,8 +148,8 @@ impl<E> Write<E> {
         }
     }
 
-    /// `owner` holds the record as durably as asked. It also holds the values `missed`, which the record did
-    /// not cover. An acknowledgement counts even after a failure: it is true.
+    /// `owner` holds the record as durably as requested. It also holds the values `missed`, which the record did not
+    /// cover. A late acknowledgement overrides an earlier failure.
     pub fn acked(&mut self, owner: ServerIndex, missed: &[Dot]) {
         if let Some(owner) = self.owner(owner) {
             owner.answer = Answer::Ok;
@@ -168,21 +164,20 @@ impl<E> Write<E> {
         }
     }
 
-    /// `server` keeps the record for `owner`. `missed` is as in [`Write::acked`].
+    /// `server` has stored a hint for `owner`. `missed` is as in [`Write::acked`].
     pub fn stood_in(&mut self, owner: ServerIndex, server: ServerIndex, missed: &[Dot]) {
         if self.slots.stood_in(owner, server) {
             missed.iter().for_each(|&dot| self.missed.add(dot));
         }
     }
 
-    /// `server` does not keep the record for `owner`.
+    /// `server` failed to store a hint for `owner`.
     pub fn stand_in_failed(&mut self, owner: ServerIndex, server: ServerIndex) {
         self.slots.stand_in_failed(owner, server);
     }
 
-    /// The second event was made, so there is a new record. A new round begins: all owners are asked again,
-    /// and the own copy counts when the new commit is done. The caller has dropped the calls of the first
-    /// round.
+    /// Starts the second round, with the record of the second event. All owners are asked again, and the own copy
+    /// counts once the new commit is done. The caller must have dropped the calls of the first round.
     pub fn second_event_made(&mut self) {
         self.slots = self.slots_at_start.clone();
         self.owners = Self::nobody_asked(&self.slots, self.coordinator);
@@ -191,11 +186,10 @@ impl<E> Write<E> {
         (self.own_failure, self.is_own_copy_over) = (None, false);
     }
 
-    /// The servers have changed, so the key has other owners. They are asked anew, and their copies are counted anew.
-    /// The own copy counts when the caller says so once more.
+    /// Restarts replication after a membership change. All owners are asked and counted again, and the caller must
+    /// report the own copy again.
     ///
-    /// An answer that the client has got stays. After it there is no second event: that one could replace a value
-    /// that was written later.
+    /// An answer already given stands. No second event follows it, because that could replace a later write.
     pub fn moved(&mut self, mut slots: Slots, needed: impl Into<Needed>, coordinator: ServerIndex) {
         // The coordinator's own copy is no hint for any of the new owners.
         slots.leave_out(coordinator);
@@ -210,21 +204,18 @@ impl<E> Write<E> {
         self.is_own_copy_over = false;
     }
 
-    /// The second event could not be made, so the outcome of the put is unknown. The first record still goes
-    /// to all owners.
+    /// The second event failed, so the put's outcome is unknown. The first record still goes to all owners.
     pub fn second_event_failed(&mut self, reason: E) {
         self.second_event = SecondEvent::Failed;
         self.own_failure = Some(reason);
     }
 
-    /// Owners that have said nothing have had their time: other servers may now stand in for them. This
-    /// changes nothing in a strict request.
+    /// Lets stand-ins replace the owners that have not answered yet. No effect on a strict request.
     pub fn impatient(&mut self) {
         self.is_impatient = true;
     }
 
-    /// The time of the request is up. Owners that have said nothing get hints, and the client gets its
-    /// answer.
+    /// The deadline has passed: the client is answered, and owners that have not answered get hints.
     pub fn time_is_up(&mut self) {
         self.is_time_up = true;
     }
@@ -315,7 +306,7 @@ impl<E> Write<E> {
         self.slots.has(server)
     }
 
-    /// The owners that were asked, and have neither answered nor got a hint. The coordinator is none of them.
+    /// The remote owners that were asked, and have neither answered nor got a hint.
     pub fn awaited(&self) -> impl Iterator<Item = ServerIndex> {
         let is_awaited =
             |owner: &Owner<E>| owner.is_asked && !owner.has_hint && matches!(owner.answer, Answer::Waiting);
@@ -323,8 +314,7 @@ impl<E> Write<E> {
         awaited.map(|(server, _)| *server).filter(|&server| server != self.coordinator)
     }
 
-    /// Whether the put has succeeded: W owners hold its record, and no second event is missing. Once the
-    /// client was told, this does not change any more.
+    /// Whether W owners hold the record and no second event is outstanding. Fixed once the client is answered.
     #[must_use]
     pub fn progress(&self) -> Progress {
         if let Some(told) = self.told {
@@ -335,8 +325,7 @@ impl<E> Write<E> {
         if progress == Progress::Pending && is_lost { Progress::Unreachable } else { progress }
     }
 
-    /// Whether the copies of this round do not help, because the put replaces values that the record does not
-    /// cover.
+    /// Whether the put needs a second event that has not been made. This round's copies then do not count.
     fn lacks_second_event(&self) -> bool {
         match self.second_event {
             SecondEvent::Possible => {
@@ -353,8 +342,8 @@ impl<E> Write<E> {
         self.slots.progress(self.needed, |owner| answer_of(&self.owners, owner))
     }
 
-    /// Each owner's part. If the second event is missing, this is the coordinator's part only, as no other
-    /// server was asked for its record.
+    /// Each owner's outcome. While a second event is outstanding, only the coordinator's: no other has the final
+    /// record.
     pub fn answers(&self) -> impl Iterator<Item = (ServerIndex, Answer<&E>)> {
         let lacks_second = self.lacks_second_event();
         let owners = self.owners.iter().filter(move |_| !lacks_second);
@@ -366,7 +355,7 @@ impl<E> Write<E> {
         owners.map(|(server, owner)| (*server, owner.answer.by_reference())).chain(own)
     }
 
-    /// The slots that count only through a stand-in: the owner, and the server that keeps the record for it.
+    /// The slots that count only through a stand-in: the owner, and the server that holds its hint.
     pub fn stand_ins(&self) -> impl Iterator<Item = (ServerIndex, ServerIndex)> {
         let lacks_second = self.lacks_second_event();
         let is_open = move |owner: &Owner<E>| !lacks_second && !matches!(owner.answer, Answer::Ok);

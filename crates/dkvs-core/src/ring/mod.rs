@@ -1,13 +1,12 @@
-//! Where keys live: consistent hashing with virtual nodes, answered from a table.
+//! Partitioning: consistent hashing with virtual nodes, precomputed into a table.
 //!
-//! Keys must be spread over servers so that everybody computes the same place without asking, a larger server gets
-//! more, and a server that joins or leaves moves only its own share. Consistent hashing does that (Karger et al.
-//! 1997, *Consistent Hashing and Random Trees*): servers and keys are hashed onto one circle, and a key belongs to
-//! the servers met first when walking clockwise from it. Each server stands at many places, its virtual nodes, so
-//! that shares even out and a lost server's load falls on all the others (DeCandia et al. 2007, *Dynamo*, §4.2).
+//! Every process must compute a key's owners locally, larger servers must get more keys, and a server that joins or
+//! leaves must move only its own share. Consistent hashing does that (Karger et al. 1997, *Consistent Hashing and
+//! Random Trees*): servers and keys are hashed onto a circle, and a key belongs to the first servers clockwise from it.
+//! Virtual nodes even out the shares, and spread a failed server's load (DeCandia et al. 2007, *Dynamo*, §4.2).
 //!
-//! Node `i` of a server, `i` in 1..=COUNT, stands at its *token*, the SHA-1 of `IP PORT i`. The distinct servers in
-//! the order of the walk are a key's *preference list*: the first N are its owners, the rest its fallbacks.
+//! The *token* of a server's node `i`, in 1..=COUNT, is the SHA-1 of `IP PORT i`. The distinct servers in the order of
+//! the walk are a key's *preference list*: the first N are its owners, the rest its fallbacks.
 //!
 //! ```text
 //!   token     25  48  60  83  96  128  170  188  224        a ring of 256, servers A to E
@@ -17,9 +16,8 @@
 //! ```
 //!
 //! # Zones
-//! Servers of one *zone* may fail together, so the copies of a key should stand in different zones. The walk
-//! passes over a server whose zone has a copy already, until all zones have one. Then it takes second servers, and
-//! so on. A server without a zone is a zone of its own, and is never passed over.
+//! Servers in one *zone* may fail together, so a key's copies go to different zones. The walk takes one server from
+//! each zone, then a second from each, and so on. A server without a zone is a zone of its own.
 //!
 //! ```text
 //!   the walk meets     A  B  C  D  E         A and B are in zone 1, C and D in zone 2, E in none
@@ -27,19 +25,18 @@
 //! ```
 //!
 //! # Two layouts
-//! While servers come and go, two layouts are in force ([`crate::membership::view`]), and each has its own preference lists. A
-//! [`ServerIndex`] counts in the list of all servers. Where one layout is asked for, it is the new one, except in
+//! During a membership change two layouts are in force ([`crate::membership::view`]), each with its own preference
+//! lists. A [`ServerIndex`] refers to the union of their servers. Methods that use one layout use the new one, except
 //! [`Ring::settled_owners`].
 //!
 //! # By partition
-//! The walk starts at the first token whose own partition is at or after the key's, so all keys of a [`Partition`]
-//! have one preference list, and hash trees, hints and transfers can be kept per partition. (Dynamo, §6.2: tokens
-//! as in its strategy 1, equal partitions as in its strategy 3.)
+//! The walk starts at the first token in or after the key's partition. So all keys of a [`Partition`] share a
+//! preference list, and Merkle trees, hints and transfers work per partition (Dynamo, §6.2: the tokens of strategy 1,
+//! the equal partitions of strategy 3).
 //!
 //! # The table
-//! There are at most 65,536 different walks, so all are taken when the ring is built, and a lookup is a hash and
-//! two reads. Taking them one by one would be slow; going round once *backwards* is not: the list that starts at
-//! a node is the list that starts at the next one, with this node's server moved to the front.
+//! All walks, at most 65,536, are computed when the ring is built, so a lookup is a hash and two reads. One *backward*
+//! pass finds them all: a node's list is the next node's list, with this node's server moved to the front.
 //!
 //! ```text
 //!   from 224 (C)   C A B D E
@@ -49,17 +46,14 @@
 //! ```
 //!
 //! # Invariants
-//! A ring is a function of its [`View`] alone: equal views give equal rings, with equal [`RingId`]s, on every
-//! machine. Each preference list names each server of its layout once. The owners for N are the first of the owners
-//! for N + 1.
-//! A server that joins without a zone is inserted into the lists and changes nothing else in them.
+//! - A ring is a function of its [`View`]: equal views give equal rings and [`RingId`]s on every machine.
+//! - A preference list names each server of its layout once. The owners for N are a prefix of those for N + 1.
+//! - A server that joins without a zone is inserted into the lists and changes nothing else in them.
 //!
 //! # Limits
-//! - *Failures.* A server that is down keeps its place. The coordinator chooses the server that stands in for
-//!   it.
-//! - *Several nodes in one partition.* Only the first of them in digest order decides where the partition's walk
-//!   starts, so keys behind a token in its partition live as if they were before it. All that is lost is fineness:
-//!   beyond some tens of thousands of nodes, more of them balance no better.
+//! - *Failures.* A server that is down keeps its place. The coordinator chooses its stand-in.
+//! - *Several tokens in one partition.* The walk starts at the first of them, even for keys that hash past it. This
+//!   only limits granularity: beyond some tens of thousands of nodes, more do not improve the balance.
 //! - *Integrity.* SHA-1 places nodes and keys, no more (see [`crate::ring::position`]). The [`RingId`] is SHA-256.
 
 pub mod placement;
@@ -79,8 +73,8 @@ pub use crate::ring::position::{PARTITIONS, Partition, Position};
 pub use crate::ring::servers::ServerIndex;
 use crate::ring::servers::{SERVERS_MAX, ServerEntry, ServerList, ServersError};
 
-/// The name and version of the placement rule, part of every [`RingId`]: two builds that would place keys
-/// differently must not take their rings for equal.
+/// The name and version of the placement rule, hashed into the [`RingId`], so that builds that place keys differently
+/// get different ids.
 const PLACEMENT_RULE: &str = "dkvs ring 1\n";
 
 /// The same for a ring of a later epoch.
@@ -89,19 +83,17 @@ const VIEW_RULE: &str = "dkvs view 1\n";
 const _: () =
     assert!(PARTITIONS * SERVERS_MAX * size_of::<ServerIndex>() <= 64 << 20, "a full table is 64 MiB");
 
-/// One virtual node: a place on the ring and the server that stands there. Nodes are in ring order; if two had one
-/// token, which SHA-1 does not let happen by chance, the server listed first would come first.
+/// A virtual node. Nodes sort by token, and by server index in the improbable case of a tie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Node {
-    /// Where it stands.
+    /// Its position on the ring.
     pub token: Position,
     /// Its server.
     pub server: ServerIndex,
 }
 
-/// A fingerprint of a whole ring: servers, counts, and the rule that places them. Rings with one id agree on every
-/// owner of every key and on the meaning of every [`ServerIndex`]. The first 8 bytes of a SHA-256; it detects
-/// servers that were started with different lists, not forgeries.
+/// A digest of a ring: its servers, their node counts and the placement rule. Rings with equal ids agree on all owners
+/// and on every [`ServerIndex`]. It is 8 bytes of a SHA-256, which detects misconfiguration but not forgery.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RingId(u64);
 
@@ -118,7 +110,7 @@ impl RingId {
         self.0
     }
 
-    /// Over the canonical text of the list, and the nodes where they do not follow from it.
+    /// Hashes the canonical text of the list, and any nodes with explicit tokens.
     fn of(servers: &ServerList, placed_by_hand: &[Node]) -> Self {
         let mut hash = Sha256::new();
         hash.update(PLACEMENT_RULE);
@@ -130,7 +122,7 @@ impl RingId {
         Self::first_bytes(hash)
     }
 
-    /// Over everything in the view. In epoch 0 that is the list of servers.
+    /// Hashes the whole view, or only the list of servers in epoch 0.
     fn of_view(view: &View) -> Self {
         if view.epoch == 0 {
             return Self::of(&view.old.servers, &[]);
@@ -168,7 +160,7 @@ impl fmt::Debug for RingId {
     }
 }
 
-/// Servers on a circle, and for every partition the order in which they are preferred. Immutable; share it.
+/// The hash ring, with the preference list of every partition. Immutable; share it.
 ///
 /// Memory: 24 bytes a node, 128 KiB, and 2 bytes a server for each partition that holds a token. That is 5 MiB for
 /// 100 servers of 256 nodes.
@@ -183,12 +175,12 @@ pub struct Ring {
     layouts: Vec<Placed>,
 }
 
-/// The places of keys in one layout.
+/// The preference lists of one layout.
 #[derive(Clone)]
 pub struct Placed {
     copies: usize,
     table: Table,
-    /// Servers that lost their disks: they are in the lists, and do not count.
+    /// Servers that lost their disks. They stay in the lists, but count in no quorum.
     lost: Vec<ServerIndex>,
 }
 
@@ -205,7 +197,7 @@ impl Placed {
         self.table.servers
     }
 
-    /// Whether so many of its servers decide on the next view.
+    /// Whether `votes` of its servers suffice to decide the next view.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize) -> bool {
         is_enough(votes, self.servers(), self.lost.len())
@@ -264,11 +256,10 @@ impl Ring {
         Ok(Self { id: RingId::of_view(view), epoch: view.epoch, servers, nodes: all_nodes.into(), layouts })
     }
 
-    /// A ring whose nodes stand at given tokens instead of hashed ones: for examples, tests, and layouts that place
-    /// nodes by another rule. Its id covers the tokens. The nodes may come in any order.
+    /// A ring with explicit tokens, in any order: for examples, tests and other placement rules. Its id covers them.
     ///
     /// # Panics
-    /// If a server has not as many nodes as its COUNT says, or a node belongs to no listed server.
+    /// If a server's number of nodes differs from its COUNT, or a node belongs to no listed server.
     #[must_use]
     pub fn with_tokens(servers: ServerList, mut nodes: Vec<Node>) -> Self {
         let mut counts = vec![0; servers.len()];
@@ -297,7 +288,7 @@ impl Ring {
         self
     }
 
-    /// The fingerprint of the ring. Two rings with the same one are equal in every respect.
+    /// The ring's digest. Rings with equal ids have equal preference lists.
     #[must_use]
     pub fn id(&self) -> RingId {
         self.id
@@ -309,7 +300,7 @@ impl Ring {
         self.epoch
     }
 
-    /// The servers, which every [`ServerIndex`] of this ring counts in.
+    /// The servers that a [`ServerIndex`] of this ring refers to.
     #[must_use]
     pub fn servers(&self) -> &ServerList {
         &self.servers
@@ -332,7 +323,7 @@ impl Ring {
         self.goal().copies
     }
 
-    /// Whether servers come or go at the moment.
+    /// Whether a membership change is under way.
     #[must_use]
     pub fn is_changing(&self) -> bool {
         self.layouts.len() > 1
@@ -381,7 +372,7 @@ impl Ring {
         owners
     }
 
-    /// All partitions in their order, in runs that have the same owners, and these owners in all layouts.
+    /// Maximal ranges of partitions with one preference list, in order, each with its owners in all layouts.
     pub fn runs(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
         let mut next = Some(0);
         std::iter::from_fn(move || {
@@ -392,7 +383,7 @@ impl Ring {
         })
     }
 
-    /// The owners of a partition that have held its keys for long: those of the old layout.
+    /// The owners of a partition in the old layout, which already hold its keys.
     #[must_use]
     pub fn settled_owners(&self, partition: Partition, n: usize) -> Vec<ServerIndex> {
         self.layouts[0].owners(partition, n).collect()
@@ -411,7 +402,7 @@ impl Ring {
         self.goal().table.list(partition)
     }
 
-    /// The first `n` servers of the preference list; all of them if there are not so many.
+    /// The first `n` servers of the preference list, or all if it is shorter.
     #[must_use]
     pub fn owners(&self, partition: Partition, n: usize) -> &[ServerIndex] {
         let list = self.preference_list(partition);

@@ -1,7 +1,6 @@
-//! Which servers hold the same keys, and how many of them a request needs.
+//! Queries on the ring: which servers share keys, and which quorums a request needs.
 //!
-//! The ring lists the owners of a partition. For its background work a server needs the reverse: the
-//! partitions that it shares with each other server.
+//! The ring maps a partition to its owners. Anti-entropy needs the reverse: the partitions shared with each peer.
 //!
 //! ```text
 //!                  owners, n = 2                seen from B
@@ -9,16 +8,11 @@
 //!   partition 2    B  C                         shares 2 with C
 //!   partition 3    C  A                         shares nothing
 //! ```
-//! Two servers compare the partitions that both own. A server whose copy of a key is damaged asks all other
-//! servers that may hold the key.
+//! Sharing is symmetric: both servers of a pair find the same partitions. During a membership change, the owners in
+//! both layouts share a partition, so all of them converge. Corruption repair asks every server that may hold the key.
 //!
-//! Invariant: sharing is mutual. Both servers of a pair find the same partitions.
-//!
-//! While two layouts are in force, the owners of both share a partition, so that all of them come to hold the
-//! same.
-//!
-//! A request may ask for more copies than the cluster's `n`. Comparisons leave these *extra copies* out. Their
-//! entries note the number, so that they can follow their key when the servers change.
+//! A request may ask for more copies than the cluster's N. Anti-entropy skips these *extra copies*. Their entries
+//! record the requested N, so that a membership change can move them.
 
 use crate::merkle::PartitionSet;
 use crate::quorum::{Quorum, QuorumError};
@@ -26,11 +20,11 @@ use crate::ring::position::Partition;
 use crate::ring::servers::ServerIndex;
 use crate::ring::{Placed, Ring};
 
-/// The quorums of a request, one for each layout in force. Missing numbers get the defaults of the layout. While
-/// there are two, a number that is too large for the smaller one counts as all of its copies.
+/// The quorums of a request, one per layout in force. Missing numbers get the layout's defaults. A number too large for
+/// the smaller of two layouts is capped there.
 ///
 /// # Errors
-/// When no layout has so many servers or copies.
+/// When the numbers fit no layout.
 pub fn quorums(
     ring: &Ring,
     n: Option<usize>,
@@ -49,15 +43,15 @@ pub fn quorums(
     layouts.iter().map(quorum).collect()
 }
 
-/// The copies that a request with these quorums asks for, if they are more than a layout's number; otherwise 0.
+/// The N of a request with these quorums if it exceeds a layout's N; otherwise 0.
 #[must_use]
 pub fn copies_asked(ring: &Ring, quorums: &[Quorum]) -> u16 {
     let more = ring.layouts().iter().zip(quorums).filter(|(layout, quorum)| quorum.n() > layout.copies());
     more.map(|(_, quorum)| u16::try_from(quorum.n()).unwrap_or(u16::MAX)).max().unwrap_or(0)
 }
 
-/// The fewest copies with which a key reaches `me` in each layout; 0 if `me` owns it anyway. A hint does not tell how
-/// many copies its put has asked for, but it has come here.
+/// The smallest N at which `me` holds the key in each layout; 0 if `me` is an owner anyway. A hint does not record the
+/// N of its put, so the receiver infers it.
 #[must_use]
 pub fn copies_implied(ring: &Ring, me: ServerIndex, key: &[u8]) -> u16 {
     if ring.owns(me, key) {
@@ -97,9 +91,8 @@ pub fn partitions_of_others(ring: &Ring, me: ServerIndex) -> PartitionSet {
     others
 }
 
-/// The other servers that may hold a key of this partition, if `me` holds it: all owners, and the servers before
-/// `me` in the preference list. If `me` is no owner, some request has asked for more copies, and they have them
-/// too.
+/// The other servers that may hold a key of this partition that `me` holds: all owners and, if `me` has an extra copy,
+/// the servers before it in the preference list.
 #[must_use]
 pub fn other_holders(ring: &Ring, me: ServerIndex, partition: Partition) -> Vec<ServerIndex> {
     let mut holders = ring.all_owners(partition);
@@ -112,8 +105,8 @@ pub fn other_holders(ring: &Ring, me: ServerIndex, partition: Partition) -> Vec<
     holders
 }
 
-/// The servers that must have a hint before it is deleted. `server` is its target, if that is on the ring. A target
-/// that is no owner comes last.
+/// The servers that must receive a hint before it is deleted. `server` is its target, if that is on the ring. A target
+/// that is not an owner comes last.
 #[must_use]
 pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> Vec<ServerIndex> {
     if let Some(server) = server.filter(|_| ring.is_first_layout()) {
@@ -127,7 +120,7 @@ pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> V
     match server {
         Some(server) if owns(server) => vec![server],
         Some(server) if ring.stays(server) => {
-            // A request has asked for more copies than the cluster's number.
+            // The target holds an extra copy.
             let others = ring.all_owners(at).into_iter().filter(|owner| *owner != server);
             others.chain([server]).collect()
         }

@@ -1,12 +1,9 @@
-//! Where on the ring: positions, and the partitions they fall into.
+//! Positions on the ring, and the partitions they fall into.
 //!
-//! A ring needs a place for every key and every virtual node, spread evenly whatever people name their keys. A
-//! [`Position`] is a SHA-1 digest read as a 160-bit number, as consistent hashing wants it (Karger et al. 1997)
-//! with the hash this project's ring is defined by.
+//! A [`Position`] is the SHA-1 of a key or virtual node, read as a 160-bit number (Karger et al. 1997).
 //!
-//! Everything that is kept *about* keys (hash trees, hints, transfers) is kept per slice of the ring, because a
-//! slice stays the same when servers come and go. The ring is cut into 65,536 equal slices; a [`Partition`] is the
-//! top 16 bits of a position (DeCandia et al. 2007, §6.2: equal-sized partitions).
+//! A [`Partition`] is the top 16 bits of a position: one of 65,536 equal ranges (DeCandia et al. 2007, §6.2). Merkle
+//! trees, hints and transfers work per partition, because membership changes do not move its bounds.
 //!
 //! ```text
 //!   SHA-1("cc") = bdb480de655aa6ec75ca058c849c4faf3c0f75b1      a Position, 20 bytes
@@ -16,9 +13,8 @@
 //!
 //! Invariants: positions compare as big-endian numbers; `a <= b` implies `a.partition() <= b.partition()`.
 //!
-//! SHA-1 protects nothing here, it only places keys. An attacker can make two keys collide, but any two keys
-//! of a partition share a place anyway. An attacker can also aim many keys at one partition and overload its
-//! owners; nothing here prevents that. Checksums and fingerprints use other hashes.
+//! SHA-1 only places keys. A collision is harmless, as all keys of a partition share their owners anyway. Nothing here
+//! stops an attacker from aiming many keys at one partition to overload it. Checksums and digests use other hashes.
 
 use std::fmt;
 

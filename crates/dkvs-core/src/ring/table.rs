@@ -1,4 +1,4 @@
-//! The order of servers for every partition, computed once.
+//! The precomputed preference lists of all partitions.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::ring::servers::{ServerIndex, ServerList};
 /// The preference list of every partition. Partitions whose walks start at one node share a row.
 #[derive(Clone)]
 pub(super) struct Table {
-    /// For each partition, which row.
+    /// The row of each partition.
     rows: Box<[u16]>,
     /// The partitions that hold tokens, in order. The row changes after each of them.
     ends: Box<[u16]>,
@@ -55,7 +55,7 @@ impl Table {
     }
 }
 
-/// The servers in the order in which their first nodes come.
+/// The servers, in the order of their first nodes.
 fn walk(nodes: &[Node], servers: usize) -> Vec<ServerIndex> {
     let mut list = Vec::with_capacity(servers);
     let mut met = vec![false; servers];
@@ -67,7 +67,7 @@ fn walk(nodes: &[Node], servers: usize) -> Vec<ServerIndex> {
     list
 }
 
-/// The same servers: first the first one of each zone, then the second ones, and so on.
+/// Reorders the servers: the first of each zone, then the second of each, and so on.
 fn over_zones(list: &[ServerIndex], servers: &ServerList) -> Vec<ServerIndex> {
     let mut met = BTreeMap::new();
     let mut in_rounds: Vec<(usize, ServerIndex)> = Vec::with_capacity(list.len());

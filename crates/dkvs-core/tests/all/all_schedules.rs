@@ -1,8 +1,7 @@
 //! Puts and gets under every schedule of a small cluster.
 //!
-//! A caller carries out the steps of a put or get. Each of its calls may succeed or fail, in any order, and
-//! the time may run out at any moment. The tests visit every state that can result. In each they check that
-//! no rule is broken, and that the request ends when all its calls have ended.
+//! Each call of a put or get may succeed or fail, in any order, and the deadline may pass at any moment. The tests
+//! visit every reachable state. They check the invariants, and that the request ends once all its calls have ended.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

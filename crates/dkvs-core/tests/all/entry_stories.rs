@@ -101,7 +101,7 @@ const STORIES: &[(&str, &str)] = &[
         B sends its record again     -> nothing new
     ",
     ),
-    // ---------------------------------------------------------------------------------------------- mending
+    // ----------------------------------------------------------------------------------------------- repair
     (
         "an entry that was lost gathers later writes, and is whole again with the record of another owner",
         "
@@ -110,7 +110,7 @@ const STORIES: &[(&str, &str)] = &[
         the entry is lost            -> incomplete
         put blue                     -> event A1 of epoch 2, incomplete, blue
         C sends pink                 -> incomplete, blue pink
-        B mends                      -> blue green pink
+        B repairs                    -> blue green pink
     ",
     ),
 ];
@@ -170,7 +170,7 @@ impl Key {
                 self.entry = Entry { is_incomplete: true, ..Entry::default() };
                 self.shown()
             }
-            [other, "mends"] => {
+            [other, "repairs"] => {
                 self.entry.repair(&self.others[*other]).expect("a record that fits");
                 self.shown()
             }

@@ -1,5 +1,4 @@
-//! One server's opinion of another, call by call. Times are seconds after the start. A call without an answer
-//! for less than a second means nothing yet.
+//! The failure detector, call by call. Times are seconds since the start. A timeout under a second does not count.
 
 use std::time::Duration;
 

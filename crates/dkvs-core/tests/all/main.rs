@@ -1,5 +1,4 @@
-//! The laws of rings, records and quorums, each against plain code that is obviously right, and stories of
-//! each decision.
+//! Laws of rings, records and quorums, checked against simple reference models, and stories for each state machine.
 
 mod all_schedules;
 mod entry_stories;

@@ -1,4 +1,4 @@
-//! The vote on the next view, with rival proposers and lost messages.
+//! Paxos, with competing proposers and lost messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,8 @@
-//! Puts and gets against oracles that count, over all answers that owners can give.
+//! Exhaustive tests of puts and gets against counting oracles.
 //!
-//! A test walks through all states that a strict put or get can reach with N owners. In each state it tries
-//! every next event, even a senseless one: any answer of any owner, for the first time, again, or after its
-//! opposite, and the answers of a stranger. So it covers all outcomes of all owners, in every order and with
-//! every repetition. After each event, the put or get must agree with an oracle that knows only the
-//! definitions.
+//! A test visits every state that a strict put or get can reach with N owners. In each state it tries every event,
+//! including duplicate answers, contradictory answers and answers from non-owners. After each event, the state machine
+//! must agree with an oracle that knows only the definitions.
 //!
 //! Two states are the same when the fields of the put or get (its `Debug` text) and of the oracle are the
 //! same. From [`RENAMED_FROM`] owners on, states that differ only in the owners' names are visited once. The

@@ -1,6 +1,5 @@
-//! Gets, told as stories. The first line names the coordinator, the owners in order of preference, and in a
-//! sloppy get after a bar the other servers. Records are told by the writes that they know; `0` is the record
-//! of a key that nobody has written.
+//! Gets, told as stories. The first line names the coordinator and the owners in order of preference. In a sloppy get,
+//! the fallbacks follow a bar. A record is written as the writes that it covers; `0` is the empty record.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
-//! The laws of records, over records that can really come to be.
+//! The laws of records, over reachable records only.
 //!
-//! A random history runs over three replicas of one key: puts, deletes and retries with all sorts of contexts,
-//! merges, discards, pairs given at start, restarts and lost keys. Every record that stood at a replica at any time
-//! is kept, and the laws must hold between any of them. Each law was seen to fail with its clause of `Record` removed.
+//! A random history runs over three replicas of one key: puts, deletes and retries with all sorts of contexts, merges,
+//! discards, initial pairs, restarts and lost keys. The laws must hold between any records that a replica ever held.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,9 @@
-//! Plays the rules of puts and gets on one key, with three replicas, W = 2, R = 2 and two clients, in many
-//! random schedules. An oracle knows the writes that each client has seen.
+//! A model of puts and gets on one key, with three replicas, W = 2, R = 2 and two clients, run under many random
+//! schedules. An oracle tracks the writes that each client has seen.
 //!
-//! # The game
-//! Each replica has its record, its own last dot on the key, and its dots. Messages lie in a bag and come out in any
-//! order, late, twice or never. A schedule is a seed; the same seed plays the same schedule, and a failure prints the
-//! seed and the schedule.
+//! # The model
+//! Each replica has its record, its own last dot on the key, and its dot generator. Messages may be reordered, delayed,
+//! duplicated or lost. A seed fixes the schedule, and a failure prints both.
 //!
 //! ```text
 //!   put   event on the coordinator's record ─> whole record to the others ─> W hold it
@@ -24,13 +23,12 @@
 //! may never be acknowledged, and then no other event replaces the named values.
 //!
 //! # Faults
-//! A replica stops and starts, cleanly or not, at any time; coordinators die with it. And a replica is *damaged*: it
-//! loses the key but not its incarnation, or everything, or it comes back as an older copy of itself, or its own last
-//! dot on the key is out of date.
+//! A replica may restart at any time, cleanly or not, and its coordinators die with it. It may also suffer *data loss*:
+//! it loses the key but not its incarnation, loses everything, rolls back to an older copy, or has a stale last dot.
 //!
-//! With W = 2, a value may lie on two replicas only. So the promise is that a single damage loses nothing.
-//! The rule: **between two damages lies a full exchange between all replicas, and no put or get spans it**.
-//! The second half matters: an acknowledgement from before a damage must not be counted after the next one.
+//! With W = 2, a value may be on two replicas only, so the promise is to survive a single data loss. **Full
+//! anti-entropy runs between two losses, and no put or get spans it.** Otherwise an acknowledgement from before one
+//! loss could be counted after the next.
 //!
 //! # Claims
 //! - No dot is ever used twice.
@@ -39,7 +37,7 @@
 //!   context replaces the values that its coordinator held or was told of.
 //! - No replaced value comes back. A put whose context shows a write that was over when the client asked for
 //!   it removes it for good, and a put without a context every write acknowledged before it began. Not
-//!   claimed while a damage waits to be repaired, for then an acknowledged write may lie outside a quorum.
+//!   claimed while a data loss awaits repair, because an acknowledged write may then be on less than a quorum.
 //! - No put replaces a later write, that is one whose client had seen the put's value.
 //! - A get shows every write acknowledged before it began, or a later one that replaced it, under the same
 //!   condition.
@@ -54,10 +52,10 @@
 //!   it, and then die with its coordinator. The first is acknowledged, and a value that both had missed may
 //!   stay.
 //!
-//! Neither loses anything: there is a sibling more than one would like.
+//! None of these loses data: the worst result is an extra sibling.
 //!
 //! # How it fails
-//! Each of these rules was taken away, and a schedule with a number below this one then fails:
+//! Without any one of these rules, a schedule with a seed below the given number fails:
 //!
 //! | without | fails below |
 //! |---|---|
@@ -71,7 +69,7 @@
 //! | silence about values that may have replaced the put ([`Record::missed_by`]) | 100 |
 //! | contexts that cover only events that were seen ([`Record::seen_after`]) | 10 |
 //! | W = 2, or R = 2 | 10 |
-//! | the full exchange between two damages | 100 |
+//! | full anti-entropy between two data losses | 100 |
 //! | the vector in a merge, or the deaths it stands for | 10 |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -235,8 +233,8 @@ struct World {
     next_task: u64,
     next_write: WriteId,
     next_incarnation: u64,
-    /// Some replica was damaged since the last full exchange.
-    damaged: bool,
+    /// Some replica has lost data since the last full anti-entropy.
+    has_lost_data: bool,
     initial: Option<Record>,
     story: Option<Vec<String>>,
 }
@@ -257,7 +255,7 @@ impl World {
             next_task: 0,
             next_write: 1,
             next_incarnation: 1,
-            damaged: false,
+            has_lost_data: false,
             initial,
             story: with_story.then(Vec::new),
         };
@@ -292,7 +290,7 @@ impl World {
             85..89 => self.lose_message(),
             89..92 => self.client_gives_up(),
             92..94 => self.restart(),
-            94..97 => self.damage(),
+            94..97 => self.lose_data(),
             97..99 => self.keep_copies(),
             _ => self.exchange_all(),
         }
@@ -479,7 +477,7 @@ impl World {
         let is_left_to_another = self.oracle.replaced_by.contains_key(&id) && put.round == 1;
         let gone = match put.context {
             Some(context) => context.settled,
-            None if self.damaged || was_retried || is_left_to_another => Ids::new(),
+            None if self.has_lost_data || was_retried || is_left_to_another => Ids::new(),
             None => put.acked_before,
         };
         self.oracle.gone.extend(gone.into_iter().filter(|&old| old != id));
@@ -542,13 +540,13 @@ impl World {
         let shown = ids(&target);
         self.tell(|| format!("request {task}: the get returns {target:?}"));
         if let Some(lost) = get.acked_before.iter().find(|&&write| !self.oracle.accounted_for(write, &shown))
-            && !self.damaged
+            && !self.has_lost_data
         {
             return Err(format!("get {task} misses write {lost}, which was acknowledged before it began"));
         }
         if self.clients[client].waits_for == Some(task) {
             self.clients[client].waits_for = None;
-            let settled = if self.damaged {
+            let settled = if self.has_lost_data {
                 Ids::new()
             } else {
                 shown.intersection(&get.acked_before).copied().collect()
@@ -629,11 +627,11 @@ impl World {
         Ok(())
     }
 
-    fn damage(&mut self) -> Played {
-        if self.damaged {
+    fn lose_data(&mut self) -> Played {
+        if self.has_lost_data {
             return Ok(());
         }
-        self.damaged = true;
+        self.has_lost_data = true;
         let at = self.any_replica();
         let kind = self.random.random_range(0..4);
         let what =
@@ -673,7 +671,7 @@ impl World {
         self.abandon(|_| true);
         let all = self.merged_in([0, 1, 2]);
         self.replicas.iter_mut().for_each(|replica| replica.record.merge(&all));
-        self.damaged = false;
+        self.has_lost_data = false;
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Which server an operation goes to next. After the last server stands how the operation has ended.
+//! Failover between coordinators. Each story ends with the operation's outcome.
 
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 

@@ -4,8 +4,7 @@
 //!   B acks     -> answer ok from A B
 //!   C fails    -> hint C, done
 //! ```
-//! If the steps differ, the test fails with the whole story as it really went, ready to be compared or
-//! copied.
+//! On a mismatch, the test fails and prints the story as it actually ran, ready to diff or copy.
 
 use std::str::FromStr;
 

@@ -1,4 +1,4 @@
-//! Which keys a server lets go, step by step. Times are seconds; messages live for 60.
+//! Tombstone GC on one server, step by step. Times are seconds; messages live for 60.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Views: the steps of a change, and the quorums while two layouts are in force.
+//! Views: the steps of a membership change, and the quorums while two layouts are in force.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Puts, told as stories. The first line names the coordinator, the owners in order of preference, and in a
-//! sloppy put after a bar the other servers.
+//! Puts, told as stories. The first line names the coordinator and the owners in order of preference. In a sloppy put,
+//! the fallbacks follow a bar.
 
 use std::collections::BTreeSet;
 

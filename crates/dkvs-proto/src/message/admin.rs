@@ -1,4 +1,4 @@
-//! Questions to a server about itself. Long answers come in pages.
+//! Admin requests: status, inspection and membership changes. Long answers are paginated.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
@@ -16,16 +16,16 @@ use super::health::Health;
 use super::view::{LayoutReport, NameReport, ViewReport};
 use crate::wire;
 
-/// A question.
+/// A request from an operator or a client about the server or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// The ring, and the quorums that apply where a request leaves them open.
+    /// The ring, and the default quorums.
     Ring,
     /// The server's state.
     Status,
     /// A page of the server's entries, in the order of partitions and keys.
     Scan {
-        /// Where the page before ended.
+        /// The cursor from the previous page.
         after: Option<Token>,
         /// Bytes of keys and values that the page may have. One entry is always sent.
         len_max: u32,
@@ -39,11 +39,11 @@ pub enum AdminRequest {
         #[serde(with = "wire::bytes")]
         key: Bytes,
     },
-    /// How far a change of the servers is.
+    /// The progress of a membership change.
     Cluster,
-    /// Change the servers.
+    /// Start or abort a membership change.
     Change(Change),
-    /// Go on without the lost servers, although too few are left for a vote.
+    /// Continue without the lost servers, although too few are left for a vote.
     Recover {
         /// The epoch that the operator has seen.
         epoch: u64,
@@ -54,10 +54,10 @@ pub enum AdminRequest {
 }
 
 impl AdminRequest {
-    /// The question for a server's health, which it answers on any ring.
+    /// The request for a server's health, which it answers on any ring.
     ///
-    /// It is no variant of its own: older releases drop an unknown variant without an answer, and the caller would wait
-    /// for its timeout. They refuse the empty key at once.
+    /// It reuses `Explain` because older releases silently drop an unknown variant, and the caller would time out. They
+    /// refuse the empty key at once.
     #[must_use]
     pub fn health(ring: RingId) -> Self {
         Self::Explain { ring, key: Bytes::new() }
@@ -77,11 +77,11 @@ pub enum AdminAnswer {
     Refused(Refusal),
     /// Its copy of one key.
     Key(KeyReport),
-    /// How far a change is.
+    /// The progress of a membership change.
     Cluster(ClusterReport),
-    /// The change has begun, or was given up.
+    /// The membership change has begun, or was aborted.
     Changed {
-        /// The epoch that it has led to.
+        /// The resulting epoch.
         epoch: u64,
     },
     /// Too few old servers have voted. The change may have begun, or may still begin.
@@ -100,27 +100,27 @@ pub enum AdminAnswer {
 pub struct RingReport {
     /// The layouts in force.
     pub view: ViewReport,
-    /// Read quorum where a request does not say.
+    /// The default R.
     pub r: u16,
-    /// Write quorum where a request does not say.
+    /// The default W.
     pub w: u16,
-    /// Whether other servers may stand in for owners where a request does not say.
+    /// Whether quorums are sloppy by default.
     pub sloppy: bool,
 }
 
-/// A command that changes the servers of the cluster.
+/// A command for a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The epoch that the operator has seen.
     pub epoch: u64,
-    /// The new layout. `None` gives up the change that is under way.
+    /// The new layout. `None` aborts the change under way.
     pub goal: Option<LayoutReport>,
     /// Old servers whose disks are lost.
     #[serde(with = "wire::list")]
     pub lost: Vec<NameReport>,
 }
 
-/// How far a change of the servers is.
+/// The progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterReport {
     /// The layouts in force.
@@ -130,14 +130,14 @@ pub struct ClusterReport {
     pub members: Vec<MemberState>,
 }
 
-/// One server's part in a change.
+/// One server's state in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
     /// It is in the view.
     Follows {
         /// Whether it has copied all that the new owners need.
         is_done: bool,
-        /// Partitions that it has to compare with their new owners.
+        /// Partitions that anti-entropy has yet to sync with their new owners.
         left: u32,
     },
     /// It has not heard of the view yet.
@@ -166,7 +166,7 @@ pub struct StatusReport {
     pub uptime_ms: u64,
     /// Keys with a value. One that has expired counts until its bytes are dropped.
     pub keys: u64,
-    /// Keys whose deletion, or expired value, is still remembered.
+    /// Keys that hold only tombstones, including those of expired values.
     pub tombstones: u64,
     /// Bytes of keys and values stored.
     pub bytes: u64,
@@ -175,37 +175,36 @@ pub struct StatusReport {
     pub data_dir: String,
     /// The largest lead of a peer's clock that was ignored, in milliseconds; 0 when none was.
     pub clock_skew_ms: u64,
-    /// Datagrams dropped because they were not ours, damaged or malformed.
+    /// Datagrams dropped as foreign, corrupt or malformed.
     pub junk_datagrams: u64,
     /// Why it takes no writes, unless its disk is merely full; empty when it does. Older clients know no other sign of
     /// bad [health](Health).
     #[serde(with = "wire::text")]
     pub poisoned: String,
-    /// Bytes left on the disk; `None` when the data is in memory or the system does not say.
+    /// Free bytes on the disk; `None` when the data is in memory or the kernel does not report it.
     pub disk_free: Option<u64>,
-    /// Bytes that have to be left for puts to be accepted.
+    /// Free bytes below which puts are refused.
     pub disk_free_min: u64,
-    /// Records found damaged since the start.
+    /// Corrupt records found since the start.
     pub damaged_found: u64,
-    /// Damaged records that are not repaired yet.
+    /// Corrupt records that await repair.
     pub damaged_waiting: u64,
-    /// Times that all records have been looked at for damage since the start.
+    /// Completed scrubs since the start. A scrub checks all records for corruption.
     pub scrubs: u64,
     /// Puts since the start that left a key with so many siblings that a warning was due.
     pub siblings_warned: u64,
-    /// Partitions that the server has to read before it can compare them with others.
+    /// Partitions whose Merkle leaves must be rebuilt before anti-entropy can compare them.
     pub partitions_unread: u64,
-    /// Tombstones forgotten since the start.
+    /// Tombstones removed by tombstone GC since the start.
     pub reaped: u64,
-    /// The longest turn since the start, in microseconds. All requests wait during a turn.
+    /// The longest tick of the event loop since the start, in microseconds. All requests wait during a tick.
     pub longest_turn_us: u64,
-    /// Once faults have ended, this server and the others have equal records after so many milliseconds at
-    /// most. Computed from the configuration and the number of records, for servers that are not overloaded.
-    /// `None` when servers are not compared.
+    /// Upper bound on the time to converge with the other servers once faults end, in milliseconds. It is computed from
+    /// the configuration and the number of records, and assumes no overload. `None` when anti-entropy is off.
     pub converges_ms: Option<u64>,
     /// The number of the cluster's secret that the server uses; 0 without one.
     pub secret: u16,
-    /// The numbers of the secrets from which its callers have shown credentials in the last minute.
+    /// The numbers of the secrets behind the credentials that callers presented in the last minute.
     #[serde(with = "wire::list")]
     pub secrets_shown: Vec<u16>,
     /// Clients' requests since the start, a report for each operation.
@@ -225,33 +224,33 @@ pub struct RequestsReport {
     pub ok: u64,
     /// Gets that succeeded, and found no value.
     pub not_found: u64,
-    /// Writes that may take effect or not.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
     /// Gets for which too few owners answered.
     pub unavailable: u64,
     /// Requests that the server refused. Nothing was done.
     pub refused: u64,
-    /// The time that all of them took together, in microseconds.
+    /// The sum of their latencies, in microseconds.
     pub total_us: u64,
-    /// How many took how long: up to 100 µs, 200 µs, 500 µs, 1 ms and so on to 10 s, and the rest.
+    /// Latency histogram, with buckets up to 100 µs, 200 µs, 500 µs, 1 ms and so on to 10 s, and one for the rest.
     #[serde(with = "wire::list")]
     pub times: Vec<u64>,
 }
 
-/// A kind of clients' requests.
+/// A kind of client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Operation {
     /// A get that the server coordinated. Most gets need no coordinator.
     Get,
     /// A client read the server's own copy.
     Read,
-    /// A client compared the fingerprint of the server's own copy with that of another owner.
+    /// A digest read: a client fetched only the digest of the server's copy.
     Check,
-    /// A put that the server coordinated, or passed on.
+    /// A put that the server coordinated or forwarded.
     Put,
     /// The same for a deletion.
     Delete,
-    /// A part of a list of keys.
+    /// A page of a key listing.
     List,
 }
 
@@ -273,27 +272,27 @@ impl Operation {
     }
 }
 
-/// Another server, as the one asked sees it.
+/// A peer, as the reporting server sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerReport {
     /// The server.
     pub server: ServerIndex,
     /// Whether it answers.
     pub liveness: Liveness,
-    /// How long it has been so, in milliseconds.
+    /// Time since its liveness last changed, in milliseconds.
     pub since_ms: u64,
-    /// The reason for this judgement.
+    /// The failure detector's reason.
     #[serde(with = "wire::text")]
     pub reason: String,
     /// Hints that wait for it.
     pub hints: u64,
-    /// Bytes of keys and records of these.
+    /// Bytes of keys and records in those hints.
     pub hint_bytes: u64,
-    /// How long ago the two were found equal, in milliseconds; `None` when they were not since the start.
+    /// Milliseconds since anti-entropy last found the two in sync; `None` if it has not since the start.
     pub agreed_ms: Option<u64>,
-    /// Partitions that are known to differ, and wait to be made equal.
+    /// Partitions known to differ, which await anti-entropy.
     pub differing_partitions: u64,
-    /// Records that comparisons have moved between the two since the start.
+    /// Records that anti-entropy has transferred between the two since the start.
     pub records_moved: u64,
 }
 
@@ -303,7 +302,7 @@ pub struct ScanPage {
     /// Keys with a value that has not expired.
     #[serde(with = "wire::list")]
     pub entries: Vec<ScanEntry>,
-    /// Where to go on; `None` at the end.
+    /// The cursor for the next page; `None` at the end.
     pub next: Option<Token>,
 }
 
@@ -325,13 +324,13 @@ pub struct ScanEntry {
 pub struct KeyReport {
     /// The server's wall clock. Gets through this server do not show values that have expired by it.
     pub clock_ms: WallMs,
-    /// Whether the record was damaged and is not repaired yet. It is not shown then.
+    /// Whether the record is corrupt and awaits repair. It is then not shown.
     pub is_damaged: bool,
-    /// The record's fingerprint.
+    /// The record's digest.
     pub hash: EntryHash,
     /// Bytes of the record as it is stored; 0 when there is none.
     pub bytes: u64,
-    /// The record's version vector: of each actor the latest event it has heard of.
+    /// The record's version vector.
     #[serde(with = "wire::list")]
     pub vv: Vec<Dot>,
     /// The siblings, in the order of their dots.
@@ -351,7 +350,7 @@ pub struct SiblingReport {
     pub op: OpId,
     /// When it was written, by its coordinator's clock.
     pub hlc: Hlc,
-    /// From when on it is hidden.
+    /// Its expiry time.
     pub expires: Option<WallMs>,
     /// Whether its bytes are still there.
     pub state: SiblingState,
@@ -375,7 +374,7 @@ impl From<&Sibling> for SiblingReport {
 /// The state of a sibling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SiblingState {
-    /// All of it.
+    /// The value is present.
     Value,
     /// It is a deletion.
     Tombstone,
@@ -383,16 +382,16 @@ pub enum SiblingState {
     Dropped,
 }
 
-/// A hint.
+/// A hint, without its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HintReport {
     /// The server that gets it.
     pub target: ServerIndex,
-    /// The fingerprint of the record in it; `None` when it is damaged.
+    /// The digest of its record; `None` when that is corrupt.
     pub hash: Option<EntryHash>,
     /// Bytes it takes.
     pub bytes: u64,
-    /// The record's version vector; empty when it is damaged.
+    /// The record's version vector; empty when the record is corrupt.
     #[serde(with = "wire::list")]
     pub vv: Vec<Dot>,
     /// The record's values, in the order of their dots.

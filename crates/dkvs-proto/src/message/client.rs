@@ -1,4 +1,4 @@
-//! A client and the server that coordinates for it.
+//! Messages between a client and a coordinator or owner.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Durability, Refusal};
 use crate::wire;
 
-/// An operation on one key.
+/// A client's operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientRequest {
     /// Write a value or a deletion. Not idempotent: executed at most once for each session and request id.
@@ -23,12 +23,11 @@ pub enum ClientRequest {
     Read(Read),
     /// List keys that one owner holds.
     List(List),
-    /// Asks an owner for its copies of several keys.
+    /// Batch read of one owner's copies.
     ReadMany(ReadMany),
 }
 
-/// A request for the keys that one owner holds in a range of partitions, in the order of their partitions and
-/// bytes. The keys of `from` begin after `after`.
+/// Lists one owner's keys in a range of partitions, ordered by partition and then by key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {
     /// The ring the client knows.
@@ -37,17 +36,16 @@ pub struct List {
     pub owner: ServerIndex,
     /// The first partition.
     pub from: Partition,
-    /// The last key that the client knows already; empty at the start of a partition.
+    /// The cursor within `from`: the last key that the client has seen, or empty to start at the beginning.
     #[serde(with = "wire::bytes")]
     pub after: Bytes,
     /// The last partition.
     pub last: Partition,
-    /// How many records to look at, about.
+    /// Roughly how many records to scan.
     pub records_max: u32,
 }
 
-/// A read of one owner's copy. If R owners send equal fingerprints, the client has its quorum and needs no
-/// coordinator.
+/// A read of one owner's copy. If R owners return equal digests, the client has its quorum without a coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Read {
     /// The ring the client knows.
@@ -57,11 +55,11 @@ pub struct Read {
     /// 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// Whether to send the values, and not the fingerprint alone.
+    /// Whether to return the values as well as the digest.
     pub with_values: bool,
 }
 
-/// A read of one owner's copies of several keys. It costs less than one read for each.
+/// A batch read of one owner's copies. It is cheaper than one read per key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadMany {
     /// The ring the client knows.
@@ -71,7 +69,7 @@ pub struct ReadMany {
     /// Each has 1..=32,768 bytes.
     #[serde(with = "wire::keys")]
     pub keys: Vec<Bytes>,
-    /// Whether to send the values, and not the fingerprints alone.
+    /// Whether to return the values as well as the digests.
     pub with_values: bool,
 }
 
@@ -88,7 +86,7 @@ pub struct Put {
     /// The values that the client has seen, in the encoding of [`crate::context`]: the put replaces these.
     /// Without a context it replaces everything that was acknowledged before it began.
     pub context: Option<Token>,
-    /// Copies.
+    /// The number of copies.
     pub n: u16,
     /// Owners that must hold it before the answer.
     pub w: u16,
@@ -96,30 +94,29 @@ pub struct Put {
     pub op: OpId,
     /// How long the coordinator may take, in milliseconds.
     pub timeout_ms: u32,
-    /// Passed on by a server that does not own the key; not to be passed on again.
+    /// Set when a non-owner has forwarded the put. It must not be forwarded again.
     pub forwarded: bool,
-    /// How durable each owner makes it before it acknowledges, at least.
+    /// The minimum durability at each owner before it acknowledges.
     pub durability: Durability,
-    /// The end of the value. `None` if it does not expire, and for a deletion.
+    /// When the value expires. `None` for never, and for a deletion.
     pub expires: Option<Expiry>,
-    /// Whether other servers may stand in for owners that do not answer, and count.
+    /// Whether the quorum is sloppy: stand-ins count for owners that do not answer.
     pub sloppy: bool,
-    /// The timestamp of the value that this put writes again, for example with another expiry. So the value
-    /// does not come to stand before a later one. `None` for a new value: the coordinator's clock decides.
+    /// The original timestamp of a value that this put rewrites, for example to change its expiry. Keeping it stops the
+    /// value from sorting ahead of a later sibling. `None` for a new value, which the coordinator timestamps.
     pub written: Option<Hlc>,
 }
 
-/// The end of a value.
+/// When a value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
-    /// So many milliseconds after the coordinator has written it: 1 to
-    /// [`TTL_MS_MAX`](dkvs_core::limits::TTL_MS_MAX).
+    /// A TTL in milliseconds, from the coordinator's write: 1 to [`TTL_MS_MAX`](dkvs_core::limits::TTL_MS_MAX).
     After(u64),
     /// At this time: up to [`EXPIRES_MAX`](dkvs_core::limits::EXPIRES_MAX). It may have passed.
     At(WallMs),
 }
 
-/// A context as it travels.
+/// An opaque token: a causal context or a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token(#[serde(with = "wire::bytes")] pub Bytes);
 
@@ -140,13 +137,13 @@ pub struct Get {
     /// 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// Copies.
+    /// The number of copies.
     pub n: u16,
     /// Owners that must agree before the answer.
     pub r: u16,
     /// How long the coordinator may take, in milliseconds.
     pub timeout_ms: u32,
-    /// Whether other servers may stand in for owners that do not answer, and count.
+    /// Whether the quorum is sloppy: stand-ins count for owners that do not answer.
     pub sloppy: bool,
 }
 
@@ -157,14 +154,14 @@ pub enum ClientAnswer {
     Put(PutDone),
     /// `r` owners agree, or as many owners and stand-ins have answered.
     Get(GetDone),
-    /// Neither.
+    /// The request was refused, or missed its quorum.
     Failed(Failure),
     /// One owner's copy.
     Copy(OwnCopy),
     /// Keys of one owner.
     List(Listed),
-    /// One owner's copies of the first keys that were asked for, as many as fit a datagram. `None` if the owner
-    /// cannot tell at once: ask for that key alone.
+    /// One owner's copies of a prefix of the requested keys, as many as fit a datagram. `None` marks a key that the
+    /// owner cannot serve at once: read that key alone.
     Copies(#[serde(with = "wire::list")] Vec<Option<OwnCopy>>),
 }
 
@@ -180,7 +177,7 @@ pub struct Found {
 }
 
 impl Found {
-    /// Whether it is a value that readers do not see any more.
+    /// Whether this is an expired value, which readers do not see.
     #[must_use]
     pub fn has_expired(&self) -> bool {
         self.expires.is_some() && self.body == PutBody::Tombstone
@@ -190,11 +187,10 @@ impl Found {
 /// Some keys of one owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// Keys with a value that has not expired. A key whose record is damaged is also here, with
-    /// [`EntryHash::ZERO`].
+    /// Keys with an unexpired value. A key whose record is corrupt is listed with [`EntryHash::ZERO`].
     #[serde(with = "wire::list")]
     pub keys: Vec<ListedKey>,
-    /// The last key that was looked at, whether or not it is in the list; `None` if the range is done.
+    /// The cursor: the last key scanned, whether listed or not. `None` at the end of the range.
     pub reached: Option<Token>,
 }
 
@@ -211,19 +207,19 @@ pub struct ListedKey {
 /// One owner's copy of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnCopy {
-    /// Equal at two owners exactly when their copies are; [`EntryHash::ZERO`] when the key was never written.
+    /// The record's digest, equal at two owners exactly when their copies are; [`EntryHash::ZERO`] without a record.
     pub fingerprint: EntryHash,
     /// Whether the bytes of an expired value were dropped here: another owner may still show them.
     pub has_dropped: bool,
-    /// As in [`GetDone`]; empty if only the fingerprint was asked for.
+    /// As in [`GetDone`]; empty for a digest read.
     #[serde(with = "wire::list")]
     pub values: Vec<Found>,
-    /// As in [`GetDone`]; `None` if only the fingerprint was asked for.
+    /// As in [`GetDone`]; `None` for a digest read.
     pub context: Option<Token>,
 }
 
 impl OwnCopy {
-    /// The bytes of this copy in an answer, at most.
+    /// An upper bound on this copy's encoded length.
     #[must_use]
     pub fn len_max(&self) -> usize {
         const FIXED: usize = 24;
@@ -288,7 +284,7 @@ pub enum Failure {
 pub struct QuorumMissed {
     /// How many owners had to answer.
     pub needed: u16,
-    /// The part of each owner that was asked. A coordinator that fails at its own part asks no other owner.
+    /// The outcome at each owner that was asked. A coordinator that fails locally asks no other owner.
     #[serde(with = "wire::list")]
     pub owners: Vec<(ServerIndex, OwnerAnswer)>,
     /// How long the coordinator waited, in milliseconds.
@@ -298,16 +294,16 @@ pub struct QuorumMissed {
     pub stand_ins: Vec<StandIn>,
 }
 
-/// One owner's part in a request that missed its quorum.
+/// One owner's outcome in a request that missed its quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerAnswer {
-    /// It did its part.
+    /// It succeeded.
     Ok,
     /// It did not answer in time.
     TimedOut,
     /// It refused.
     Refused(Refusal),
-    /// It answers by UDP, but no connection to it can be opened.
+    /// It answers by UDP, but no TCP connection to it can be opened.
     NoStream {
         /// The TCP port that does not answer.
         port: u16,

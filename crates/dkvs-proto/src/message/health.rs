@@ -1,7 +1,6 @@
-//! The health of a server: one state, and all that follows from it.
+//! A server's health: one state, from which readiness, summary and advice are derived.
 //!
-//! A server computes its state, and everything else shows it. The state travels as its name, so a release can add
-//! states, and older clients still read the answer.
+//! The state is encoded by name, so a release can add states without breaking older clients.
 
 use std::fmt::Display;
 
@@ -15,7 +14,7 @@ use crate::wire;
 pub struct Health {
     /// The worst state that applies.
     pub state: HealthState,
-    /// The facts behind the state, in words that follow the server's name and a colon. Empty if all is well.
+    /// Details, printed after the server's name and a colon. Empty if the server is healthy.
     #[serde(with = "wire::text")]
     pub reason: String,
 }
@@ -54,7 +53,7 @@ pub enum HealthState {
     /// All is well.
     #[default]
     Ok,
-    /// It is new in the cluster, and gets its keys from the others. It serves meanwhile.
+    /// It has joined, and is receiving its keys from the others. It serves meanwhile.
     Filling,
     /// The certificate of its process expires soon.
     CertExpiring,
@@ -64,13 +63,13 @@ pub enum HealthState {
     CertExpired,
     /// Its disk has too little space for puts.
     DiskFull,
-    /// Its data is an older copy of its disk, such as a backup.
+    /// Rollback detection found that its disk is an older copy, such as a restored backup.
     OlderCopy,
-    /// Its disk has data, and the cluster knows its name with another one.
+    /// Its disk has data, but the view lists another disk for this server.
     OtherDisk,
     /// Its disk is empty, and has not replaced the old one yet.
     EmptyDisk,
-    /// A commit has not ended for a long time.
+    /// A commit has been stalled for a long time.
     DiskHangs,
     /// A write to its disk has failed.
     StoreFailed,
@@ -185,7 +184,7 @@ impl HealthState {
         matches!(self, Self::DiskHangs | Self::StoreFailed)
     }
 
-    /// Whether the server has no place in its cluster, and serves nobody.
+    /// Whether the server is excluded from its cluster, and so does not serve.
     #[must_use]
     pub fn is_excluded(self) -> bool {
         matches!(self, Self::OlderCopy | Self::OtherDisk | Self::EmptyDisk | Self::Left)

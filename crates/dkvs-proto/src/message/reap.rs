@@ -1,11 +1,10 @@
-//! Forgetting deletions. A tombstone is needed while an older value of its key is left anywhere. So the first
-//! owner of the key asks all servers of the ring, step by step, for a proof that none is.
+//! Tombstone GC, called `Reap` on the wire ([`dkvs_core::tombstone_gc`]). A key's first owner has all servers of the
+//! ring prove, step by step, that no older value of the key is left.
 //!
 //! ```text
 //!   Watch ──> Fence ──> (a pause longer than any message lives) ──> Confirm ──> Confirm ──> Forget
 //! ```
-//! A step begins when all servers have answered the one before. A key takes part in a step if it has passed
-//! the earlier ones at every server.
+//! A step begins once all servers have answered the previous one. Only keys that passed on every server continue.
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
@@ -14,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 
-/// A key, and the fingerprint of its record.
+/// A candidate for tombstone GC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReapKey {
     /// The key.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// The record's fingerprint.
+    /// The digest of its record.
     pub hash: EntryHash,
 }

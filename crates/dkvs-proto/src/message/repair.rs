@@ -1,11 +1,11 @@
-//! Comparisons of two servers. They find writes that one server has missed, even if no client reads these
-//! keys.
+//! Anti-entropy, called `Repair` on the wire. Two servers compare Merkle trees ([`dkvs_core::merkle`]) to find writes
+//! that one of them missed, even to keys that no client reads.
 //!
 //! ```text
 //!   Hashes   root                          ──> Differing []       equal: the usual end
 //!   Hashes   children of differing nodes   ──> Differing [...]    down to partitions
 //!   Keys     entries of some partitions    ──> Keys               the keys that differ; their records follow
-//!   Done                                   ──> Done               another server may compare now
+//!   Done                                   ──> Done               another server may start an exchange
 //! ```
 
 use bytes::Bytes;
@@ -15,56 +15,55 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 
-/// A step of a comparison.
+/// A step of an anti-entropy exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compare {
-    /// Nodes of the hash tree over the partitions that the two share.
+    /// Nodes of the Merkle tree over the partitions that the two servers share.
     Hashes {
         /// Digits in each node's number: 0 for the root, 4 for a partition.
         level: u8,
-        /// The nodes, and the asker's hash of each.
+        /// Each node's number, with the sender's hash.
         #[serde(with = "wire::list")]
         nodes: Vec<(u16, EntryHash)>,
     },
-    /// Neighbouring entries of some partitions: all that the asker has between two places. A place is the
-    /// partition in two bytes, big-endian, and then the key.
+    /// All of the sender's entries between two cursors. A cursor is the partition (u16, big-endian), then the key.
     Keys {
-        /// The place before the first entry.
+        /// The start cursor, exclusive.
         #[serde(with = "wire::bytes")]
         after: Bytes,
         /// The last partition.
         until: Partition,
-        /// The last place that counts; empty for the end of the last partition.
+        /// The end cursor, inclusive; empty for the end of the last partition.
         #[serde(with = "wire::bytes")]
         last: Bytes,
-        /// Fingerprints of the asker's entries.
+        /// Digests of the sender's entries.
         #[serde(with = "wire::list")]
         entries: Vec<EntryHash>,
     },
-    /// Nothing more, for now.
+    /// Ends the exchange.
     Done,
 }
 
-/// The answer to a step.
+/// The answer to a step of anti-entropy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairAnswer {
-    /// The nodes that have another hash here.
+    /// The nodes whose hashes differ.
     Differing(#[serde(with = "wire::list")] Vec<u16>),
     /// How the entries differ.
     Keys {
-        /// Keys whose entries here are not among the asker's.
+        /// Keys whose entries at the receiver are not in the sender's list.
         #[serde(with = "wire::keys")]
         theirs: Vec<Bytes>,
-        /// Places in the asker's list whose entries are not here.
+        /// Indices into the sender's list of the entries that the receiver lacks.
         #[serde(with = "wire::list")]
         yours: Vec<u32>,
-        /// The last place that was compared; empty when all were.
+        /// The cursor at which the receiver stopped; empty if it compared the whole range.
         #[serde(with = "wire::bytes")]
         last: Bytes,
     },
-    /// A hash is not known here yet.
+    /// The receiver has not built this part of its Merkle tree yet.
     NotBuilt,
-    /// Another server compares just now.
+    /// The receiver is in an exchange with another server.
     Busy,
     /// To [`Compare::Done`].
     Done,

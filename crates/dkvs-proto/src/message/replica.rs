@@ -1,5 +1,4 @@
-//! Requests between servers, to carry out clients' requests and to keep copies equal. All of them are
-//! idempotent: to merge a record twice is the same as to merge it once.
+//! Requests between servers: replication, hints, anti-entropy, tombstone GC and membership. All may be retried safely.
 
 use bytes::Bytes;
 use dkvs_core::causal::version::Dot;
@@ -29,10 +28,10 @@ pub struct ReplicaRequest {
     pub ask: Ask,
 }
 
-/// A request to another server. Records travel in the layout of [`crate::record`], as they are stored.
+/// A request to another server. Records travel in their stored format, [`crate::record`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Merge this record into yours and make it durable.
+    /// Merge this record and make it durable.
     Merge {
         /// The key.
         #[serde(with = "wire::bytes")]
@@ -40,23 +39,23 @@ pub enum Ask {
         /// The sender's whole record.
         #[serde(with = "wire::bytes")]
         record: Bytes,
-        /// How durable it has to be before it is acknowledged, at least.
+        /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Why.
+        /// Decides whether a nearly full disk refuses it.
         cause: Cause,
     },
-    /// Send your record, unless it is the one I have.
+    /// Conditional fetch: answered with `Same` if the digests match, or else with the record.
     Fetch {
         /// The key.
         #[serde(with = "wire::bytes")]
         key: Bytes,
-        /// Fingerprint of the sender's own copy; [`EntryHash::ZERO`] when it has none.
+        /// Digest of the sender's copy; [`EntryHash::ZERO`] when it has none.
         known: EntryHash,
     },
-    /// Are you there? Asked of servers that have not been heard from lately.
+    /// The failure detector's probe, sent to peers that have been quiet.
     Ping,
-    /// Stand in for an owner: keep this record for it as a hint, durably, and deliver it when the owner
-    /// answers. The hint counts toward the put's quorum, so it is never dropped.
+    /// Hinted handoff: store this record durably as a hint, and deliver it when the owner answers. The hint counts
+    /// towards the put's quorum, so it is never dropped.
     MergeHint {
         /// The key.
         #[serde(with = "wire::bytes")]
@@ -66,80 +65,80 @@ pub enum Ask {
         record: Bytes,
         /// The owner.
         owner: ServerIndex,
-        /// How durable the hint has to be before it is acknowledged, at least.
+        /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Why.
+        /// Decides whether a nearly full disk refuses it.
         cause: Cause,
     },
-    /// Stand in for an owner: send the merge of all hints that you keep for this key.
+    /// Sloppy read from a stand-in: return the merge of all hints for this key.
     FetchHints {
         /// The key.
         #[serde(with = "wire::bytes")]
         key: Bytes,
     },
-    /// Compare your records with mine.
+    /// A step of anti-entropy.
     Repair(Compare),
-    /// Take a step towards forgetting tombstones.
+    /// A step of tombstone GC.
     Reap {
         /// The number of the sender's round. It starts at a random number and counts up.
         round: u64,
         /// The step.
         step: ForgetStep,
-        /// The keys, and the fingerprint of the sender's copy of each: tombstones, and nothing else.
+        /// The keys, each with the digest of the sender's record, which holds only tombstones.
         #[serde(with = "wire::list")]
         keys: Vec<ReapKey>,
     },
-    /// Merge these records into yours and make them durable: the same as a `Merge` of each.
+    /// A batch of `Merge`s.
     MergeMany {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<Entry>,
-        /// How durable they have to be before they are acknowledged, at least.
+        /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Why.
+        /// Decides whether a nearly full disk refuses it.
         cause: Cause,
     },
-    /// Send your records of these keys, or of the first ones if they are long.
+    /// Batch fetch. If the records are large, the answer covers only a prefix of the keys.
     FetchMany(#[serde(with = "wire::keys")] Vec<Bytes>),
-    /// Which view are you in? Also asked of servers on another ring.
+    /// Asks for the receiver's view. Servers on another ring answer it too.
     View {
-        /// The epoch of the sender's view. If yours is older, ask the sender.
+        /// The epoch of the sender's view. A receiver with an older view asks the sender for it.
         epoch: u64,
         /// The sender's name.
         #[serde(with = "wire::text")]
         name: String,
     },
-    /// This is the view now. You are in it, if your disk is empty and the view names it.
+    /// Offers the current view. The receiver joins if its disk is empty and the view names that disk.
     Join(Box<ViewReport>),
-    /// Vote on the next view.
+    /// A phase of Paxos on the next view.
     Vote {
-        /// The attempt.
+        /// The proposer's ballot.
         ballot: Ballot,
-        /// The view to accept. Without one, promise to take no older ballot.
+        /// The view to accept; `None` asks for a promise.
         view: Option<Box<ViewReport>>,
     },
-    /// Your disk takes part in forgetting once more. Count it.
+    /// Rollback detection: increment the counter of how often the receiver's disk has taken part in tombstone GC.
     Count,
-    /// Write down how often these disks have taken part.
+    /// Rollback detection: persist the tombstone GC counters of these disks.
     Counts(#[serde(with = "wire::list")] Vec<(DiskId, u64)>),
-    /// How often has this disk taken part, as far as you know? Servers answer it before they take other requests.
+    /// Rollback detection: return the counter known for this disk. A starting server answers it before it serves.
     CountOf(DiskId),
-    /// The same as `MergeMany`, for keys with more copies than the cluster's number.
+    /// `MergeMany` for keys with more copies than the cluster's N.
     MergeExtra {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<Entry>,
-        /// How durable they have to be before they are acknowledged, at least.
+        /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Why.
+        /// Decides whether a nearly full disk refuses it.
         cause: Cause,
-        /// The number of copies. Keep it with each record.
+        /// The keys' N, to be stored with each record.
         copies: u16,
     },
 }
 
 impl Ask {
-    /// Whether a server on another ring answers it too. So servers find out which of them is behind.
+    /// Whether a server on another ring answers it too. That is how a server with a stale view catches up.
     #[must_use]
     pub fn is_for_any_ring(&self) -> bool {
         matches!(self, Self::View { .. } | Self::Join(_) | Self::CountOf(_))
@@ -162,7 +161,7 @@ pub struct Entry {
 pub enum Cause {
     /// A client puts a value. An owner with too little space on its disk refuses.
     Put,
-    /// A client deletes, or servers make their copies equal. The last space on a disk is reserved for this.
+    /// A delete, or replica synchronisation. These may use the disk's reserved space.
     Background,
 }
 
@@ -171,44 +170,42 @@ pub enum Cause {
 pub enum ReplicaAnswer {
     /// The record is merged and durable, in the server's own record or in a hint.
     Merged {
-        /// The events that the server knew and the sent record did not, if there were values among them: see
-        /// [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by). Those of all records together, if there
-        /// were several.
+        /// The dots that the sent records missed, combined over a batch: see
+        /// [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by).
         #[serde(with = "wire::list")]
         missed: Vec<Dot>,
     },
-    /// The record is the one you have.
+    /// The digests match.
     Same,
-    /// The record, or the merge of all hints of the key. No bytes stand for a key that is unknown here.
+    /// The record, or the merge of all hints for the key. Empty if the key is unknown.
     Record(#[serde(with = "wire::bytes")] Bytes),
     /// Nothing was done.
     Refused(Refusal),
     /// To a ping.
     Alive,
-    /// To a comparison.
+    /// The answer to a step of anti-entropy.
     Repair(RepairAnswer),
-    /// The places of the keys that passed the step.
+    /// Indices of the keys that passed the step of tombstone GC.
     Reap(#[serde(with = "wire::list")] Vec<u32>),
-    /// The server has lost its record to damage. This was written since.
+    /// The server lost its record to corruption. This holds only the writes since then.
     Incomplete(#[serde(with = "wire::bytes")] Bytes),
-    /// The records of the first keys that were asked for, one at least. Keys without a whole record here are left
-    /// out.
+    /// The records for a non-empty prefix of the requested keys. Missing and incomplete records are left out.
     Many {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<Entry>,
-        /// How many of the keys this answers.
+        /// The length of that prefix.
         keys: u32,
     },
-    /// The server's view, and its part in it.
+    /// The server's view, and its progress in it.
     View(Box<Standing>),
     /// Its vote.
     Vote(VoteAnswer),
-    /// How often a disk has taken part in forgetting.
+    /// A disk's tombstone GC counter, for rollback detection.
     Count {
         /// The disk.
         disk: DiskId,
-        /// The number.
+        /// How often it has taken part in tombstone GC.
         count: u64,
     },
 }

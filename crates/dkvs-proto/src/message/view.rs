@@ -1,4 +1,4 @@
-//! Views: which servers there are, and which come and go ([`dkvs_core::membership::view`]).
+//! Membership messages, and the wire form of [`dkvs_core::membership::view`].
 
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::{DiskId, Layout, View};
@@ -10,11 +10,11 @@ use crate::wire;
 /// A [`View`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewReport {
-    /// Counts the views.
+    /// Increases with each view.
     pub epoch: u64,
     /// The layout that holds all acknowledged writes.
     pub old: LayoutReport,
-    /// The goal of a change.
+    /// The goal of a membership change.
     pub new: Option<LayoutReport>,
     /// The servers' disks; empty in epoch 0.
     #[serde(with = "wire::list")]
@@ -29,7 +29,7 @@ pub struct ViewReport {
 /// A [`Layout`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutReport {
-    /// Copies of a key where a request does not say.
+    /// The default N.
     pub copies: u16,
     /// The servers.
     #[serde(with = "wire::list")]
@@ -44,7 +44,7 @@ pub struct RingServer {
     pub host: String,
     /// UDP and TCP port.
     pub port: u16,
-    /// How many nodes it has on the ring.
+    /// Its number of virtual nodes.
     pub nodes: u32,
     /// Its zone; empty if it has none.
     #[serde(with = "wire::text")]
@@ -65,7 +65,7 @@ pub struct DiskReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameReport(#[serde(with = "wire::text")] pub String);
 
-/// A server's view, and its part in it.
+/// A server's view, and its progress in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// The view.
@@ -76,13 +76,13 @@ pub struct Standing {
     pub entries: u64,
     /// Whether the old layout may end, as far as this server knows.
     pub is_done: bool,
-    /// Partitions that it has to compare with their new owners.
+    /// Partitions that anti-entropy has yet to sync with their new owners.
     pub left: u32,
     /// The newest protocol that it speaks.
     pub protocol: u16,
     /// Bytes of its records.
     pub bytes: u64,
-    /// Bytes that it could store before it refuses puts, if the system says so.
+    /// Bytes that it can store before it refuses puts, if the kernel reports free space.
     pub free: Option<u64>,
 }
 
@@ -93,7 +93,7 @@ pub enum VoteAnswer {
     Promised(Option<Box<(Ballot, ViewReport)>>),
     /// The view is accepted.
     Accepted,
-    /// There was a later ballot.
+    /// The acceptor has promised this higher ballot.
     TooLate(Ballot),
 }
 
@@ -125,7 +125,7 @@ impl From<&Layout> for LayoutReport {
     }
 }
 
-/// The text says why a message has no possible view.
+/// The error says why the report is not a valid view.
 impl TryFrom<&ViewReport> for View {
     type Error = String;
 

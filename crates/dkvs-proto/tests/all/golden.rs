@@ -1,5 +1,4 @@
-//! All messages and layouts have the bytes in `tests/vectors.txt`. So no change of a library can change them
-//! unnoticed.
+//! All messages and formats must match `tests/vectors.txt`, so that no library upgrade changes them unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +37,7 @@ use dkvs_proto::record;
 const DOT_A: Dot = Dot { actor: Actor { incarnation: 0xa1a2_a3a4_a5a6_a7a8, epoch: 1 }, counter: 2 };
 const DOT_B: Dot = Dot { actor: Actor { incarnation: 0xb1b2_b3b4_b5b6_b7b8, epoch: 3 }, counter: 1 };
 
-/// A fingerprint.
+/// A digest.
 const HASH: EntryHash = EntryHash::from_bytes([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
 
 /// An attempt to decide on a view.

@@ -1,10 +1,9 @@
 //! Hostile bytes: every decoder returns an error or a value, and does nothing else.
 //!
 //! # Claimed lengths
-//! A body of ten bytes may claim a list of 2^64 - 1 elements. Nothing may be reserved for a claim. Memory is
-//! not measured here (that takes an allocator of our own, and so unsafe code); instead the claims are so
-//! large that honouring one ends the process: `Vec::with_capacity` of them panics with "capacity overflow" or
-//! aborts. So if they are refused, nothing was reserved.
+//! A body of ten bytes may claim a list of 2^64 - 1 elements, and a decoder must not allocate for the claim. Measuring
+//! memory would need a custom allocator, and so unsafe code. Instead the claims are so large that allocating for one
+//! panics or aborts. A clean error thus proves that nothing was reserved.
 
 use super::common::{answer, cases, record, request};
 use bytes::Bytes;
@@ -44,40 +43,39 @@ fn decode_everything(bytes: &[u8]) {
     }
 }
 
-/// Damage: bytes changed, a piece cut out, a piece repeated.
 #[derive(Clone, Debug)]
-enum Damage {
+enum Corruption {
     Set(Index, u8),
     Cut(Index, Index),
     Repeat(Index, Index),
 }
 
-fn damage() -> impl Strategy<Value = Vec<Damage>> {
+fn corruption() -> impl Strategy<Value = Vec<Corruption>> {
     let at = any::<Index>;
     let interesting =
         prop_oneof![Just(0xfb), Just(0xfc), Just(0xfd), Just(0xfe), Just(0xff), Just(0), any::<u8>()];
     let one = prop_oneof![
-        3 => (at(), interesting).prop_map(|(at, byte)| Damage::Set(at, byte)),
-        1 => (at(), at()).prop_map(|(from, to)| Damage::Cut(from, to)),
-        1 => (at(), at()).prop_map(|(from, to)| Damage::Repeat(from, to)),
+        3 => (at(), interesting).prop_map(|(at, byte)| Corruption::Set(at, byte)),
+        1 => (at(), at()).prop_map(|(from, to)| Corruption::Cut(from, to)),
+        1 => (at(), at()).prop_map(|(from, to)| Corruption::Repeat(from, to)),
     ];
     prop::collection::vec(one, 1..4)
 }
 
-fn damaged(mut bytes: Vec<u8>, damage: &[Damage]) -> Vec<u8> {
-    for damage in damage {
+fn corrupted(mut bytes: Vec<u8>, corruption: &[Corruption]) -> Vec<u8> {
+    for corruption in corruption {
         let place = |index: &Index| index.index(bytes.len() + 1);
-        match damage {
-            Damage::Set(at, byte) if !bytes.is_empty() => {
+        match corruption {
+            Corruption::Set(at, byte) if !bytes.is_empty() => {
                 let at = at.index(bytes.len());
                 bytes[at] = *byte;
             }
-            Damage::Set(..) => {}
-            Damage::Cut(a, b) => {
+            Corruption::Set(..) => {}
+            Corruption::Cut(a, b) => {
                 let (from, to) = (place(a).min(place(b)), place(a).max(place(b)));
                 bytes.drain(from..to);
             }
-            Damage::Repeat(a, b) => {
+            Corruption::Repeat(a, b) => {
                 let (from, to) = (place(a).min(place(b)), place(a).max(place(b)));
                 let piece = bytes[from..to].to_vec();
                 bytes.extend(piece);
@@ -87,7 +85,7 @@ fn damaged(mut bytes: Vec<u8>, damage: &[Damage]) -> Vec<u8> {
     bytes
 }
 
-/// The same bytes with the checksum that makes them pass the first gate.
+/// The same bytes with a valid checksum, so that they reach the parser.
 fn with_crc(mut body: Vec<u8>) -> Vec<u8> {
     let crc = crc32fast::hash(&body);
     body.extend_from_slice(&crc.to_be_bytes());
@@ -117,22 +115,22 @@ proptest! {
     }
 
     #[test]
-    fn damaged_messages_are_survived(request in request(), answer in answer(), damage in damage()) {
+    fn corrupted_messages_are_survived(request in request(), answer in answer(), edits in corruption()) {
         let (request, answer) = (request.encode(), answer.encode());
-        decode_everything(&damaged(request.1, &damage));
-        decode_everything(&damaged(answer.1.clone(), &damage));
+        decode_everything(&corrupted(request.1, &edits));
+        decode_everything(&corrupted(answer.1.clone(), &edits));
         let mut contents = vec![0; 8];
         Frame::answer(answer.0, 4, &answer.1).write(&mut contents);
-        decode_everything(&damaged(contents, &damage));
+        decode_everything(&corrupted(contents, &edits));
     }
 
     /// If the checksum is right, only the structure protects the reader. If the bytes are accepted, they must
     /// be the one encoding of the record that was read.
     #[test]
-    fn a_damaged_record_is_refused_or_is_exactly_what_was_read(record in record(), damage in damage()) {
+    fn a_corrupted_record_is_refused_or_is_exactly_what_was_read(record in record(), edits in corruption()) {
         let mut body = layout::to_vec(&record);
         body.truncate(body.len() - 4);
-        let bytes = Bytes::from(with_crc(damaged(body, &damage)));
+        let bytes = Bytes::from(with_crc(corrupted(body, &edits)));
         if let Ok(read) = layout::decode(&bytes) {
             prop_assert!(read.siblings().iter().all(|sibling| read.vv().covers(sibling.dot)));
             prop_assert_eq!(layout::to_vec(&read), bytes.to_vec());
@@ -140,9 +138,9 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_context_is_refused_or_is_exactly_what_was_read(record in record(), damage in damage()) {
+    fn a_corrupted_context_is_refused_or_is_exactly_what_was_read(record in record(), edits in corruption()) {
         let token = ContextKeys::open().encode(b"k", record.vv());
-        let body = damaged(token[..token.len().saturating_sub(8)].to_vec(), &damage);
+        let body = corrupted(token[..token.len().saturating_sub(8)].to_vec(), &edits);
         let bytes = with_checksum(&body);
         if let Ok(read) = ContextKeys::open().decode(b"k", &bytes) {
             prop_assert_eq!(ContextKeys::open().encode(b"k", &read).to_vec(), bytes);

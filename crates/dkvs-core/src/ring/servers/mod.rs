@@ -1,9 +1,8 @@
 //! The list of servers, and its file `servers.txt`.
 //!
-//! Every server and every client reads its own copy of the file, and all of them must then agree where each key
-//! lives and which server "number 3" is. So a [`ServerList`] does not keep the file's order: it is sorted by name,
-//! and a [`ServerIndex`] counts in that order. Two files that list the same servers on different lines, with other
-//! spacing or comments, are the same list.
+//! Servers and clients each read their own copy of the file, and must agree on placement and on server numbers. So a
+//! [`ServerList`] is sorted by name, and a [`ServerIndex`] refers to that order. Line order, spacing and comments do
+//! not matter.
 //!
 //! ```text
 //!   # servers.txt                 ServerList
@@ -17,17 +16,15 @@
 //! Each line has one server: `IP PORT COUNT` or `IP:PORT COUNT`, separated by spaces or tabs. A [`Zone`] may follow.
 //! Empty lines are allowed, and so are comments, from `#` to the end of the line. Lines may end in CR LF or CR, and the
 //! file may start with a byte order mark. An IP is an IPv4 address, an IPv6 address, or a host name. An IPv6 address
-//! has brackets before `:PORT`, and only there. Anything else is
-//! an error with its line, the text found and the allowed values. There are no warnings: a ring that differs
-//! on one server by one misread line sends its keys elsewhere.
+//! has brackets before `:PORT`, and only there. Anything else is an error that gives the line, the text found and the
+//! allowed values. There are no warnings, because one misread line would send keys to the wrong servers.
 //!
 //! # Invariants
 //! A list has 1..=[`SERVERS_MAX`] servers, no two with one name, each with 1..=[`NODES_PER_SERVER_MAX`] nodes and
 //! all together at most [`NODES_MAX`]. It is sorted by name. Its text ([`Display`](fmt::Display)) is canonical:
 //! equal lists have equal text, and [`parse`] reads it back.
 //!
-//! The list cannot change while servers run. Two servers with different lists find out by their
-//! [`RingId`](crate::ring::RingId)s.
+//! A list is immutable: a membership change makes a new one. [`RingId`](crate::ring::RingId)s reveal differing lists.
 
 mod name;
 #[cfg(test)]
@@ -46,7 +43,7 @@ pub use self::name::{Host, NameError, ServerName};
 pub use self::zone::{Zone, ZoneClash};
 use crate::text;
 
-/// Most servers in one list. The ring's table holds an order of all servers for up to 65,536 places: 64 MiB then.
+/// Most servers in one list. The ring's table then takes up to 64 MiB.
 pub const SERVERS_MAX: usize = 512;
 
 /// Most virtual nodes of one server: one for each partition. More could not spread its load any finer.
@@ -59,13 +56,12 @@ pub const NODES_MAX: u32 = 1 << 20;
 const _: () = assert!(SERVERS_MAX < u16::MAX as usize, "every server must have a ServerIndex");
 const _: () = assert!(NODES_PER_SERVER_MAX <= NODES_MAX, "one server must be able to use its own limit");
 
-/// A server's number in its [`ServerList`], from 0. It means the same on every server and client whose rings have
-/// one [`RingId`](crate::ring::RingId), and nothing without it.
+/// A server's index in its [`ServerList`], from 0. Valid only among rings with one [`RingId`](crate::ring::RingId).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ServerIndex(u16);
 
 impl ServerIndex {
-    /// The index with this number; whether it is one of a list, [`ServerList::get`] tells.
+    /// The index with this number, unchecked. [`ServerList::get`] checks it.
     #[must_use]
     pub const fn new(number: u16) -> Self {
         Self(number)
@@ -97,8 +93,7 @@ pub struct ServerEntry {
     pub name: ServerName,
     /// COUNT: its virtual nodes. A server with twice the nodes of another gets about twice the keys.
     pub nodes: u32,
-    /// The servers that may fail together with it. Copies of a key go to different zones, as far as there are
-    /// enough. A server without a zone fails alone.
+    /// Its failure domain. A key's copies go to different zones where possible. A server without a zone fails alone.
     pub zone: Option<Zone>,
 }
 
@@ -156,7 +151,7 @@ impl ServerList {
         u16::try_from(place).ok().map(ServerIndex)
     }
 
-    /// The server with this index, or `None` if there are not so many. For an index from the network.
+    /// The server with this index, or `None` if it is out of range. Use it for an index from the network.
     #[must_use]
     pub fn get(&self, index: ServerIndex) -> Option<&ServerEntry> {
         self.0.get(index.as_usize())
@@ -210,7 +205,7 @@ pub fn parse(text: &str, file: &str) -> Result<ServerList, ServersError> {
     Draft::read(numbered.map(|(line, content)| (line, parse_entry(content))), file)
 }
 
-/// A list of servers was refused: where, and why. Nothing was kept of it.
+/// Where and why a list of servers was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}{}: {fault}", line.map(|line| format!(" line {line}")).unwrap_or_default())]
 pub struct ServersError {
@@ -271,7 +266,7 @@ pub enum ServersFault {
     /// One server too many.
     #[error("too many servers; allowed are {SERVERS_MAX}")]
     TooManyServers,
-    /// All counts together are too much.
+    /// The sum of all COUNTs is too large.
     #[error("COUNT is {nodes}, which makes {total} nodes in all; allowed are {NODES_MAX}")]
     TooManyNodes {
         /// This server's COUNT.
@@ -314,7 +309,7 @@ fn digits<T: FromStr>(text: &str) -> Option<T> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
-/// A list in the making. The one home of the rules that relate entries to limits and to each other.
+/// A list under construction. It checks the limits, and finds duplicates.
 #[derive(Default)]
 struct Draft {
     servers: BTreeMap<ServerName, Listed>,

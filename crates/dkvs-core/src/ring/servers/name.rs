@@ -27,7 +27,7 @@ const HOST_NAME_LEN_MAX: usize = 253;
 /// Longest label of a host name, in bytes (RFC 1035).
 const LABEL_LEN_MAX: usize = 63;
 
-/// Why a server's name was refused. Nothing was kept of it.
+/// Why a server's name was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The host is no address and no host name.
@@ -62,7 +62,7 @@ pub struct ServerName {
     port: u16,
 }
 
-/// A host in its canonical spelling. Only [`ServerName`] makes one that is known to be valid, and hands it out.
+/// A host in its canonical spelling. Only one from a [`ServerName`] is known to be valid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Host {
     /// An address; never an IPv4-mapped IPv6 one.
@@ -95,7 +95,7 @@ impl ServerName {
         &self.host
     }
 
-    /// The port, 1..=65,535: of datagrams and of the stream lane alike.
+    /// The port, 1..=65,535, for both UDP and TCP.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
@@ -202,7 +202,7 @@ fn is_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-/// Enough of a wrong value to recognise it by: a file of another kind can be one field of a megabyte.
+/// Truncates a value for an error message. A file of the wrong kind can be a single field of a megabyte.
 pub(super) fn excerpt(value: &str) -> String {
     const EXCERPT_CHARS_MAX: usize = 60;
     match value.char_indices().nth(EXCERPT_CHARS_MAX) {

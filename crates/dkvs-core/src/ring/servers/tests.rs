@@ -225,7 +225,7 @@ fn any_name() -> impl Strategy<Value = ServerName> {
     (host, 1..=u16::MAX).prop_filter_map("not one server", |(host, port)| ServerName::new(&host, port).ok())
 }
 
-/// Text of the right letters: far more of it gets past the first check than of any text.
+/// Almost valid text, which gets further into the parser than arbitrary text does.
 fn near_miss() -> impl Strategy<Value = String> {
     let field = "[0-9]{1,6}|[0-9]{1,3}(\\.[0-9]{1,3}){3}|[0-9a-f:]{1,12}|[a-z.-]{1,9}|#|.";
     let line = prop::collection::vec(field, 0..5).prop_map(|fields| fields.join(" "));
