@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, long_answer, no_server};
-use crate::get::WaitingGets;
-use crate::read::Batching;
+use crate::read::batch::Batching;
+use crate::read::options::WaitingGets;
 use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
 use crate::window::Window;
 

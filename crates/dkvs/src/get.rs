@@ -18,14 +18,10 @@ use crate::client::{Client, Done, Task, check_key};
 use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
 use crate::got::Got;
 use crate::into_bytes::IntoBytes;
-use crate::read::coalesce::{BATCH_KEYS_MAX, Batch, Coalescer};
-use crate::read::{BATCH_KEY_LEN_MAX, ReadOptions, ReadOutcome};
+use crate::read::batch::BATCH_KEY_LEN_MAX;
+use crate::read::coalesce::{BATCH_KEYS_MAX, Batch};
+use crate::read::options::{ReadOptions, ReadOutcome, WaitingGet};
 use crate::snapshot::{Chosen, Terms};
-
-/// The gets of a client that wait for their batch to leave.
-pub(crate) type WaitingGets = Coalescer<(Chosen, Duration), WaitingGet>;
-
-type WaitingGet = (ReadOptions, oneshot::Sender<ReadOutcome>);
 
 /// A get. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]

@@ -12,8 +12,9 @@
 //! A message costs about as much as the work for a key. So keys that go to the same owner share messages ([`batch`]),
 //! and gets that run at the same time form batches by themselves ([`coalesce`]).
 
-mod batch;
+pub(crate) mod batch;
 pub(crate) mod coalesce;
+pub(crate) mod options;
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -31,34 +32,12 @@ use futures::{FutureExt, StreamExt};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-pub(crate) use self::batch::{BATCH_KEY_LEN_MAX, Batching};
 use self::batch::{Message, Packer, Question};
+use self::options::{ReadOptions, ReadOutcome};
 use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, QuorumReport, long_answer};
 use crate::got::Got;
 use crate::snapshot::{Chosen, Snapshot};
-
-/// How the keys of a read are read.
-#[derive(Clone, Copy)]
-pub(crate) struct ReadOptions {
-    pub(crate) chosen: Chosen,
-    pub(crate) start: Instant,
-    pub(crate) deadline: Instant,
-    /// Whether an answer that needs TCP ends the read with [`long_answer`].
-    pub(crate) is_short_only: bool,
-}
-
-/// How the read of one key has ended.
-#[derive(Clone)]
-pub(crate) enum ReadOutcome {
-    /// R owners hold the same record.
-    Agreed(Got),
-    /// A server has to coordinate the get: the owners differ, or too few of them answer.
-    Coordinate,
-    /// The key needs a read of its own. An owner left it out of a batch, because it is long, or not in the cache.
-    Alone,
-    Failed(Error),
-}
 
 type Owners = SmallVec<[ServerIndex; 8]>;
 

@@ -1,0 +1,38 @@
+//! What goes into a read, and what comes out for each key.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::coalesce::Coalescer;
+use crate::error::Error;
+use crate::got::Got;
+use crate::snapshot::Chosen;
+
+/// How the keys of a read are read.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadOptions {
+    pub(crate) chosen: Chosen,
+    pub(crate) start: Instant,
+    pub(crate) deadline: Instant,
+    /// Whether an answer that needs TCP ends the read with [`long_answer`](crate::error::long_answer).
+    pub(crate) is_short_only: bool,
+}
+
+/// How the read of one key has ended.
+#[derive(Clone)]
+pub(crate) enum ReadOutcome {
+    /// R owners hold the same record.
+    Agreed(Got),
+    /// A server has to coordinate the get: the owners differ, or too few of them answer.
+    Coordinate,
+    /// The key needs a read of its own. An owner left it out of a batch, because it is long, or not in the cache.
+    Alone,
+    Failed(Error),
+}
+
+/// The gets of a client that wait for their batch to leave. They share one if their numbers and timeouts are equal.
+pub(crate) type WaitingGets = Coalescer<(Chosen, Duration), WaitingGet>;
+
+pub(crate) type WaitingGet = (ReadOptions, oneshot::Sender<ReadOutcome>);
