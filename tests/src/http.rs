@@ -52,7 +52,7 @@ impl HttpAnswer {
 /// When there is no answer, or it is not HTTP.
 #[must_use]
 pub fn http(to: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpAnswer {
-    let mut stream = TcpStream::connect(to).expect("the door listens");
+    let mut stream = TcpStream::connect(to).expect("the front end listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
     let has_host = headers.iter().any(|(name, _)| *name == "host");
     let host = if has_host { String::new() } else { format!("host: {to}\r\n") };

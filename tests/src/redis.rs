@@ -62,7 +62,7 @@ impl RawClient {
     /// # Panics
     /// When the server does not listen.
     pub async fn connect(address: SocketAddr) -> Self {
-        Self(BufReader::new(TcpStream::connect(address).await.expect("the door is open")))
+        Self(BufReader::new(TcpStream::connect(address).await.expect("the front end listens")))
     }
 
     /// Sends bytes.

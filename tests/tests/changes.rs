@@ -10,11 +10,10 @@ use std::time::Duration;
 use dkvs::cluster::{Layout, ServerEntry};
 use dkvs::{Bytes, Client, ClientConfig, Error, ServerList, ServerName};
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::free_ports;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
-use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually_within};
+use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually_within, free_ports};
 
 /// Longer than any change of these small clusters.
 const CHANGE_MAX: Duration = Duration::from_secs(120);

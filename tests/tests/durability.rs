@@ -7,9 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, ServerList};
 use dkvs_core::ring::servers::ServerEntry;
-use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
-use dkvs_tests::{PATIENCE, name};
+use dkvs_tests::{PATIENCE, free_ports, name};
 use tempfile::TempDir;
 
 /// Three servers of one ring, each a process with its own data directory.

@@ -8,11 +8,10 @@ use dkvs::cluster::MemberState;
 use dkvs::{Client, ClientConfig, ServerIndex};
 use dkvs_storage::Keyspace;
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::free_ports;
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::RawClient;
-use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, TestClient, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, TestClient, eventually, free_ports};
 
 const KEYS: usize = 30;
 

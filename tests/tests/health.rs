@@ -9,12 +9,11 @@ use std::time::{Duration, SystemTime};
 use dkvs::{ClientConfig, HealthState};
 use dkvs_auth::Role;
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;
 use dkvs_tests::tools::has_tool;
-use dkvs_tests::{PATIENCE, eventually};
+use dkvs_tests::{PATIENCE, eventually, free_ports};
 use serde_json::Value;
 
 /// Runs `dkvs-client` through the first server.
@@ -87,7 +86,7 @@ async fn a_server_on_an_older_copy_of_its_disk_is_shown_as_such_everywhere() {
     assert!(remarks.contains("Start it on the right data directory, or on an empty one"), "{remarks}");
     assert!(remarks.contains(&format!("unhealthy: {server} runs on an older copy of its disk")), "{remarks}");
     front_end_shows(front_ends[2], server, "older_copy", "runs on an older copy of its disk");
-    eventually("another door to show it", || async {
+    eventually("another front end to show it", || async {
         let status = http(front_ends[0], "GET /v1/status", &[], b"").json();
         (status["servers"][2]["health"] == "older_copy").then_some(())
     })

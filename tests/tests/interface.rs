@@ -10,11 +10,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::free_ports;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
+use dkvs_tests::{PATIENCE, free_ports};
 use serde_json::Value;
 
 /// Pairs of a subject and a name.

@@ -6,12 +6,11 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::tools::has_tool;
+use dkvs_tests::{PATIENCE, free_ports};
 
 const README: &str = include_str!("../../README.md");
 /// Pages with commands between backquotes.
@@ -154,7 +153,7 @@ fn the_commands_of_the_http_page_do_what_their_comments_say() {
         let answer = run(&format!("{command} -sS -w ' %{{http_code}}'"));
         assert!(answer.contains(expected.trim()), "{line}: {answer}");
     }
-    assert!(run(credential).contains("not_found"), "a door without a key takes any credential");
+    assert!(run(credential).contains("not_found"), "a front end without a key takes any credential");
     run(context);
     assert_eq!(http(front_ends[0], "GET /v1/keys/tags", &[], b"").body, b"old\nnew\n");
 }

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use dkvs::{Bytes, ClientConfig};
 use dkvs_redis::Config;
-use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, free_ports};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

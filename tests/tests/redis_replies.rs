@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;
-use dkvs_tests::{Cluster, Plan, eventually};
+use dkvs_tests::{Cluster, Plan, eventually, free_ports};
 
 /// One command on each line. The file explains itself.
 const COMMANDS: &str = include_str!("../clients/replies.txt");

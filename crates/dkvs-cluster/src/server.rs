@@ -19,10 +19,10 @@ use dkvs_metrics::Level;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::cleanup;
 use dkvs_replica::membership::{Notes, Seat, Views};
-use dkvs_replica::merkle_rebuild;
-use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, expiry, scrub};
+use dkvs_replica::{
+    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, cleanup, expiry, merkle_rebuild, scrub,
+};
 use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -30,22 +30,19 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
-use crate::anti_entropy;
-use crate::clock_witness;
 use crate::config::ServerConfig;
 use crate::coordinator::Coordinator;
-use crate::corruption_repair;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
-use crate::hinted_handoff;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::peers::Peers;
-use crate::rollback_detection;
 use crate::status::Status;
-use crate::tombstone_gc;
+use crate::{
+    anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
+};
 
 /// A running server. Dropping it without [`Server::stop`] is equivalent to a crash.
 pub struct Server<S: Socket, T: Store> {

@@ -18,8 +18,7 @@ use dkvs_proto::message::admin::{
 use dkvs_proto::message::health::HealthState;
 use dkvs_proto::message::view::ViewReport;
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::merkle_rebuild;
-use dkvs_replica::{Hint, ReplicaError, Stored, Totals};
+use dkvs_replica::{Hint, ReplicaError, Stored, Totals, merkle_rebuild};
 use dkvs_storage::Store;
 use tokio::time::Instant;
 

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use dkvs_auth::Role;
-use dkvs_auth::client_name;
+use dkvs_auth::{Role, client_name};
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use dkvs_auth::client_name;
-use dkvs_auth::{Keys, Role, Secrets};
+use dkvs_auth::{Keys, Role, Secrets, client_name};
 use dkvs_cluster::{ServerConfig, SiblingLimits, WallClock};
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
 use dkvs_core::membership::view::View;

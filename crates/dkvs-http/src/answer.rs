@@ -8,8 +8,7 @@ use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dkvs_metrics::Outcome;
-use dkvs_metrics::{Budget, Permit};
+use dkvs_metrics::{Budget, Outcome, Permit};
 use hyper::body::{Body, Frame, SizeHint};
 use serde_json::json;
 

@@ -44,18 +44,16 @@ use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+pub use connections::CONNECTIONS_MAX;
 use dkvs::{Client, Operation, RingId, ServerName};
 use dkvs_auth::Keys;
-use dkvs_metrics::Budget;
-use dkvs_metrics::{Requests, Source};
+use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_tls::Tls;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::answer::failed;
 use crate::page::Page;
-
-pub use connections::CONNECTIONS_MAX;
 
 /// Budget for the values of all requests in flight. It is raised if two of the longest values would not fit.
 const VALUE_BYTES_MAX: usize = 64 << 20;

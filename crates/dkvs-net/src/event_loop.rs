@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use dkvs_metrics::Budget;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -31,7 +32,6 @@ use crate::socket::Socket;
 use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::{Datagrams, Leaving, Requests, Taken};
 use crate::udp::path_mtu::exceeds_mtu;
-use dkvs_metrics::Budget;
 
 /// Interval between checks of the calls in flight. Timeouts and retransmissions are late by up to this.
 const TIMER_INTERVAL: Duration = Duration::from_millis(20);

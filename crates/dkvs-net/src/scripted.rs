@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use dkvs_auth::Keys;
 use dkvs_proto::datagram::{HEADER_LEN, TAG_LEN, read_contents};
 use dkvs_proto::frame::{Frame, Kind};
 use rand::SeedableRng;
@@ -17,7 +18,6 @@ use tokio::time::Instant;
 use crate::rpc::lease::ExpiryClock;
 use crate::seal::channels::{Arrival, Channels, Greeted};
 use crate::seal::stream::{self, SealedStream, read_hello};
-use dkvs_auth::Keys;
 
 /// One process that sends and receives at one address.
 #[derive(Debug)]

@@ -11,15 +11,15 @@ pub mod repair;
 pub mod replica;
 pub mod view;
 
+use admin::{AdminAnswer, AdminRequest};
+use client::{ClientAnswer, ClientRequest};
 use dkvs_core::ring::RingId;
+use replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError};
 use crate::frame::Kind;
 use crate::wire;
-use admin::{AdminAnswer, AdminRequest};
-use client::{ClientAnswer, ClientRequest};
-use replica::{Ask, ReplicaAnswer, ReplicaRequest};
 
 /// A request to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Error, Get, Got, Put, Socket, Written};
+use dkvs_metrics::{Budget, LenEstimate};
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
-use dkvs_metrics::{Budget, LenEstimate};
 
 /// Budget for reads in flight. Writes have another of the same size.
 const BYTES_MAX: usize = 16 << 20;

@@ -6,10 +6,10 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
+use dkvs_metrics::{Budget, Permit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::protocol::{Reply, Version};
-use dkvs_metrics::{Budget, Permit};
 
 /// Longer values are referenced instead of copied, so clients that read the same value share its memory.
 pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;

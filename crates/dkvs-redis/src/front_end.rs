@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_auth::Keys;
+use dkvs_metrics::Budget;
 use dkvs_tls::Tls;
 use tokio::time::Instant;
 
@@ -12,7 +13,6 @@ use crate::clients::Clients;
 use crate::coalesce::{Reads, Writes};
 use crate::metrics::Metrics;
 use crate::store::Store;
-use dkvs_metrics::Budget;
 
 /// The settings of the Redis front end.
 #[derive(Clone, Debug)]

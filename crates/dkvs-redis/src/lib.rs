@@ -31,15 +31,15 @@ mod spec;
 mod store;
 mod time;
 
-pub use front_end::Config;
-pub use metrics::Metrics;
-
 use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, Socket};
+use dkvs_metrics::Budget;
+pub use front_end::Config;
+pub use metrics::Metrics;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -49,7 +49,6 @@ use tokio_util::sync::CancellationToken;
 use crate::front_end::FrontEnd;
 use crate::session::Session;
 use crate::store::Cluster;
-use dkvs_metrics::Budget;
 
 /// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,12 +8,11 @@ use dkvs::{
     Client, Context, Error, Got, Hlc, KeyPage, KeyReport, Partition, Quorum, ServerName, Socket, TTL_MAX,
     WallMs, Written,
 };
-
+use dkvs_metrics::Budget;
 use futures::future::{BoxFuture, join_all};
 
 use crate::backpressure::Backpressure;
 use crate::failure::Failure;
-use dkvs_metrics::Budget;
 
 /// A connection's N, R and W. `None` means the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -14,10 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
-use dkvs_core::ring::Ring;
-use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::ring::{Ring, placement};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_storage::Store;
@@ -196,7 +195,8 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::replica::tests::{disk::Disk, open};
+    use crate::replica::tests::disk::Disk;
+    use crate::replica::tests::open;
     use crate::{Terms, place_of, start_of};
 
     /// The first of three servers that own all keys.

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::ring::Ring;
-use dkvs_core::ring::placement;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::ring::{Ring, placement};
 use dkvs_storage::Store;
 use futures::future::try_join_all;
 use tokio::time::sleep;

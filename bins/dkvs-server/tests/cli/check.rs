@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::support::{Ended, refused, start, up_on_free_port};
 use dkvs::Client;
 use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
+
+use super::support::{Ended, refused, start, up_on_free_port};
 
 /// Runs the check, which ends without a banner.
 fn check(directory: &Path) -> Ended {

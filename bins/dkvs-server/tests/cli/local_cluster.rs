@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::support::{Process, free_port, is_occupied, occupied_port, refused, start, up};
 use dkvs::Client;
+
+use super::support::{Process, free_port, is_occupied, occupied_port, refused, start, up};
 
 /// Restarts a cluster on the same ports.
 fn restart(directory: &Path, base_port: u16) -> Process {

@@ -5,12 +5,13 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
+use dkvs::{Bytes, Client, ClientConfig, Keys};
+use dkvs_net::scripted::{Heard, Scripted};
+
 use super::support::{
     Ended, Process, free_port, is_occupied, occupied_port, refused, start, start_with_log, up,
     up_on_free_port,
 };
-use dkvs::{Bytes, Client, ClientConfig, Keys};
-use dkvs_net::scripted::{Heard, Scripted};
 
 fn arguments(arguments: &[&str]) -> Vec<String> {
     arguments.iter().map(ToString::to_string).collect()

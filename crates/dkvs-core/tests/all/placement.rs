@@ -2,8 +2,7 @@
 
 use dkvs_core::ring::placement::{other_holders, shared_partitions};
 use dkvs_core::ring::position::{Partition, Position};
-use dkvs_core::ring::servers;
-use dkvs_core::ring::{Node, Ring};
+use dkvs_core::ring::{Node, Ring, servers};
 
 use crate::story::{names, server};
 

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dkvs_auth::Keys;
+use dkvs_metrics::{Budget, Level};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Handle;
@@ -21,8 +23,6 @@ use crate::socket::Socket;
 use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::Datagrams;
 use crate::udp::outbox::Outbox;
-use dkvs_auth::Keys;
-use dkvs_metrics::{Budget, Level};
 
 /// One port. Clones share it; it closes when the last is dropped, or by [`Endpoint::abort`].
 pub struct Endpoint<S: Socket> {

@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use dkvs_auth::{Changes, Credential, KEY_LEN, Keys};
+use dkvs_metrics::Gauge;
 use dkvs_proto::datagram::{DatagramError, DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -24,8 +26,6 @@ pub(crate) use super::direction::{CHANNEL_LIFE, Sealer, Sender};
 use super::direction::{Incoming, Outgoing, directions};
 use super::handshake::{ANSWER_LEN, ChannelKeys, Claim, Ephemeral, Hello, Introduction, TrustedHello};
 use crate::rpc::lease::{ExpiryClock, KnownClock};
-use dkvs_auth::{Changes, Credential, KEY_LEN, Keys};
-use dkvs_metrics::Gauge;
 
 /// A caller rekeys a channel at this age, or after this many datagrams.
 const RENEWED_AFTER: Duration = Duration::from_secs(30);

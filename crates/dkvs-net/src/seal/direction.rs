@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_auth::{Credential, Role};
 use dkvs_proto::datagram::{DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use tokio::time::Instant;
 
@@ -11,7 +12,6 @@ use super::handshake::{ChannelKeys, Introduction};
 use super::key::SealKey;
 use super::window::Window;
 use crate::rpc::lease::KnownClock;
-use dkvs_auth::{Credential, Role};
 
 /// A channel's datagrams are rejected after this long.
 pub(crate) const CHANNEL_LIFE: Duration = Duration::from_secs(60);

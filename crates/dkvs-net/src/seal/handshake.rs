@@ -11,6 +11,7 @@
 //! Both messages carry an [`Introduction`]. The answer is shorter than the hello, which rules out amplification
 //! attacks.
 
+use dkvs_auth::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
 use dkvs_proto::datagram::{DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::{CryptoResolver, DefaultResolver};
@@ -20,7 +21,6 @@ use zeroize::Zeroizing;
 
 use super::key::SealKey;
 use super::simulated::NoCurve;
-use dkvs_auth::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dkvs_auth::{Credential, KEY_LEN, Keys, Role, Secrets};
 use dkvs_proto::datagram::{HEADER_LEN, Header, TAG_LEN};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -15,7 +16,6 @@ use super::channels::{Arrival, CHANNEL_LIFE, Channels, Greeted, Junk, Sender};
 use super::handshake::{ANSWER_LEN, Claim, Ephemeral, HELLO_LEN_MIN, Hello, Introduction, TrustedHello};
 use super::stream::{self, SealedStream, read_hello};
 use crate::rpc::lease::ExpiryClock;
-use dkvs_auth::{Credential, KEY_LEN, Keys, Role, Secrets};
 
 const SECOND: Duration = Duration::from_secs(1);
 

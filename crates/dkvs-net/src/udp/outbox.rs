@@ -13,12 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use dkvs_metrics::Gauge;
 use dkvs_proto::datagram::{ENVELOPE_LEN, HEADER_LEN, TAG_LEN};
 use dkvs_proto::frame::{Frame, Kind, OLDEST_LEN, end_frame, write_head};
 
 use crate::seal::channels::Sealer;
 use crate::udp::path_mtu::PathMtus;
-use dkvs_metrics::Gauge;
 
 /// Bytes of a datagram before its frames.
 const HEAD_LEN: usize = HEADER_LEN + OLDEST_LEN;

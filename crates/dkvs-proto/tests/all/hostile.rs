@@ -5,7 +5,6 @@
 //! memory would need a custom allocator, and so unsafe code. Instead the claims are so large that allocating for one
 //! panics or aborts. A clean error thus proves that nothing was reserved.
 
-use super::common::{answer, cases, record, request};
 use bytes::Bytes;
 use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::Record;
@@ -22,6 +21,8 @@ use dkvs_proto::record::RecordError;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use siphasher::sip::SipHasher24;
+
+use super::common::{answer, cases, record, request};
 
 const REQUESTS: [Kind; 3] = [Kind::ClientRequest, Kind::ReplicaRequest, Kind::AdminRequest];
 const ANSWERS: [Kind; 3] = [Kind::ClientAnswer, Kind::ReplicaAnswer, Kind::AdminAnswer];

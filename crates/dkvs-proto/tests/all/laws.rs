@@ -1,6 +1,5 @@
 //! Encoded messages read back, and only if they are whole.
 
-use super::common::{answer, cases, record, request, vector};
 use bytes::Bytes;
 use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::datagram::read_contents;
@@ -8,6 +7,8 @@ use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, end_frame, w
 use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::{codec, record as layout};
 use proptest::prelude::*;
+
+use super::common::{answer, cases, record, request, vector};
 
 const KINDS: [Kind; 11] = [
     Kind::ClientRequest,

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::{Batch, Coalescer, Got};
+use dkvs_metrics::{Budget, Permit};
 use tokio::sync::oneshot;
 
 use super::waiting::{Outcome, answered, tell};
 use crate::failure::Failure;
 use crate::store::{Numbers, Store};
-use dkvs_metrics::{Budget, Permit};
 
 /// Shorter results are not charged to the budget. A connection has only a few hundred of them.
 const FREE_LEN_MAX: usize = 2 * 1024;

@@ -16,6 +16,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_metrics::Gauge;
 use dkvs_proto::frame::{Frame, Kind};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -26,7 +27,6 @@ use crate::config::EndpointConfig;
 use crate::rpc::lease::{KnownClock, Lease, expires};
 use crate::seal::channels::{Channels, Way};
 use crate::udp::outbox::{Outbox, Pushed};
-use dkvs_metrics::Gauge;
 
 /// Servers remembered: more than any ring has.
 pub(crate) const PEERS_MAX: usize = 1_024;

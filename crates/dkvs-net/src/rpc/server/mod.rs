@@ -19,6 +19,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs_auth::Role;
+use dkvs_metrics::{Budget, Level, Permit};
 use dkvs_proto::frame::{Frame, Kind};
 use dkvs_proto::message::{Answer, Request};
 use rand::rngs::StdRng;
@@ -38,8 +40,6 @@ use crate::socket::Socket;
 use crate::tcp::connections::StreamPlaces;
 use crate::udp::datagrams::{Datagrams, Requests};
 use crate::udp::outbox::Pushed;
-use dkvs_auth::Role;
-use dkvs_metrics::{Budget, Level, Permit};
 
 /// Clients get an eighth as much as `stream_bytes_max`, because the coordinator holds copies of each long request while
 /// it calls the replicas.

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use dkvs_metrics::Gauge;
 use dkvs_proto::frame::Kind;
 use tokio::time::Instant;
 
 use crate::rpc::lease::Lease;
 use crate::seal::channels::CHANNEL_LIFE;
-use dkvs_metrics::Gauge;
 
 /// Answers remembered for one session. Further puts of that session are dropped until it acknowledges some.
 const ANSWERS_PER_SESSION_MAX: usize = 32_768;

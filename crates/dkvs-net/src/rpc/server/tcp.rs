@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use dkvs_metrics::Permit;
 use dkvs_proto::frame::{Frame, FrameHeader, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -23,7 +24,6 @@ use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPlace};
 use crate::tcp::framing::{Head, STEP_LEN, malformed, read_head, write_frame};
 use crate::udp::datagrams::Datagrams;
-use dkvs_metrics::Permit;
 
 /// Answers up to this length bypass the budget. Those to puts are far shorter, so an executed put is never reported as
 /// refused.

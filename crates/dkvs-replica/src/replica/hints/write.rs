@@ -8,9 +8,8 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::merkle::EntryHash;
 use dkvs_net::Lease;
-use dkvs_proto::message;
 use dkvs_proto::message::replica::Cause;
-use dkvs_proto::record;
+use dkvs_proto::{message, record};
 use dkvs_storage::{Durability, Store};
 
 use super::Keeping;
