@@ -79,13 +79,6 @@ impl<S: Socket> Client<S> {
         found
     }
 
-    /// Sends the batches of waiting gets, after all tasks that are ready have added theirs.
-    async fn send_batches(self) {
-        others_first().await;
-        let batches = stream::iter(self.waiting_gets().take());
-        batches.for_each_concurrent(None, |batch| self.send_batch(batch)).await;
-    }
-
     async fn send_batch(&self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
         let all = || waiters.iter().flatten().map(|(options, _)| *options);
         let Some(earliest) = all().min_by_key(|options| options.deadline) else { return };
@@ -98,6 +91,25 @@ impl<S: Socket> Client<S> {
         };
         self.read(&self.snapshot(), &keys, earliest, done).await;
         self.batching().learn_misses(missed, keys.len());
+    }
+}
+
+/// The duty to send a client's waiting gets. If the runtime drops it first, each of them goes on alone.
+struct Unsent<S: Socket>(Option<Client<S>>);
+
+impl<S: Socket> Unsent<S> {
+    /// Sends the batches, after all tasks that are ready have added their gets.
+    async fn send(mut self) {
+        others_first().await;
+        let Some(client) = self.0.take() else { return };
+        let batches = stream::iter(client.waiting_gets().take());
+        batches.for_each_concurrent(None, |batch| client.send_batch(batch)).await;
+    }
+}
+
+impl<S: Socket> Drop for Unsent<S> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|client| drop(client.waiting_gets().take()));
     }
 }
 
@@ -155,7 +167,7 @@ impl<S: Socket> Get<S> {
         let (client, (get, outcome)) = (&self.client, oneshot::channel());
         if client.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
             // A task of its own, so that no get waits for another one to be polled.
-            client.window(QuorumKind::Read).runtime.spawn(client.clone().send_batches());
+            client.window(QuorumKind::Read).runtime.spawn(Unsent(Some(client.clone())).send());
         }
         outcome
     }
@@ -233,5 +245,37 @@ impl<S: Socket> IntoFuture for Get<S> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.send(false))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::runtime::Builder;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::{ClientConfig, Ring, servers};
+
+    #[test]
+    fn a_get_in_a_batch_fails_when_the_runtime_of_its_client_ends() {
+        let [of_client, other] =
+            [(); 2].map(|()| Builder::new_current_thread().enable_all().build().unwrap());
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let addresses = vec![silent.local_addr().unwrap()];
+        let ring = Ring::new(servers::parse("192.0.2.1 1 1", "test").unwrap());
+        let client = of_client.block_on(async {
+            let port = Port::for_calls(&addresses).unwrap();
+            let client = Client::with_socket(port, ring, addresses, None, ClientConfig::default()).unwrap();
+            // The event loop starts.
+            tokio::task::yield_now().await;
+            client
+        });
+        let _entered = other.enter();
+        let mut gets = ["first", "batched"].map(|key| client.get(key).into_future());
+        assert!(gets.iter_mut().all(|get| get.now_or_never().is_none()));
+        drop(of_client);
+        let [_, batched] = gets;
+        assert!(other.block_on(timeout(Duration::from_secs(20), batched)).expect("it ends").is_err());
     }
 }
