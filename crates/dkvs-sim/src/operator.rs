@@ -100,9 +100,8 @@ impl News {
     fn heard(&mut self, epoch: u64, changed: &Result<u64, Error>) {
         match changed {
             Ok(next) => self.epoch = self.epoch.max(*next),
-            // Servers take a command for epoch 0 in epoch 1 too.
-            Err(Error::Unknown(_)) => self.unknown = Some(epoch.max(1)),
-            Err(_) => self.unknown = Some(epoch),
+            // A delayed copy may succeed even after a refusal. Servers take a command for epoch 0 in epoch 1 too.
+            Err(_) => self.unknown = Some(epoch.max(1)),
         }
     }
 
