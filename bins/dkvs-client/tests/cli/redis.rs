@@ -103,6 +103,8 @@ fn rediss_is_tls_and_checks_the_certificate() {
     let Some(redis) = Redis::start(&options) else { return };
     redis.ask("SET color green");
     let import = ["--timeout", "30s", "import", &format!("rediss://:secret@127.0.0.1:{port}")];
+    let plain = cluster.run(&format!("import redis://127.0.0.1:{port}"));
+    assert!(plain.code == 4 && plain.stderr.contains("is it a Redis server?"), "{plain:?}");
     let untrusted = ran(client(cluster.directory.path()).args(import));
     assert!(untrusted.code == 4 && untrusted.stderr.contains("certificate"), "{untrusted:?}");
     let trusted = ran(client(cluster.directory.path()).args(import).env("SSL_CERT_FILE", &cert));

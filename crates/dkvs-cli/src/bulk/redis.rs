@@ -244,6 +244,7 @@ fn is_equal(got: &Got, value: &Bytes, expires: Option<WallMs>) -> bool {
 struct Redis<'a> {
     url: &'a RedisUrl,
     connection: MultiplexedConnection,
+    has_answered: bool,
 }
 
 /// A key with a string, the string's length, and its time to live.
@@ -262,7 +263,7 @@ impl<'a> Redis<'a> {
             redis::Client::open(url.server()?)?.get_multiplexed_async_connection_with_config(&config).await
         };
         let connection = connect.await.map_err(|error| failed(url, &format!("cannot connect: {error}")))?;
-        let mut redis = Self { url, connection };
+        let mut redis = Self { url, connection, has_answered: false };
         if let Some(password) = &url.password {
             let login = url.user.iter().chain([password]).map(String::as_bytes);
             redis.ask::<()>(&Vec::from_iter([&b"AUTH"[..]].into_iter().chain(login))).await?;
@@ -281,9 +282,13 @@ impl<'a> Redis<'a> {
             pipeline.add_command(redis::Cmd::new()).arg(command);
         }
         let replies = self.connection.send_packed_commands(&pipeline, 0, commands.len()).await;
-        replies.map_err(|error| match error.is_io_error() {
-            true => failed(self.url, &format!("the connection has ended: {error}")),
-            false => self.nonsense(),
+        self.has_answered |= replies.is_ok();
+        replies.map_err(|error| match (error.is_io_error(), self.has_answered) {
+            (true, true) => failed(self.url, &format!("the connection has ended: {error}")),
+            (true, false) => {
+                failed(self.url, "it closed the connection; is it a Redis server? For TLS, use rediss://")
+            }
+            (false, _) => self.nonsense(),
         })
     }
 
