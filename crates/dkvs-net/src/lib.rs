@@ -68,6 +68,10 @@ pub use rpc::lease::Lease;
 pub use rpc::server::{Arrived, Responder, Server, Service};
 pub use socket::Socket;
 
+// Programs name the types in the signatures of `dkvs` and of the front ends by these paths too.
+#[doc(hidden)]
+pub use {dkvs_auth as credential, dkvs_metrics as metrics};
+
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Ignores poisoning. The data must be valid at every point where a holder could panic.
