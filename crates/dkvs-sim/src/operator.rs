@@ -64,6 +64,8 @@ struct News {
     lost: BTreeMap<Host, DiskId>,
     /// Whether the disaster of this run has struck.
     had_disaster: bool,
+    /// The epoch in which the last lost disk was seen to be replaced.
+    replaced_in: u64,
 }
 
 impl News {
@@ -112,6 +114,7 @@ impl News {
         let is_whole =
             self.lost.is_empty() && view.old.servers.len() >= usize::from(shared.plan.members_min());
         if is_whole && shared.is_disk_lost.swap(false, Ordering::Relaxed) {
+            self.replaced_in = view.epoch;
             shared.trace.note(now(), format_args!("the lost disks are replaced"));
             shared.recorder.with(|history| history.repaired.push(now()));
         }
@@ -192,7 +195,10 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
         let have_all_heard =
             status.members.iter().all(|member| matches!(member.state, MemberState::Follows { .. }));
         let may_strike = shared.plan.has_disaster && have_all_heard;
-        let may_lose = (shared.plan.loses_disks && !shared.plan.swaps_disks || may_strike) && is_chaos;
+        // To a server that has not heard the last replacement end, one more lost disk would be the second at a time.
+        let is_replaced = have_all_heard || view.epoch != news.replaced_in;
+        let loses_one = shared.plan.loses_disks && !shared.plan.swaps_disks && is_replaced;
+        let may_lose = (loses_one || may_strike) && is_chaos;
         if may_lose && is_known && view.new.is_none() && news.lose_disks(&shared, &view, &mut loss_random) {
             continue;
         }
