@@ -10,7 +10,8 @@
 //!   watchdog       once a second                                                                   [watchdog]
 //! ```
 //! A commit is one system call of its caller, which returns when the kernel has the bytes. The read thread reads
-//! them back: in portions, and before it reads anything else. So a commit's memory is free again at its end.
+//! them back: in portions, and before it reads anything else. So commits take no memory while that thread is behind.
+//! Only long values are handed to it, within a budget, because reading them back would copy them.
 //!
 //! The engine may wait for the disk in any call, so callers never touch it. If it lags behind, commits are slowed by
 //! [backpressure](crate::backpressure).
@@ -317,8 +318,7 @@ impl Store for DiskStore {
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         batch.check()?;
         let (commit, answered) =
-            self.writer.lock().as_mut().ok_or(StoreError::Closed)?.begin(&batch, durability)?;
-        drop(batch);
+            self.writer.lock().as_mut().ok_or(StoreError::Closed)?.begin(batch, durability)?;
         if let Some(answered) = answered {
             let is_gone = |_| StoreError::Unknown { reason: "the sync thread ended unexpectedly".into() };
             answered.await.map_err(is_gone)??;

@@ -4,12 +4,13 @@
 //! memory until the engine has them.
 
 use crate::{
-    StoreError,
+    Batch, StoreError,
     condition::Condition,
     contents::DiskContents,
     memtable::Memtable,
     wal::{EMPTY_LEN, Segment},
 };
+use dkvs_metrics::Permit;
 use std::sync::{Arc, mpsc};
 
 /// A closure for the read thread.
@@ -19,6 +20,12 @@ pub(crate) type Reading = Box<dyn FnOnce(&DiskContents) + Send>;
 pub(crate) enum Step {
     /// Follows the active segment to this length.
     Follow(u64),
+    /// The next commit of the segment, which ends at byte `end`. The memtable shares its values with the caller.
+    Apply {
+        batch: Batch,
+        end: u64,
+        _permit: Permit,
+    },
     /// The segment is full, and commits go to the next one.
     Next {
         segment: Arc<Segment>,
@@ -47,6 +54,11 @@ pub(crate) fn run(
 ) {
     for step in steps.into_iter().flatten() {
         match step {
+            Step::Apply { batch, end, .. } => {
+                contents.active.apply(batch);
+                at = end;
+            }
+            Step::Follow(len) if len == at => {}
             Step::Follow(len) => match segment.read(std::mem::replace(&mut at, len), len) {
                 Ok(batches) => batches.into_iter().for_each(|batch| contents.active.apply(batch)),
                 Err(error) => fail(&mut contents, condition, error),

@@ -5,8 +5,9 @@ use crate::{
     condition::Condition,
     reader::Step,
     throttle::{Answer, Throttle},
-    wal::{EMPTY_LEN, Segment, frame, sync::Sync},
+    wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame, sync::Sync},
 };
+use dkvs_metrics::Budget;
 use std::{
     collections::VecDeque,
     path::PathBuf,
@@ -18,7 +19,16 @@ use tokio::sync::oneshot;
 /// The read thread follows the WAL in portions of this size. Each portion wakes it, and takes about a millisecond.
 const PORTION_BYTES: u64 = 256 * 1024;
 
-/// A long value must not keep its memory for good.
+/// Synced commits up to this length overwrite zeros. For longer ones, writing twice costs more than it saves.
+const SHORT_COMMIT_LEN: u64 = PREALLOCATED_LEN / 8;
+
+/// A batch whose writes have this mean length is handed to the read thread, which then need not read it back.
+const HANDED_LEN_MIN: usize = 1 << 10;
+
+/// Bytes of batches that may wait for the read thread. It reads further ones back, so a slow disk takes no memory.
+const HANDED_BYTES_MAX: usize = 16 << 20;
+
+/// A large commit must not keep its memory for good.
 const FRAME_CAPACITY_KEPT: usize = 1 << 20;
 
 /// The writer of an open store, or `None`. Once it is dropped, the threads finish their work and end.
@@ -39,6 +49,9 @@ pub(crate) struct Writer {
     segment_len_max: u64,
     /// The frame being written. It is kept for its memory.
     frame: Vec<u8>,
+    /// The end of the zeros in the segment.
+    preallocated: u64,
+    handed_bytes: Budget,
     condition: Arc<Condition>,
     /// Whether the failure to create a segment has been logged.
     is_told: bool,
@@ -79,6 +92,8 @@ impl Writer {
             dir,
             segment_len_max,
             frame: Vec::new(),
+            preallocated: 0,
+            handed_bytes: Budget::new(HANDED_BYTES_MAX),
             condition,
             is_told: false,
             begun: 0,
@@ -94,13 +109,27 @@ impl Writer {
     }
 
     /// Writes a batch to the WAL.
-    pub(crate) fn begin(&mut self, batch: &Batch, durability: Durability) -> Result<Begun, StoreError> {
+    pub(crate) fn begin(&mut self, batch: Batch, durability: Durability) -> Result<Begun, StoreError> {
         if self.segment.len() >= self.segment_len_max {
             self.roll();
         }
-        Arc::clone(&self.condition).guarded("a commit", || self.append(batch))?;
+        let (start, len) = (self.segment.len(), batch.byte_len());
+        Arc::clone(&self.condition).guarded("a commit", || self.append(&batch))?;
+        let end = self.segment.len();
+        if durability == Durability::Fsync
+            && end > self.preallocated
+            && (1..=SHORT_COMMIT_LEN).contains(&(end - start))
+        {
+            self.preallocated = self.segment.preallocate();
+        }
         self.begun += 1;
-        self.waiting.push_back((self.begun, Step::Follow(self.segment.len())));
+        if len > HANDED_LEN_MIN * batch.len()
+            && let Some(permit) = self.handed_bytes.try_take(len)
+        {
+            self.waiting.push_back((self.begun, Step::Follow(start)));
+            self.waiting.push_back((self.begun, Step::Apply { batch, end, _permit: permit }));
+        }
+        self.waiting.push_back((self.begun, Step::Follow(end)));
         if durability == Durability::Interval && !self.condition.is_unsynced.swap(true, Ordering::SeqCst) {
             let _ = self.syncs.send(Sync::Soon);
         }
@@ -111,7 +140,7 @@ impl Writer {
         }
         self.deferred = self.begun;
         let (to, answered) = oneshot::channel();
-        let answer = Answer { to, len: batch.byte_len() };
+        let answer = Answer { to, len };
         if needs_sync || self.asked > self.done {
             self.asked = self.begun;
             let _ = self.syncs.send(Sync::Answer { needs_sync, answer });
@@ -125,9 +154,11 @@ impl Writer {
         if batch.is_empty() {
             return Ok(());
         }
-        let appended = frame::encode(batch, &mut self.frame).and_then(|()| self.segment.append(&self.frame));
+        let start = self.segment.len();
+        let appended =
+            frame::encode(batch, &mut self.frame).and_then(|mut pieces| self.segment.append(&mut pieces));
         appended.map_err(|e| StoreError::io("write to", &self.segment.path, e))?;
-        self.condition.wal_bytes.fetch_add(self.frame.len() as u64, Ordering::Relaxed);
+        self.condition.wal_bytes.fetch_add(self.segment.len() - start, Ordering::Relaxed);
         self.first_commit.get_or_insert_with(Instant::now);
         self.frame.clear();
         self.frame.shrink_to(FRAME_CAPACITY_KEPT);
@@ -157,7 +188,7 @@ impl Writer {
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
         let next = Step::Next { segment: Arc::clone(&segment), flushed: self.readings.clone() };
         self.waiting.push_back((self.begun, next));
-        (self.segment, self.first_commit) = (segment, None);
+        (self.segment, self.first_commit, self.preallocated) = (segment, None, 0);
     }
 
     /// The caller of a commit knows that it is done: readers see it from now on.
@@ -170,10 +201,11 @@ impl Writer {
                 _ => self.ready.push(step),
             }
         }
-        let can_wait = match self.ready[..] {
-            [] => true,
-            [Step::Follow(len)] => len - self.followed < PORTION_BYTES,
-            _ => false,
+        let is_one_segment = || !self.ready.iter().any(|step| matches!(step, Step::Next { .. }));
+        let can_wait = match self.ready.last() {
+            None => true,
+            Some(Step::Follow(len)) => is_one_segment() && len - self.followed < PORTION_BYTES,
+            Some(_) => false,
         };
         if !can_wait {
             let _ = self.take_steps(None);

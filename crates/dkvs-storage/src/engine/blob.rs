@@ -23,7 +23,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A file takes no more values beyond this length. Garbage collection works on whole files, so this bounds its steps.
 const FILE_LEN_MAX: u64 = 32 << 20;
 
-const BUFFER_LEN: usize = 256 << 10;
+/// Longer values bypass the buffer.
+const BUFFER_LEN: usize = 64 << 10;
 
 const ENDING: &str = ".blob";
 
@@ -85,11 +86,20 @@ impl Blobs {
         Ok(value.into())
     }
 
-    pub(crate) fn read_at(&self, id: u64, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
+    fn read_at(&self, id: u64, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
+        self.reader(id)?(offset, into)
+    }
+
+    /// Opens a file for several reads, each at an offset.
+    pub(crate) fn reader(
+        &self,
+        id: u64,
+    ) -> Result<impl Fn(u64, &mut [u8]) -> Result<(), StoreError> + use<>, StoreError> {
         let path = self.path(id);
-        File::open(&path)
-            .and_then(|file| file.read_exact_at(into, offset))
-            .map_err(|e| StoreError::of_read(&path, e))
+        let file = File::open(&path).map_err(|e| StoreError::of_read(&path, e))?;
+        Ok(move |offset, into: &mut [u8]| {
+            file.read_exact_at(into, offset).map_err(|e| StoreError::of_read(&path, e))
+        })
     }
 
     /// The directory of a file of `len` bytes.

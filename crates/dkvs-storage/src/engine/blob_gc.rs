@@ -88,14 +88,15 @@ fn choose(
 
 /// Adds copies of a file's live values to an edit.
 fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Result<(), StoreError> {
-    let mut rest = Vec::new();
-    for Listed { tree, offset, key } in engine.blobs.list(id, file.len)? {
+    let (listed, read_at, mut rest) =
+        (engine.blobs.list(id, file.len)?, engine.blobs.reader(id)?, Vec::new());
+    for Listed { tree, offset, key } in listed {
         let Some(old) = engine.trees.get(tree).map_or(Ok(None), |tree| tree.get(&key))? else { continue };
         let Some(pointer) = old.rest.filter(|rest| (rest.file, rest.offset) == (id, offset)) else {
             continue;
         };
         rest.resize(pointer.len as usize, 0);
-        match engine.blobs.read_at(id, offset, &mut rest) {
+        match read_at(offset, &mut rest) {
             // The checksum reports unreadable bytes to later readers.
             Ok(()) | Err(StoreError::Corrupt { .. }) => {}
             Err(error) => return Err(error),

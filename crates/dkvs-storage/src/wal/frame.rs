@@ -9,8 +9,8 @@
 
 use crate::{Batch, Keyspace};
 use bytes::{Buf, Bytes};
-use std::io;
-use xxhash_rust::xxh3::xxh3_64;
+use std::io::{self, IoSlice};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 const BEGIN: u8 = 0xd5;
 const END: u8 = 0xe5;
@@ -19,29 +19,57 @@ const END: u8 = 0xe5;
 const HEAD_SUM: usize = 1 + 4 + 8;
 const HEAD_LEN: usize = HEAD_SUM + 8;
 
-/// Replaces the contents of `frame` with a batch.
-pub(crate) fn encode(batch: &Batch, frame: &mut Vec<u8>) -> io::Result<()> {
-    frame.clear();
-    frame.resize(HEAD_LEN, BEGIN);
+/// Values of this length and more go to the kernel from where they are. Shorter ones are cheaper to copy.
+const SHARED_LEN_MIN: usize = 2 << 10;
+
+/// Encodes a batch, and returns the frame's pieces. `buffer` gets all bytes but the long values.
+pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Result<Vec<IoSlice<'a>>> {
+    buffer.clear();
+    buffer.resize(HEAD_LEN, BEGIN);
+    // Each long value, and its position in the buffer.
+    let mut shared = Vec::new();
     for (keyspace, key, value) in batch.writes() {
         let (kind, value) = value.map_or((0, &[][..]), |value| (1, &value[..]));
         // `Batch::check` has looked at the lengths.
         let key_len = u16::try_from(key.len()).map_err(io::Error::other)?;
         let value_len = u32::try_from(value.len()).map_err(io::Error::other)?;
-        frame.push(keyspace as u8 * 2 + kind);
-        frame.extend_from_slice(&key_len.to_le_bytes());
-        frame.extend_from_slice(&value_len.to_le_bytes());
-        frame.extend_from_slice(key);
-        frame.extend_from_slice(value);
+        buffer.push(keyspace as u8 * 2 + kind);
+        buffer.extend_from_slice(&key_len.to_le_bytes());
+        buffer.extend_from_slice(&value_len.to_le_bytes());
+        buffer.extend_from_slice(key);
+        if value.len() < SHARED_LEN_MIN {
+            buffer.extend_from_slice(value);
+        } else {
+            shared.push((buffer.len(), value));
+        }
     }
-    frame.push(END);
-    let body_len = u32::try_from(frame.len() - HEAD_LEN).map_err(io::Error::other)?;
-    let body_sum = xxh3_64(&frame[HEAD_LEN..]);
-    frame[1..5].copy_from_slice(&body_len.to_le_bytes());
-    frame[5..HEAD_SUM].copy_from_slice(&body_sum.to_le_bytes());
-    let head_sum = xxh3_64(&frame[..HEAD_SUM]);
-    frame[HEAD_SUM..HEAD_LEN].copy_from_slice(&head_sum.to_le_bytes());
-    Ok(())
+    buffer.push(END);
+    let body = pieces(buffer, HEAD_LEN, &shared);
+    let body_len =
+        u32::try_from(body.iter().map(|piece| piece.len()).sum::<usize>()).map_err(io::Error::other)?;
+    let body_sum = if let [whole] = &body[..] {
+        xxh3_64(whole)
+    } else {
+        let mut sum = Xxh3Default::new();
+        body.iter().for_each(|piece| sum.update(piece));
+        sum.digest()
+    };
+    buffer[1..5].copy_from_slice(&body_len.to_le_bytes());
+    buffer[5..HEAD_SUM].copy_from_slice(&body_sum.to_le_bytes());
+    let head_sum = xxh3_64(&buffer[..HEAD_SUM]);
+    buffer[HEAD_SUM..HEAD_LEN].copy_from_slice(&head_sum.to_le_bytes());
+    Ok(pieces(buffer, 0, &shared))
+}
+
+/// The buffer from `start` on, with the long values in their places.
+fn pieces<'a>(buffer: &'a [u8], mut start: usize, shared: &[(usize, &'a [u8])]) -> Vec<IoSlice<'a>> {
+    let mut pieces = Vec::with_capacity(2 * shared.len() + 1);
+    for &(at, value) in shared {
+        pieces.extend([IoSlice::new(&buffer[start..at]), IoSlice::new(value)]);
+        start = at;
+    }
+    pieces.push(IoSlice::new(&buffer[start..]));
+    pieces
 }
 
 /// The batches from byte `at` up to the first frame that is not whole, and the end of the last one.

@@ -4,7 +4,7 @@
 //!   log/1.log  ── full ──>  log/4711.log  ── full ──>  ...     segments, named by the number of their first commit
 //!   log/SYNCED                                                 all commits before this number are on the disk
 //!
-//!   segment   HEADER frame frame frame ...
+//!   segment   HEADER frame frame frame ... zeros
 //! ```
 //! A full segment is deleted once it is [flushed](crate::flush) to the engine.
 //!
@@ -25,7 +25,7 @@ use crate::{Batch, StoreError};
 use bytes::Bytes;
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, IoSlice, Seek, SeekFrom, Write},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -42,6 +42,9 @@ const HEADER: &[u8; 8] = b"DKVSLOG\x02";
 
 /// The length of a segment without commits.
 pub(crate) const EMPTY_LEN: u64 = HEADER.len() as u64;
+
+/// Bytes of zeros that are written ahead of short commits.
+pub(crate) const PREALLOCATED_LEN: u64 = 256 << 10;
 
 /// One file of the WAL. All threads share its descriptor, so none of them has to open it.
 #[derive(Debug)]
@@ -74,12 +77,36 @@ impl Segment {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Hands one frame to the kernel. After an error, part of it may be in the file. Only one thread appends.
-    pub(crate) fn append(&self, frame: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(frame, self.len())?;
-        self.len.fetch_add(frame.len() as u64, Ordering::Release);
+    /// Hands the pieces of one frame to the kernel. After an error, part of it may be in the file. Only one thread
+    /// appends.
+    pub(crate) fn append(&self, mut pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let len = pieces.iter().map(|piece| piece.len() as u64).sum();
+        if let [whole] = pieces {
+            self.file.write_all_at(whole, self.len())?;
+        } else {
+            (&self.file).seek(SeekFrom::Start(self.len()))?;
+            while !pieces.is_empty() {
+                match (&self.file).write_vectored(pieces) {
+                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                    Ok(written) => IoSlice::advance_slices(&mut pieces, written),
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        self.len.fetch_add(len, Ordering::Release);
         self.next.fetch_add(1, Ordering::Release);
         Ok(())
+    }
+
+    /// Writes zeros behind the last commit, and returns where they end. A sync of commits that overwrite them changes
+    /// neither the file's length nor its blocks, and takes half the time. Without space for them, commits append.
+    pub(crate) fn preallocate(&self) -> u64 {
+        // Short writes keep the page cache's folios small, which each sync has to scan.
+        static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
+        let end = self.len() + PREALLOCATED_LEN;
+        let _ = (self.len()..end).step_by(ZEROS.len()).try_for_each(|at| self.file.write_all_at(&ZEROS, at));
+        end
     }
 
     /// Reads back the commits between two frame boundaries.

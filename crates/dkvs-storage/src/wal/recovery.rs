@@ -45,7 +45,7 @@ struct Prefix {
     memtable: Memtable,
     /// The number of the commit after them.
     next: u64,
-    /// Bytes behind them.
+    /// Bytes behind them, without the zeros at the end.
     torn_len: usize,
 }
 
@@ -112,7 +112,8 @@ impl Prefix {
         let (batches, end) =
             if has_header { frame::decode_all(&bytes, HEADER.len()) } else { (Vec::new(), 0) };
         let (next, memtable) = (first + batches.len() as u64, batches.into_iter().collect());
-        Ok(Self { path, bytes: bytes.slice(..end), memtable, next, torn_len: bytes.len() - end })
+        let torn_len = bytes[end..].iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
+        Ok(Self { path, bytes: bytes.slice(..end), memtable, next, torn_len })
     }
 
     fn reopen(self, synced: u64) -> io::Result<Recovered> {

@@ -27,9 +27,16 @@ struct Step {
 
 impl Step {
     fn of(dir: &Path, content: &Content) -> Self {
-        let (end, mark) = (fs::read(dir.join(LOG)).unwrap().len(), fs::read(dir.join(MARK)).unwrap());
+        let (end, mark) = (without_zeros(dir).len(), fs::read(dir.join(MARK)).unwrap());
         Self { end, mark, content: content.clone() }
     }
+}
+
+/// The log, without the zeros that are written ahead of commits.
+fn without_zeros(dir: &Path) -> Vec<u8> {
+    let mut log = fs::read(dir.join(LOG)).unwrap();
+    log.truncate(log.iter().rposition(|&byte| byte != 0).unwrap() + 1);
+    log
 }
 
 impl Written {
@@ -48,7 +55,7 @@ impl Written {
             steps.push(Step::of(dir.path(), &content));
         }
         store.close().await.unwrap();
-        Self { log: fs::read(dir.path().join(LOG)).unwrap(), dir, steps }
+        Self { log: without_zeros(dir.path()), dir, steps }
     }
 
     /// Copies the store, but with this log, of which so many batches were synced.
@@ -156,4 +163,14 @@ async fn commits_that_no_sync_has_confirmed_are_written_to_a_new_file() {
         expect(copied.path(), written.steps[2].content.clone(), "all is there").await;
         assert_eq!(before.metadata().unwrap().nlink() == 0, is_new, "{synced} batches synced");
     }
+}
+
+#[tokio::test]
+async fn short_synced_commits_overwrite_zeros_and_a_start_goes_on_behind_the_last_one() {
+    let written = Written::new(&[30, 3 * PAGE_LEN, 30]).await;
+    let len = |dir: &Path| fs::metadata(dir.join(LOG)).unwrap().len();
+    let first_only = Written::new(&[30]).await;
+    assert_eq!(len(written.dir.path()), len(first_only.dir.path()), "later syncs change no length");
+    assert!(len(written.dir.path()) > written.log.len() as u64);
+    expect(written.dir.path(), written.steps[3].content.clone(), "with its zeros").await;
 }
