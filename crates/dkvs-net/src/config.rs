@@ -27,9 +27,9 @@ pub struct EndpointConfig {
     pub outbox_len_max: usize,
     /// Callers whose puts are remembered for deduplication.
     pub sessions_max: usize,
-    /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. A client uses
-    /// 1/128 of this number, at least 8, for long puts to one server, and as many for long gets. A server uses four
-    /// times that. Raise it if long values travel over high-latency links.
+    /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. Messages of up
+    /// to 320 KiB share one connection to each server. For longer puts a client uses 1/128 of this number, at least 8,
+    /// and as many for longer gets. A server uses four times that.
     pub streams_max: usize,
     /// Outbound TCP connections, idle ones included; at least 1. Further calls wait for one.
     pub outgoing_streams_max: usize,

@@ -14,7 +14,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -60,7 +60,9 @@ pub(crate) struct Shared<S: Socket> {
     pub(crate) answer_bytes: Budget,
     /// Not a `watch`, which wakes waiters in random order and would make simulations irreproducible.
     pub(crate) closed: CancellationToken,
-    /// Runs the calls that go by TCP.
+    /// The addresses of the servers in this process.
+    pub(crate) local: OnceLock<Vec<SocketAddr>>,
+    /// Runs the links, and the calls that go by TCP.
     pub(crate) runtime: Handle,
 }
 
@@ -70,8 +72,7 @@ impl<S: Socket> Shared<S> {
         let (done, woken, idle) = {
             let mut datagrams = lock(&self.datagrams);
             let done = work(&mut datagrams);
-            let idle = if datagrams.outbox.is_empty() { None } else { datagrams.idle.take() };
-            (done, datagrams.peers.take_woken(), idle)
+            (done, datagrams.peers.take_woken(), datagrams.take_waker())
         };
         woken.into_iter().for_each(Waker::wake);
         idle.into_iter().for_each(Waker::wake);
@@ -154,12 +155,13 @@ impl<S: Socket> Shared<S> {
         timer: Pin<&mut Sleep>,
     ) -> Poll<()> {
         let has_calls = {
-            let Datagrams { peers, outbox, idle, .. } = &mut *lock(&self.datagrams);
-            if !outbox.is_empty() || outbox.is_closed() {
+            let datagrams = &mut *lock(&self.datagrams);
+            if datagrams.has_work() || datagrams.outbox.is_closed() {
                 return Poll::Ready(());
             }
-            *idle = Some(cx.waker().clone());
-            peers.has_calls()
+            datagrams.idle = Some(cx.waker().clone());
+            datagrams.is_timed = datagrams.peers.has_calls();
+            datagrams.is_timed
         };
         if let Poll::Ready(readable) = readable.poll(cx) {
             if let Err(error) = readable {
@@ -173,7 +175,11 @@ impl<S: Socket> Shared<S> {
     /// Receives datagrams up to a tick's limits. Returns whether it drained the socket.
     fn receive(&self, began: Instant, requested: &mut impl FnMut(Instant, &Requests<'_>)) -> bool {
         let mut now = began;
-        lock(&self.datagrams).channels.begin_tick();
+        {
+            let Datagrams { channels, has_queued, .. } = &mut *lock(&self.datagrams);
+            *has_queued = false;
+            channels.begin_tick();
+        }
         for _ in 0..BUFFERS_MAX {
             match self
                 .socket

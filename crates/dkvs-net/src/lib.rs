@@ -22,7 +22,7 @@
 //!   *overloaded*, waits until its deadline, or is dropped;
 //! - sending a datagram never blocks.
 //!
-//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `tcp` and
+//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `link`, `tcp` and
 //! `seal` (encryption). [`port`] has the real sockets, and [`addresses`] resolves names. [`faults`] and [`scripted`]
 //! give tests bad networks and byzantine peers.
 //!
@@ -40,6 +40,8 @@ mod event_loop;
 mod admission;
 
 mod udp;
+
+mod link;
 
 mod tcp;
 
@@ -61,11 +63,12 @@ pub use counters::Counters;
 pub use dkvs_auth::{Credential, Keys, Role, Secrets};
 pub use dkvs_metrics::Level;
 pub use event_loop::others_first;
+pub use link::local::LocalServer;
 pub use port::{Bound, Port, resolve};
 pub use rpc::client::{Answered, CallError, CallOptions, Calling};
 pub use rpc::endpoint::Endpoint;
 pub use rpc::lease::Lease;
-pub use rpc::server::{Arrived, Responder, Server, Service};
+pub use rpc::server::{Arrived, Reach, Responder, Server, Service};
 pub use socket::Socket;
 
 // Programs name the types in the signatures of `dkvs` and of the front ends by these paths too.

@@ -108,7 +108,7 @@ impl Scripted {
         &mut self,
         stream: T,
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<T>> {
-        stream::connect(stream, self.0.hello_by_stream()).await
+        stream::connect(stream, self.0.hello_by_stream(0)).await
     }
 
     /// Runs the server's handshake on a TCP connection, and returns the sealed stream.

@@ -5,7 +5,7 @@
 //!
 //! A hostile body may claim any length. So variable-length fields use `wire`, which allocates only for bytes received.
 
-use bincode::enc::write::Writer;
+use bincode::enc::write::{SizeWriter, Writer};
 use bincode::error::EncodeError;
 use serde::{Deserialize, Serialize};
 
@@ -31,26 +31,53 @@ fn config() -> impl bincode::config::Config {
 /// # Panics
 /// Never for the messages of this crate: writing to memory cannot fail, and their lengths are all known.
 pub fn encode<T: Serialize>(message: &T, into: &mut Vec<u8>) {
-    bincode::serde::encode_into_writer(message, Appending(into), config())
-        .expect("a message of known lengths can be written to memory");
+    assert!(encode_within(message, into, usize::MAX), "a message of known lengths can be written to memory");
+}
+
+/// Appends the message's bytes if there are at most `len_max`. Otherwise it appends nothing and returns false, without
+/// having copied a long value.
+pub fn encode_within<T: Serialize>(message: &T, into: &mut Vec<u8>, len_max: usize) -> bool {
+    let start = into.len();
+    let end_max = start.saturating_add(len_max);
+    let written = bincode::serde::encode_into_writer(message, Appending { into, end_max }, config());
+    let fits = written.is_ok() && into.len() <= end_max;
+    if !fits {
+        into.truncate(start);
+    }
+    fits
+}
+
+/// The number of bytes that [`encode`] appends.
+///
+/// # Panics
+/// As [`encode`].
+#[must_use]
+pub fn encoded_len<T: Serialize>(message: &T) -> usize {
+    let mut counter = SizeWriter::default();
+    bincode::serde::encode_into_writer(message, &mut counter, config()).expect("all lengths are known");
+    counter.bytes_written
 }
 
 /// Appends to a buffer, with a fast path for single bytes, which are most of bincode's writes.
-struct Appending<'a>(&'a mut Vec<u8>);
+struct Appending<'a> {
+    into: &'a mut Vec<u8>,
+    end_max: usize,
+}
 
 impl Writer for Appending<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         match bytes {
-            [byte] => self.0.push(*byte),
-            _ => self.0.extend_from_slice(bytes),
+            [byte] => self.into.push(*byte),
+            _ if self.into.len() + bytes.len() > self.end_max => return Err(EncodeError::UnexpectedEnd),
+            _ => self.into.extend_from_slice(bytes),
         }
         Ok(())
     }
 }
 
 /// Initial capacity in bytes, so that most messages need no reallocation.
-const USUAL_LEN: usize = 256;
+pub(crate) const USUAL_LEN: usize = 256;
 
 /// The message's bytes.
 #[must_use]

@@ -25,6 +25,9 @@ pub const EXPIRY_LEN: usize = 8;
 /// Bytes of the field `oldest`. Over TCP it follows the expiry; in a datagram it precedes all frames.
 pub const OLDEST_LEN: usize = 8;
 
+/// The body of [`Kind::UseStream`] from a server that accepts *links*: connections that many calls share.
+pub const ACCEPTS_LINKS: &[u8] = &[1];
+
 /// The kind of a message. Answers have the top bit set, notices of the transport the top two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -35,6 +38,8 @@ pub enum Kind {
     ReplicaRequest = 0x02,
     /// A question to a server about itself: [`crate::message::admin::AdminRequest`].
     AdminRequest = 0x03,
+    /// A [`Kind::ClientRequest`] in a datagram, whose answer may come on the caller's link if it is long.
+    LinkedRequest = 0x04,
     /// The coordinator's answer.
     ClientAnswer = 0x81,
     /// The replica's answer.
@@ -45,7 +50,8 @@ pub enum Kind {
     Expired = 0xC0,
     /// The request is still executing. Sent in reply to a retransmission. No body.
     Working = 0xC1,
-    /// Retry over TCP: the answer does not fit a datagram, or a large request was announced. No body.
+    /// Retry over TCP: the answer does not fit a datagram, or a large request was announced. The body is empty, or
+    /// begins with [`ACCEPTS_LINKS`].
     UseStream = 0xC2,
     /// The request was shed. Nothing was done, and nothing will be. No body.
     Overloaded = 0xC3,
@@ -59,13 +65,14 @@ impl Kind {
 
     fn from_byte(byte: u8) -> Option<Self> {
         use Kind::{
-            AdminAnswer, AdminRequest, Busy, ClientAnswer, ClientRequest, Expired, Overloaded, ReplicaAnswer,
-            ReplicaRequest, UseStream, Working,
+            AdminAnswer, AdminRequest, Busy, ClientAnswer, ClientRequest, Expired, LinkedRequest, Overloaded,
+            ReplicaAnswer, ReplicaRequest, UseStream, Working,
         };
         [
             ClientRequest,
             ReplicaRequest,
             AdminRequest,
+            LinkedRequest,
             ClientAnswer,
             ReplicaAnswer,
             AdminAnswer,
@@ -83,7 +90,7 @@ impl Kind {
     #[must_use]
     pub fn is_request(self) -> bool {
         match self {
-            Self::ClientRequest | Self::ReplicaRequest | Self::AdminRequest => true,
+            Self::ClientRequest | Self::ReplicaRequest | Self::AdminRequest | Self::LinkedRequest => true,
             Self::ClientAnswer
             | Self::ReplicaAnswer
             | Self::AdminAnswer
@@ -143,14 +150,22 @@ impl<'a> Frame<'a> {
     /// # Panics
     /// As [`Frame::write`].
     pub fn write_head(&self, into: &mut Vec<u8>) {
-        assert!(self.body.len() <= BODY_LEN_MAX, "a body of {} bytes cannot be sent", self.body.len());
-        let len = u32::try_from(self.body.len()).expect("BODY_LEN_MAX fits 32 bits");
-        into.push(self.kind as u8);
-        into.extend_from_slice(&self.id.to_be_bytes());
-        into.extend_from_slice(&len.to_be_bytes());
-        if self.kind.is_request() {
-            into.extend_from_slice(&self.expires.to_be_bytes());
-        }
+        write_head_of(self.kind, self.id, self.expires, self.body.len(), into);
+    }
+}
+
+/// Appends the head of a frame whose body of `body_len` bytes follows.
+///
+/// # Panics
+/// As [`Frame::write`].
+pub fn write_head_of(kind: Kind, id: u64, expires: u64, body_len: usize, into: &mut Vec<u8>) {
+    assert!(body_len <= BODY_LEN_MAX, "a body of {body_len} bytes cannot be sent");
+    let len = u32::try_from(body_len).expect("BODY_LEN_MAX fits 32 bits");
+    into.push(kind as u8);
+    into.extend_from_slice(&id.to_be_bytes());
+    into.extend_from_slice(&len.to_be_bytes());
+    if kind.is_request() {
+        into.extend_from_slice(&expires.to_be_bytes());
     }
 }
 

@@ -17,6 +17,10 @@ pub const DATAGRAM_LEN_MAX: usize = 65_507;
 /// coordinators may each have grown a key to that limit.
 pub const BODY_LEN_MAX: usize = 4 * RECORD_LEN_MAX;
 
+/// Longest message body on a link, in bytes: a value of 256 KiB with its key and record. A longer message takes a
+/// connection of its own, so that it holds up no others.
+pub const LINK_BODY_LEN_MAX: usize = 320 << 10;
+
 /// Most elements of a list in a message. One byte on the wire can take dozens in memory, so the body limit alone does
 /// not bound a decoder's memory.
 pub const LIST_LEN_MAX: usize = 65_536;
@@ -28,3 +32,6 @@ const _: () = assert!(BODY_LEN_MAX <= u32::MAX as usize, "a body's length travel
 
 /// Budget for the copies in the answer to a batch read, in bytes. The whole answer then fits a default datagram.
 pub const COPIES_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 100;
+
+/// The longest copy in the answer to a batch read, in bytes. With it alone, the answer fits a link.
+pub const LONG_COPY_LEN_MAX: usize = LINK_BODY_LEN_MAX - 100;

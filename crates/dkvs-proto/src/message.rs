@@ -47,12 +47,28 @@ impl Request {
     /// Its kind and its body.
     #[must_use]
     pub fn encode(&self) -> (Kind, Vec<u8>) {
-        let body = match self {
-            Self::Client(request) => codec::to_vec(request),
-            Self::Replica(request) => codec::to_vec(request),
-            Self::Admin(request) => codec::to_vec(request),
-        };
+        let mut body = Vec::with_capacity(codec::USUAL_LEN);
+        self.encode_within(&mut body, usize::MAX);
         (self.kind(), body)
+    }
+
+    /// Appends its body if that has at most `len_max` bytes. Returns whether it did.
+    pub fn encode_within(&self, into: &mut Vec<u8>, len_max: usize) -> bool {
+        match self {
+            Self::Client(request) => codec::encode_within(request, into, len_max),
+            Self::Replica(request) => codec::encode_within(request, into, len_max),
+            Self::Admin(request) => codec::encode_within(request, into, len_max),
+        }
+    }
+
+    /// Bytes of its body.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        match self {
+            Self::Client(request) => codec::encoded_len(request),
+            Self::Replica(request) => codec::encoded_len(request),
+            Self::Admin(request) => codec::encoded_len(request),
+        }
     }
 
     /// The kind of the frame it travels in.
@@ -71,7 +87,7 @@ impl Request {
     /// [`CodecError`] when the body is not one.
     pub fn decode(kind: Kind, body: &[u8]) -> Option<Result<Self, CodecError>> {
         match kind {
-            Kind::ClientRequest => Some(codec::decode(body).map(Self::Client)),
+            Kind::ClientRequest | Kind::LinkedRequest => Some(codec::decode(body).map(Self::Client)),
             Kind::ReplicaRequest => Some(codec::decode(body).map(Self::Replica)),
             Kind::AdminRequest => Some(codec::decode(body).map(Self::Admin)),
             Kind::ClientAnswer
@@ -154,10 +170,25 @@ impl Answer {
 
     /// Appends its body.
     pub fn encode_into(&self, into: &mut Vec<u8>) {
+        self.encode_within(into, usize::MAX);
+    }
+
+    /// Appends its body if that has at most `len_max` bytes. Returns whether it did.
+    pub fn encode_within(&self, into: &mut Vec<u8>, len_max: usize) -> bool {
         match self {
-            Self::Client(answer) => codec::encode(answer, into),
-            Self::Replica(answer) => codec::encode(answer, into),
-            Self::Admin(answer) => codec::encode(answer, into),
+            Self::Client(answer) => codec::encode_within(answer, into, len_max),
+            Self::Replica(answer) => codec::encode_within(answer, into, len_max),
+            Self::Admin(answer) => codec::encode_within(answer, into, len_max),
+        }
+    }
+
+    /// Bytes of its body.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        match self {
+            Self::Client(answer) => codec::encoded_len(answer),
+            Self::Replica(answer) => codec::encoded_len(answer),
+            Self::Admin(answer) => codec::encoded_len(answer),
         }
     }
 
@@ -173,6 +204,7 @@ impl Answer {
             Kind::ClientRequest
             | Kind::ReplicaRequest
             | Kind::AdminRequest
+            | Kind::LinkedRequest
             | Kind::Expired
             | Kind::Working
             | Kind::UseStream

@@ -81,7 +81,9 @@ impl<S: Socket> Endpoint<S> {
             channels,
             peers: Peers::new(random.next_u64() >> 2, &config, random.next_u64()),
             outbox: Outbox::new(config.datagram_len_max),
+            has_queued: false,
             idle: None,
+            is_timed: false,
         };
         let shared = Arc::new(Shared {
             datagrams: Mutex::new(datagrams),
@@ -90,6 +92,7 @@ impl<S: Socket> Endpoint<S> {
             idle_streams: IdleStreams::default(),
             answer_bytes: Budget::new(config.stream_bytes_max.max(1)),
             closed: CancellationToken::new(),
+            local: std::sync::OnceLock::new(),
             runtime: Handle::current(),
             socket,
             config,

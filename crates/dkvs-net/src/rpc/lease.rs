@@ -54,6 +54,11 @@ impl ExpiryClock {
         self.reading_at_start.saturating_add(micros(now - self.start))
     }
 
+    /// Converts `until` to a frame's expiry, for a caller in this process.
+    pub(crate) fn expiry(&self, until: Instant, now: Instant) -> u64 {
+        self.reading(until.min(now + SENT_AHEAD_MAX))
+    }
+
     /// The lease of a request that arrives now.
     pub(crate) fn lease(&self, expires: u64, now: Instant) -> Lease {
         Lease { clock: Some(*self), until: Until::Fixed(self.until(expires, now)) }

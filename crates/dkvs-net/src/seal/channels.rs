@@ -118,6 +118,8 @@ pub(crate) struct Greeted {
     pub(crate) sender: Sender,
     pub(crate) credential: Credential,
     pub(crate) keys: ChannelKeys,
+    /// The channel number in the hello.
+    pub(crate) index: u32,
 }
 
 /// Rate-limits handshakes, to bound their CPU time.
@@ -236,9 +238,9 @@ impl Channels {
     }
 
     /// Refines the estimate of a server's clock. Ignores readings from another session, which had another clock.
-    pub(crate) fn told(&mut self, from: SocketAddr, sender: Sender, reading: u64, now: Instant) {
+    pub(crate) fn told(&mut self, from: SocketAddr, sender: u64, reading: u64, now: Instant) {
         if let Some(Outgoing { clock: Some(clock), session, .. }) = self.outgoing.get_mut(&from)
-            && *session == sender.session
+            && *session == sender
         {
             *clock = clock.better(KnownClock::told(reading, now), now);
         }
@@ -381,9 +383,14 @@ impl Channels {
         Ok((heard, credential))
     }
 
-    /// The hello for a TCP connection. Its keys belong to the connection, so it needs no index.
-    pub(crate) fn hello_by_stream(&mut self) -> Hello {
-        let me = Introduction { index: 0, session: self.session, clock: 0 };
+    /// This port as its peers know it.
+    pub(crate) fn me(&self) -> Sender {
+        Sender { session: self.session, role: self.keys.own().role() }
+    }
+
+    /// The hello for a TCP connection. Its keys belong to the connection, so `index` only tells a link from others.
+    pub(crate) fn hello_by_stream(&mut self, index: u32) -> Hello {
+        let me = Introduction { index, session: self.session, clock: 0 };
         Hello::new(&self.keys.own(), me, self.ephemeral())
     }
 
@@ -393,8 +400,9 @@ impl Channels {
         let sender = Sender { session: heard.peer.session, role: credential.role() };
         let clock = self.clock.map_or(0, |clock| clock.reading(now));
         let me = Introduction { index: 0, session: self.session, clock };
+        let index = heard.peer.index;
         let (answer, keys) = heard.answer(me).ok_or(Junk::Stranger)?;
-        Ok(Greeted { answer, sender, credential, keys })
+        Ok(Greeted { answer, sender, credential, keys, index })
     }
 
     /// Handles the answer to our hello.

@@ -59,6 +59,11 @@ impl<T> SealedStream<T> {
     pub(crate) fn new(inner: T, keys: ChannelKeys, session: u64) -> Self {
         Self { session, inner, keys, incoming: Incoming::default(), outgoing: Outgoing::default() }
     }
+
+    /// The connection and its keys, before the first chunk.
+    pub(crate) fn into_parts(self) -> (T, ChannelKeys) {
+        (self.inner, self.keys)
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::channels::{Arrival, CHANNEL_LIFE, Channels, Greeted, Junk, Sender};
+use super::channels::{Arrival, CHANNEL_LIFE, Channels, Greeted, Junk};
 use super::handshake::{ANSWER_LEN, Claim, Ephemeral, HELLO_LEN_MIN, Hello, Introduction, TrustedHello};
 use super::stream::{self, SealedStream, read_hello};
 use crate::rpc::lease::ExpiryClock;
@@ -400,7 +400,8 @@ async fn sealed_stream<T: AsyncRead + AsyncWrite + Unpin>(
         far.write_all(&answer).await.unwrap();
         SealedStream::new(far, keys, sender.session)
     };
-    let (near, far) = futures::future::join(stream::connect(near, client.hello_by_stream()), accepting).await;
+    let (near, far) =
+        futures::future::join(stream::connect(near, client.hello_by_stream(0)), accepting).await;
     let near = near.unwrap();
     assert_eq!((near.session, far.session), (8, 7));
     (near, far)
@@ -463,10 +464,9 @@ async fn the_clock_of_an_earlier_process_is_not_taken_for_the_present_one() {
         client.channels.way(server.address, now).expect("a channel").clock.at_most(now)
     };
     let known = reading(&client);
-    let role = Role::Server;
-    client.channels.told(server.address, Sender { session: 9, role }, known + 1_000_000, Instant::now());
+    client.channels.told(server.address, 9, known + 1_000_000, Instant::now());
     assert_eq!(reading(&client), known);
-    client.channels.told(server.address, Sender { session: 8, role }, known + 1_000, Instant::now());
+    client.channels.told(server.address, 8, known + 1_000, Instant::now());
     assert_eq!(reading(&client), known + 1_000);
 }
 

@@ -1,4 +1,4 @@
-//! TCP, for messages that do not fit a datagram.
+//! TCP connections that carry one call at a time, for messages that fit neither a datagram nor a [link](crate::link).
 
 pub(crate) mod connections;
 pub(crate) mod framing;

@@ -103,6 +103,11 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         stream
     }
 
+    /// Closes the idle connections to a server. The path that has lost a link has probably lost them too.
+    pub(crate) fn close(&self, to: SocketAddr) {
+        while self.take_any(to).is_some() {}
+    }
+
     /// Closes idle connections until at most `count_max` are left, starting with the server that has the most.
     pub(crate) fn trim(&self, count_max: usize) {
         let fullest = || {

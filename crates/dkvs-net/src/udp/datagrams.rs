@@ -24,8 +24,12 @@ pub(crate) struct Datagrams {
     pub(crate) channels: Channels,
     pub(crate) peers: Peers,
     pub(crate) outbox: Outbox,
+    /// Whether a link has added to the admission queue since the last tick.
+    pub(crate) has_queued: bool,
     /// Wakes the event loop while it waits.
     pub(crate) idle: Option<Waker>,
+    /// Whether it waits for its timer too.
+    pub(crate) is_timed: bool,
 }
 
 /// The requests of one datagram.
@@ -47,6 +51,17 @@ pub(crate) enum Leaving {
 }
 
 impl Datagrams {
+    /// Whether the event loop has to run a tick.
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_queued || !self.outbox.is_empty()
+    }
+
+    /// The waker of the event loop, if that has to run a tick, or to start its timer for a call on a link.
+    pub(crate) fn take_waker(&mut self) -> Option<Waker> {
+        let is_needed = self.has_work() || !self.is_timed && self.peers.has_calls();
+        self.idle.take_if(|_| is_needed)
+    }
+
     /// Handles a datagram. Returns its requests, or the answer to a hello.
     pub(crate) fn received<'a>(
         &mut self,
@@ -78,7 +93,7 @@ impl Datagrams {
                 return true;
             }
             if let (Kind::Expired, Some(clock)) = (frame.kind, frame.body.first_chunk()) {
-                channels.told(from, sender, u64::from_be_bytes(*clock), now);
+                channels.told(from, sender.session, u64::from_be_bytes(*clock), now);
             }
             if !peers.heard(now, from, frame) {
                 Counters::count(&counters.junk);

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 
 use dkvs_metrics::Gauge;
 use dkvs_proto::datagram::{ENVELOPE_LEN, HEADER_LEN, TAG_LEN};
-use dkvs_proto::frame::{Frame, Kind, OLDEST_LEN, end_frame, write_head};
+use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, Kind, OLDEST_LEN, end_frame, write_head};
 
 use crate::seal::channels::Sealer;
 use crate::udp::path_mtu::PathMtus;
@@ -140,6 +140,11 @@ impl Outbox {
         }
     }
 
+    /// The longest body of an answer that fits a datagram to this destination.
+    pub(crate) fn answer_len_max(&self, to: SocketAddr) -> usize {
+        self.paths.datagram_len_max(to.ip()) - ENVELOPE_LEN - FRAME_HEADER_LEN
+    }
+
     /// Whether a frame fits a datagram to this destination.
     pub(crate) fn fits(&self, to: SocketAddr, frame: &Frame<'_>) -> bool {
         ENVELOPE_LEN + frame.len() <= self.paths.datagram_len_max(to.ip())
@@ -149,26 +154,30 @@ impl Outbox {
         if !self.fits(to, frame) {
             return Pushed::TooLong;
         }
-        self.write(to, |bytes| frame.write(bytes))
+        self.write(to, |bytes| {
+            frame.write(bytes);
+            true
+        })
     }
 
-    /// Queues an answer whose body is written by `write_body`, which need not know its length.
+    /// Queues an answer whose body is written by `write_body`, which may give up and return false if it is too long.
     pub(crate) fn push_answer(
         &mut self,
         to: SocketAddr,
         kind: Kind,
         id: u64,
-        write_body: impl FnOnce(&mut Vec<u8>),
+        write_body: impl FnOnce(&mut Vec<u8>) -> bool,
     ) -> Pushed {
         self.write(to, |bytes| {
             let start = bytes.len();
             write_head(kind, id, bytes);
-            write_body(bytes);
+            let is_written = write_body(bytes);
             end_frame(&mut bytes[start..]);
+            is_written
         })
     }
 
-    fn write(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
+    fn write(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>) -> bool) -> Pushed {
         if self.is_closed {
             return Pushed::Lost;
         }
@@ -178,9 +187,9 @@ impl Outbox {
         }
         let run = self.run(to);
         let (start, datagram_len) = (run.bytes.len(), run.datagram_len);
-        write(&mut run.bytes);
+        let is_written = write(&mut run.bytes);
         let frame_len = run.bytes.len() - start;
-        if ENVELOPE_LEN + frame_len > datagram_len {
+        if !is_written || ENVELOPE_LEN + frame_len > datagram_len {
             run.bytes.truncate(start);
             return Pushed::TooLong;
         }
@@ -266,7 +275,10 @@ mod tests {
             for id in 0..500 {
                 let frame = Frame { kind: Kind::AdminRequest, id, expires: 0, body: &body };
                 assert_eq!(outbox.push(address(1), &frame), Pushed::Queued);
-                let answered = outbox.push_answer(address(2), Kind::AdminAnswer, id, |to| to.extend(&body));
+                let answered = outbox.push_answer(address(2), Kind::AdminAnswer, id, |to| {
+                    to.extend(&body);
+                    true
+                });
                 assert_eq!(answered, Pushed::Queued);
             }
             let per_datagram = (LEN_MAX - ENVELOPE_LEN) / (21 + body_len);
@@ -280,7 +292,10 @@ mod tests {
     fn a_message_that_fits_no_datagram_leaves_no_trace() {
         let mut outbox = Outbox::new(LEN_MAX);
         let mut push = |id, len| {
-            outbox.push_answer(address(1), Kind::AdminAnswer, id, |to| to.resize(to.len() + len, 7))
+            outbox.push_answer(address(1), Kind::AdminAnswer, id, |to| {
+                to.resize(to.len() + len, 7);
+                true
+            })
         };
         assert_eq!(
             [push(1, 10), push(2, 1_148), push(3, 10)],

@@ -160,8 +160,8 @@ pub enum ClientAnswer {
     Copy(OwnCopy),
     /// Keys of one owner.
     List(Listed),
-    /// One owner's copies of a prefix of the requested keys, as many as fit a datagram. `None` marks a key that the
-    /// owner cannot serve at once: read that key alone.
+    /// One owner's copies of a prefix of the requested keys, as many as fit a datagram, or one long copy on a link.
+    /// `None` marks a key that the owner cannot serve at once: read that key alone.
     Copies(#[serde(with = "wire::list")] Vec<Option<OwnCopy>>),
 }
 

@@ -10,8 +10,9 @@ use proptest::prelude::*;
 
 use super::common::{answer, cases, record, request, vector};
 
-const KINDS: [Kind; 11] = [
+const KINDS: [Kind; 12] = [
     Kind::ClientRequest,
+    Kind::LinkedRequest,
     Kind::ReplicaRequest,
     Kind::AdminRequest,
     Kind::ClientAnswer,
@@ -26,6 +27,16 @@ const KINDS: [Kind; 11] = [
 
 proptest! {
     #![proptest_config(cases(1_000))]
+
+    #[test]
+    fn a_message_is_encoded_within_its_length_and_no_less(request in request(), answer in answer()) {
+        let mut bytes = vec![7];
+        prop_assert!(!request.encode_within(&mut bytes, request.encoded_len() - 1));
+        prop_assert!(request.encode_within(&mut bytes, request.encoded_len()));
+        prop_assert!(!answer.encode_within(&mut bytes, answer.encoded_len() - 1));
+        prop_assert!(answer.encode_within(&mut bytes, answer.encoded_len()));
+        prop_assert_eq!(bytes, [vec![7], request.encode().1, answer.encode().1].concat());
+    }
 
     #[test]
     fn a_request_reads_back(request in request()) {

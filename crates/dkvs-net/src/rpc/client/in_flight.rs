@@ -17,14 +17,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_metrics::Gauge;
-use dkvs_proto::frame::{Frame, Kind};
+use dkvs_proto::frame::{EXPIRY_LEN, Frame, Kind};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-use super::{CallOptions, Question};
+use super::call::{Call, End, Ended, Heard, Lane, State, Woken};
+use super::link_state::LinkState;
+use super::{Body, CallOptions, Question};
 use crate::config::EndpointConfig;
-use crate::rpc::lease::{KnownClock, Lease, expires};
+use crate::link::local::Said;
+use crate::rpc::lease::{KnownClock, expires};
 use crate::seal::channels::{Channels, Way};
 use crate::udp::outbox::{Outbox, Pushed};
 
@@ -38,66 +41,14 @@ const PAUSES_UNHEARD_MAX: u32 = 2;
 /// The same for a busy server. Its answers are late, and hellos would add to its work.
 const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
 
+/// A link is closed if a ping has had no answer for this many times `retransmit_max`.
+const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
+
 /// A server counts as busy for this long after its last `Busy`.
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
-/// An answer or a notice that ends a call.
-#[derive(Debug)]
-pub(crate) enum Heard {
-    Answer(Kind, Bytes),
-    UseStream,
-    Overloaded,
-}
-
-#[derive(Debug)]
-pub(crate) enum End {
-    Heard(Heard),
-    /// The server has restarted, and the request had gone to its previous process.
-    Restarted,
-    /// The path MTU has dropped, and the request no longer fits a datagram.
-    TooLong,
-    /// No sign of life for this long.
-    Silent(Duration),
-    /// No answer by the deadline. Holds the call's duration.
-    TimedOut(Duration),
-    /// The local endpoint is closed.
-    Closed,
-}
-
-#[derive(Debug)]
-pub(crate) struct Call {
-    kind: Kind,
-    /// Empty for the announcement of a long request.
-    body: Bytes,
-    began: Instant,
-    /// When the caller gives up.
-    deadline: Instant,
-    /// When the caller gives up if the server shows no sign of life.
-    silent_at: Instant,
-    /// After a sign of life, this much silence still ends the call.
-    failover_after: Option<Duration>,
-    /// The lease of the request on whose behalf the call is made.
-    within: Option<Lease>,
-    repeat_at: Instant,
-    pause: Duration,
-    times_sent: u32,
-    /// Whether the server has acknowledged the request.
-    sign_of_life: bool,
-    /// Whether some transmission was answered with `Busy`.
-    is_busy: bool,
-    state: State,
-}
-
-#[derive(Debug)]
-enum State {
-    Waiting(Option<Waker>),
-    Ended(End),
-    /// The caller has taken the result.
-    Over,
-}
-
 #[derive(Debug, Default)]
-struct Peer {
+pub(super) struct Peer {
     /// The session of the server process that got the requests; 0 before the first handshake.
     session: u64,
     /// When the first request was sent since the server was last heard. Any frame resets it.
@@ -108,19 +59,13 @@ struct Peer {
     /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
     busy_until: Option<Instant>,
     /// Boxed, as a map moves its values often.
-    calls: BTreeMap<u64, Box<Call>>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) end: End,
-    pub(crate) times_sent: u32,
-    pub(crate) is_busy: bool,
+    pub(super) calls: BTreeMap<u64, Box<Call>>,
+    pub(super) link: LinkState,
 }
 
 #[derive(Debug)]
 pub(crate) struct Peers {
-    peers: BTreeMap<SocketAddr, Peer>,
+    pub(super) peers: BTreeMap<SocketAddr, Peer>,
     next_id: u64,
     in_flight: usize,
     /// The longest silence of any server at the last [`Peers::tick`].
@@ -131,7 +76,7 @@ pub(crate) struct Peers {
     pause_max: Duration,
     jitter: StdRng,
     /// Callers whose calls have ended. They are woken after the lock is released.
-    woken: Vec<Waker>,
+    pub(super) woken: Woken,
     pub(crate) calls_gauge: Gauge,
     pub(crate) peers_gauge: Gauge,
 }
@@ -149,13 +94,13 @@ impl Peers {
             pause_min: config.retransmit_min,
             pause_max: config.retransmit_max,
             jitter: StdRng::seed_from_u64(seed),
-            woken: Vec::new(),
+            woken: Woken::new(),
             calls_gauge: Gauge::new(config.calls_max),
             peers_gauge: Gauge::new(PEERS_MAX),
         }
     }
 
-    pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
+    pub(crate) fn take_woken(&mut self) -> Woken {
         std::mem::take(&mut self.woken)
     }
 
@@ -174,19 +119,36 @@ impl Peers {
         let (now, id) = (Instant::now(), self.next_id);
         self.next_id += 1;
         self.in_flight += 1;
-        let CallOptions { deadline, silence, ref within, .. } = question.options;
-        let pause = self.pause_min;
+        let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
+        let (pause, repeat_at) = (self.pause_min, now + self.jittered(self.pause_min));
+        let (peer, way) = (self.peers.entry(to).or_default(), channels.way(to, now));
+        let is_short = question.body.len() + EXPIRY_LEN <= outbox.answer_len_max(to);
+        let lane = match question.wants_stream {
+            false if peer.link.carries(&question.body, is_short, way) => Lane::Link,
+            false if is_short => Lane::Datagram,
+            _ => Lane::Announced,
+        };
         let mut call = Box::new(Call {
             kind: question.kind,
-            body: if question.is_announced { Bytes::new() } else { question.body.clone() },
+            lane,
+            body: if lane == Lane::Datagram {
+                Body::Encoded(question.body.encoded())
+            } else {
+                question.body.clone()
+            },
+            takes_long_answer: question.kind == Kind::ClientRequest
+                && question.is_idempotent
+                && !is_short_only,
+            is_short_only,
             began: now,
             deadline,
             silent_at: silence.map_or(deadline, |silence| deadline.min(now + silence)),
             failover_after: question.failover_after.filter(|_| question.is_idempotent),
             within: within.clone(),
-            repeat_at: now + self.jittered(pause),
+            repeat_at,
             pause,
             times_sent: 0,
+            has_expired: false,
             sign_of_life: false,
             is_busy: false,
             state: State::Waiting(waker.cloned()),
@@ -194,9 +156,15 @@ impl Peers {
         if self.is_closed {
             call.end(End::Closed, &mut self.woken);
         }
-        let (peer, way) = (self.peers.entry(to).or_default(), channels.way(to, now));
         peer.session = way.map_or(peer.session, |way| way.session);
-        call.send(now, to, id, way, outbox);
+        if lane == Lane::Link {
+            peer.link.push(id, call.body.len(), &mut self.woken);
+            if way.is_some_and(|way| way.is_old) {
+                outbox.greet(to);
+            }
+        } else {
+            call.send(now, (to, id), way, peer.link.is_open(), outbox);
+        }
         peer.wait(now, to, self.pause_min, outbox);
         peer.calls.insert(id, call);
         self.calls_gauge.set(self.in_flight);
@@ -212,7 +180,8 @@ impl Peers {
         }
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&to) {
             self.peers_gauge.was_full();
-            let idle = self.peers.iter().find(|(_, peer)| peer.calls.is_empty()).map(|(&address, _)| address);
+            let is_idle = |peer: &Peer| peer.calls.is_empty() && peer.link.is_absent();
+            let idle = self.peers.iter().find(|(_, peer)| is_idle(peer)).map(|(&address, _)| address);
             return idle.is_none_or(|idle| self.peers.remove(&idle).is_none());
         }
         false
@@ -232,13 +201,13 @@ impl Peers {
         let call = place.get_mut();
         match std::mem::replace(&mut call.state, State::Over) {
             State::Ended(end) => {
-                let Call { times_sent, is_busy, .. } = **call;
+                let Call { lane, times_sent, is_busy, .. } = **call;
                 if let End::Heard(Heard::Answer(..)) = end {
                     place.remove();
                     self.in_flight -= 1;
                     self.calls_gauge.set(self.in_flight);
                 }
-                Poll::Ready(Ended { end, times_sent, is_busy })
+                Poll::Ready(Ended { end, lane, times_sent, is_busy })
             }
             State::Waiting(Some(waker)) if waker.will_wake(cx.waker()) => {
                 call.state = State::Waiting(Some(waker));
@@ -284,8 +253,8 @@ impl Peers {
         let Some(peer) = self.peers.get_mut(&to) else { return Duration::ZERO };
         let is_due = peer.probed.is_none_or(|probed| now - probed >= interval);
         if let Some(call) = peer.calls.get_mut(&id).filter(|_| is_due) {
-            call.body = Bytes::new();
-            call.send(now, to, id, channels.way(to, now), outbox);
+            call.lane = Lane::Announced;
+            call.send(now, (to, id), channels.way(to, now), false, outbox);
             peer.probed = Some(now);
             peer.unheard.get_or_insert(now);
         }
@@ -298,28 +267,15 @@ impl Peers {
         oldest.unwrap_or(self.next_id)
     }
 
-    /// Handles a frame that is not a request. Returns whether it matched a call.
+    /// Handles a frame of a datagram that is not a request. Returns whether it matched a call.
     pub(crate) fn heard(&mut self, now: Instant, from: SocketAddr, frame: &Frame<'_>) -> bool {
-        let woken = &mut self.woken;
         let Some(peer) = self.peers.get_mut(&from) else { return false };
-        (peer.unheard, peer.silence) = (None, Duration::ZERO);
-        if frame.kind == Kind::Busy {
-            peer.busy_until = Some(now + BUSY_MEMORY);
+        if frame.kind == Kind::Working {
+            // The answer may be stuck on the link.
+            peer.link.ping(now, &mut self.woken);
         }
-        let Some(call) = peer.calls.get_mut(&frame.id) else { return false };
-        call.sign_of_life = true;
-        match frame.kind {
-            Kind::Expired | Kind::Working => {}
-            Kind::Busy => call.is_busy = true,
-            Kind::UseStream => call.end(End::Heard(Heard::UseStream), woken),
-            Kind::Overloaded => call.end(End::Heard(Heard::Overloaded), woken),
-            Kind::ClientAnswer | Kind::ReplicaAnswer | Kind::AdminAnswer => {
-                let answer = Heard::Answer(frame.kind, Bytes::copy_from_slice(frame.body));
-                call.end(End::Heard(answer), woken);
-            }
-            Kind::ClientRequest | Kind::ReplicaRequest | Kind::AdminRequest => return false,
-        }
-        true
+        let said = Said::Encoded(frame.kind, Bytes::copy_from_slice(frame.body));
+        peer.heard(now, frame.id, said, false, &mut self.woken)
     }
 
     /// Handles a new channel to a server: sends the requests that waited for one, and detects a restart.
@@ -328,15 +284,18 @@ impl Peers {
         let is_another_process = peer.session != 0 && peer.session != way.session;
         (peer.session, peer.unheard, peer.silence) = (way.session, None, Duration::ZERO);
         for (&id, call) in &mut peer.calls {
-            if call.times_sent == 0 && matches!(call.state, State::Waiting(_)) {
+            if call.times_sent == 0 && call.is_waiting() && call.lane != Lane::Link {
                 // The silence timeout starts again with the first transmission.
                 call.silent_at = call.deadline.min(now + (call.silent_at - call.began));
-                call.send(now, to, id, Some(way), outbox);
+                call.send(now, (to, id), Some(way), false, outbox);
             } else if is_another_process {
                 // The previous process may have executed the request, and its answer may be in flight. Under the old
                 // id, that answer would end the call while the new process executes the request again.
                 call.end(End::Restarted, &mut self.woken);
             }
+        }
+        if peer.link.leads_elsewhere(way.session) {
+            peer.close_link(now, &mut self.woken);
         }
     }
 
@@ -361,13 +320,20 @@ impl Peers {
         for (&to, peer) in peers {
             peer.silence = peer.unheard.map_or(Duration::ZERO, |since| now - since);
             *longest_silence = peer.silence.max(*longest_silence);
+            if peer
+                .link
+                .unanswered_since()
+                .is_some_and(|since| now - since >= *pause_max * LINK_PAUSES_UNHEARD_MAX)
+            {
+                peer.close_link(now, woken);
+            }
             let before = repeated;
-            let way = channels.way(to, now);
+            let (way, mut has_probed) = (channels.way(to, now), false);
             // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
             // extend the lease.
             let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };
             for (&id, call) in &mut peer.calls {
-                if !matches!(call.state, State::Waiting(_)) {
+                if !call.is_waiting() {
                     continue;
                 }
                 if now >= call.deadline {
@@ -379,13 +345,20 @@ impl Peers {
                 } else if now >= call.repeat_at && (call.sign_of_life || now >= call.repeat_at + delay) {
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));
-                    repeated += u64::from(call.times_sent > 0);
-                    if call.send(now, to, id, way, outbox) == Some(Pushed::TooLong) {
+                    repeated += u64::from(call.times_sent > 0 && call.lane != Lane::Link);
+                    has_probed |= call.lane == Lane::Link;
+                    if std::mem::take(&mut call.has_expired) {
+                        peer.link.push(id, call.body.len(), woken);
+                    }
+                    if call.send(now, (to, id), way, peer.link.is_open(), outbox) == Some(Pushed::TooLong) {
                         call.end(End::TooLong, woken);
                     }
                 }
             }
-            if repeated > before {
+            if has_probed {
+                peer.link.ping(now, woken);
+            }
+            if repeated > before || has_probed {
                 peer.wait(now, to, *pause_min, outbox);
             }
         }
@@ -402,6 +375,29 @@ impl Peers {
 }
 
 impl Peer {
+    /// Handles an answer or a notice. Returns whether it matched a call.
+    pub(super) fn heard(
+        &mut self,
+        now: Instant,
+        id: u64,
+        said: Said,
+        is_by_link: bool,
+        woken: &mut Woken,
+    ) -> bool {
+        (self.unheard, self.silence) = (None, Duration::ZERO);
+        if matches!(said, Said::Encoded(Kind::Busy, _)) {
+            self.busy_until = Some(now + BUSY_MEMORY);
+        }
+        self.calls.get_mut(&id).map(|call| call.heard(said, is_by_link, woken)).is_some()
+    }
+
+    /// Closes the link. Its calls go on without it.
+    pub(super) fn close_link(&mut self, now: Instant, woken: &mut Woken) {
+        self.link.close(now, woken);
+        let on_link = self.calls.values_mut().filter(|call| call.lane == Lane::Link);
+        on_link.for_each(|call| call.end(End::LinkBroken, woken));
+    }
+
     fn is_busy(&self, now: Instant) -> bool {
         self.busy_until.is_some_and(|until| now < until)
     }
@@ -412,40 +408,6 @@ impl Peer {
         let pauses = if self.is_busy(now) { BUSY_PAUSES_UNHEARD_MAX } else { PAUSES_UNHEARD_MAX };
         if now - since >= pause_min * pauses {
             outbox.greet(to);
-        }
-    }
-}
-
-impl Call {
-    /// When the request's lease ends. After a sign of life, the caller waits until the deadline.
-    fn until(&self, sign_of_life: bool) -> Instant {
-        let own = if sign_of_life { self.deadline } else { self.silent_at };
-        let within = self.within.as_ref().and_then(Lease::until);
-        within.map_or(own, |within| within.min(own))
-    }
-
-    /// Queues the request if there is a channel, and a hello if the channel is missing or old.
-    fn send(
-        &mut self,
-        now: Instant,
-        to: SocketAddr,
-        id: u64,
-        way: Option<Way>,
-        outbox: &mut Outbox,
-    ) -> Option<Pushed> {
-        if way.is_none_or(|way| way.is_old) {
-            outbox.greet(to);
-        }
-        let way = way?;
-        self.times_sent += 1;
-        let expires = expires(way.clock, self.until(self.sign_of_life), now);
-        Some(outbox.push(to, &Frame { kind: self.kind, id, expires, body: &self.body }))
-    }
-
-    fn end(&mut self, end: End, woken: &mut Vec<Waker>) {
-        if let State::Waiting(waker) = &mut self.state {
-            woken.extend(waker.take());
-            self.state = State::Ended(end);
         }
     }
 }

@@ -1,18 +1,23 @@
 //! The calling side: sends a request by UDP or TCP, and retries until the call ends.
 //!
-//! A request that does not fit a datagram is first announced by a frame without a body. The reply shows that the server
-//! is up and has capacity, and the handshake before it gives the server's clock. So a long request goes only to a
-//! server that can take it, and carries a lease like any other.
+//! A request that does not fit a datagram goes on the *link* to its server, a connection that many calls share. Without
+//! a link, or if it is too long for one, it is first announced by a frame without a body, and then takes a connection of
+//! its own. The reply to the announcement shows that the server is up and has capacity.
 //!
 //! After a sign of life, a call waits until its deadline. A call [with failover](Calling::with_failover) also ends if
 //! the server falls silent later, where that is safe.
 //!
-//! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each exchange by TCP is a task
-//! on the same runtime.
+//! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each link and each exchange by TCP
+//! is a task on the same runtime.
 
+mod call;
+mod error;
 pub(crate) mod in_flight;
+mod link;
+mod link_state;
 pub(crate) mod tcp;
 
+use std::borrow::Cow;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -23,19 +28,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_proto::codec::CodecError;
-use dkvs_proto::frame::{Frame, Kind};
+use dkvs_proto::frame::Kind;
 use dkvs_proto::limits::BODY_LEN_MAX;
 use dkvs_proto::message::{Answer, Request};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use self::in_flight::{End, Ended, Heard};
+use self::call::{End, Ended, Heard, Lane};
+pub use self::error::CallError;
 use self::tcp::OnStream;
 use crate::event_loop::Shared;
+use crate::link::local::Said;
 use crate::rpc::endpoint::Endpoint;
 use crate::rpc::lease::Lease;
 use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
+
+/// Initial capacity for a request's body in bytes, so that most need no reallocation.
+const USUAL_LEN: usize = 256;
 
 /// An answer, and whether its request may have been executed twice.
 #[derive(Clone, Debug)]
@@ -46,114 +56,6 @@ pub struct Answered {
     pub maybe_done_before: bool,
     /// Backpressure: the server asks for fewer concurrent requests.
     pub is_busy: bool,
-}
-
-/// Why a call has no answer. The variants differ in the effects that the request may have had.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum CallError {
-    /// This endpoint has too many calls in flight. Nothing was sent.
-    #[error("too many requests are under way already")]
-    Full,
-    /// The server is overloaded, or the request's lease had expired. Nothing was done, unless `repeated`: then an
-    /// earlier transmission may have been executed, for example before the server restarted.
-    #[error("overloaded")]
-    Overloaded {
-        /// Whether the request was sent more than once, or was executed and only its long answer is missing.
-        repeated: bool,
-        /// Backpressure: the server asks for fewer concurrent requests.
-        is_busy: bool,
-    },
-    /// The request is longer than any message may be. Nothing was sent.
-    #[error("the request has {len} bytes; at most {BODY_LEN_MAX} can be sent")]
-    TooLong {
-        /// The request's length in bytes.
-        len: usize,
-    },
-    /// The request was executed, but its answer needs TCP, and [`CallOptions::is_short_only`] is set.
-    #[error("the answer does not fit a datagram")]
-    LongAnswer,
-    /// The server's name has no address yet. Nothing was done.
-    #[error("{0}")]
-    NoAddress(Arc<io::Error>),
-    /// The server answers by UDP, but no TCP connection could be opened. Nothing was done, unless the request had been
-    /// sent by UDP and only its answer needed TCP.
-    #[error("answers by UDP but not by TCP port {port}: is a firewall in between?")]
-    NoStream {
-        /// The port that was tried.
-        port: u16,
-        /// Whether the request had been sent.
-        was_sent: bool,
-    },
-    /// The server was silent, and the whole request was never sent. Nothing was done.
-    #[error("it was silent for {} ms", .0.as_millis())]
-    Absent(Duration),
-    /// The endpoint was closed. The request may have been executed.
-    #[error("the endpoint is closed")]
-    Closed,
-    /// The server was silent for [`CallOptions::silence`]. The request may have started, and may then still take
-    /// effect. It will not start from now on, unless it is idempotent and the call had
-    /// [failover](Calling::with_failover).
-    #[error("it was silent for {} ms", .0.as_millis())]
-    Silent(Duration),
-    /// The server has restarted, and may have forwarded the request before. Another server may still start it.
-    #[error("the server was restarted")]
-    Restarted,
-    /// No answer by the deadline. The request may have started, or may still start.
-    #[error("timed out")]
-    TimedOut,
-    /// The connection broke. The request may have started, or may still start.
-    #[error("closed the connection ({0})")]
-    Broken(Arc<io::Error>),
-    /// The connection broke, and no process listens there now. The request may have started, but will not from now on.
-    #[error("closed the connection, and has ended")]
-    Ended,
-    /// The answer could not be read. The request may have been executed.
-    #[error("the answer is malformed: {0}")]
-    Malformed(CodecError),
-}
-
-impl CallError {
-    /// Whether the request certainly had no effect and will have none.
-    #[must_use]
-    pub fn nothing_was_done(&self) -> bool {
-        match self {
-            Self::Full
-            | Self::Overloaded { repeated: false, .. }
-            | Self::TooLong { .. }
-            | Self::NoAddress(_)
-            | Self::NoStream { was_sent: false, .. }
-            | Self::Absent(_) => true,
-            Self::Overloaded { repeated: true, .. }
-            | Self::NoStream { was_sent: true, .. }
-            | Self::LongAnswer
-            | Self::Ended
-            | Self::Restarted
-            | Self::Closed
-            | Self::Silent(_)
-            | Self::TimedOut
-            | Self::Broken(_)
-            | Self::Malformed(_) => false,
-        }
-    }
-
-    /// Whether the request may still start. If so, a retry on another server may execute it twice, the second time
-    /// after other writes.
-    #[must_use]
-    pub fn may_begin_later(&self) -> bool {
-        match self {
-            Self::Closed | Self::Restarted | Self::TimedOut | Self::Broken(_) => true,
-            Self::Full
-            | Self::Overloaded { .. }
-            | Self::LongAnswer
-            | Self::TooLong { .. }
-            | Self::NoAddress(_)
-            | Self::NoStream { .. }
-            | Self::Absent(_)
-            | Self::Silent(_)
-            | Self::Ended
-            | Self::Malformed(_) => false,
-        }
-    }
 }
 
 /// The timeouts and options of one call. A server does not start a request after its caller has given up.
@@ -168,7 +70,7 @@ pub struct CallOptions {
     /// Whether the server may forward the request. If so, its restart ends the call without a retry, because the
     /// forwarded request survives the restart.
     pub passed_on: bool,
-    /// Fails with [`CallError::LongAnswer`] instead of fetching a long answer by TCP.
+    /// Fails with [`CallError::LongAnswer`] instead of fetching an answer that does not fit a datagram.
     pub is_short_only: bool,
 }
 
@@ -183,8 +85,8 @@ impl CallOptions {
 /// The transmissions of one request so far. They decide what an error can promise about its effects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
-    /// Transmissions by UDP.
-    by_datagram: u32,
+    /// Transmissions by UDP, or on a link that has not broken.
+    whole: u32,
     /// One was sent in full on a TCP connection, and got no answer.
     pub(crate) unanswered_on_stream: bool,
     /// An earlier process of the server may have executed one.
@@ -197,13 +99,13 @@ pub(crate) struct Copies {
 
 impl Copies {
     pub(crate) fn any(&self) -> bool {
-        self.by_datagram > 0 || self.unanswered_on_stream
+        self.whole > 0 || self.unanswered_on_stream
     }
 
     /// The error for a refusal by the server. The refusal holds only for its current process.
     pub(crate) fn refused(&self) -> CallError {
         CallError::Overloaded {
-            repeated: self.by_datagram > 1 || self.unanswered_on_stream || self.was_executed,
+            repeated: self.whole > 1 || self.unanswered_on_stream || self.was_executed,
             is_busy: self.is_busy,
         }
     }
@@ -244,14 +146,29 @@ impl<S: Socket> Endpoint<S> {
 
     /// As [`Endpoint::call`], but also reports backpressure and whether the request may have been executed before.
     pub fn ask(&self, to: SocketAddr, request: &Request, options: CallOptions) -> Calling<S> {
-        let (kind, body) = request.encode();
-        let is_idempotent = request.is_idempotent();
-        self.begin(to, Question { is_idempotent, ..Question::new(kind, body.into(), options) })
+        self.begin(to, self.question(to, Cow::Borrowed(request), options))
+    }
+
+    /// As [`Endpoint::ask`]. It saves a clone of a request that is long, or goes to a server of this process.
+    pub fn ask_owned(&self, to: SocketAddr, request: Request, options: CallOptions) -> Calling<S> {
+        self.begin(to, self.question(to, Cow::Owned(request), options))
     }
 
     /// As [`Endpoint::ask`], for an encoded request, so that several servers can share one encoding.
     pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, options: CallOptions) -> Calling<S> {
-        self.begin(to, Question::new(kind, body, options))
+        self.begin(to, Question::new(kind, Body::Encoded(body), options))
+    }
+
+    fn question(&self, to: SocketAddr, request: Cow<'_, Request>, options: CallOptions) -> Question {
+        let (kind, is_idempotent) = (request.kind(), request.is_idempotent());
+        let is_local = self.shared.local.get().is_some_and(|local| local.contains(&to));
+        let mut short = Vec::with_capacity(if is_local { 0 } else { USUAL_LEN });
+        let body = if !is_local && request.encode_within(&mut short, self.shared.config.datagram_len_max) {
+            Body::Encoded(short.into())
+        } else {
+            Body::Message { len: request.encoded_len(), request: Arc::new(request.into_owned()) }
+        };
+        Question { is_idempotent, ..Question::new(kind, body, options) }
     }
 
     /// Calls `to` by TCP, for a request whose answer is known to be long.
@@ -264,8 +181,7 @@ impl<S: Socket> Endpoint<S> {
         request: &Request,
         options: CallOptions,
     ) -> Result<Answer, CallError> {
-        let (kind, body) = request.encode();
-        let question = Question { is_announced: true, ..Question::new(kind, body.into(), options) };
+        let question = Question { wants_stream: true, ..self.question(to, Cow::Borrowed(request), options) };
         self.begin(to, question).await.map(|answered| answered.answer)
     }
 
@@ -275,14 +191,14 @@ impl<S: Socket> Endpoint<S> {
     }
 }
 
-/// An encoded request and its options.
+/// A request and its options.
 #[derive(Clone, Debug)]
 struct Question {
     kind: Kind,
-    body: Bytes,
+    body: Body,
     options: CallOptions,
-    /// Whether a frame without a body announces the request, which then goes by TCP.
-    is_announced: bool,
+    /// Whether the request takes a connection of its own, whatever its length.
+    wants_stream: bool,
     /// Whether the request is known to be harmless if executed twice, or late.
     is_idempotent: bool,
     /// The silence that ends the call even after a sign of life.
@@ -290,8 +206,44 @@ struct Question {
 }
 
 impl Question {
-    fn new(kind: Kind, body: Bytes, options: CallOptions) -> Self {
-        Self { kind, body, options, is_announced: false, is_idempotent: false, failover_after: None }
+    fn new(kind: Kind, body: Body, options: CallOptions) -> Self {
+        Self { kind, body, options, wants_stream: false, is_idempotent: false, failover_after: None }
+    }
+}
+
+/// The body of a request.
+#[derive(Clone, Debug)]
+enum Body {
+    Encoded(Bytes),
+    /// Not encoded yet, so that a long value is copied once, into a link's buffer, or never on a local link.
+    Message {
+        request: Arc<Request>,
+        len: usize,
+    },
+}
+
+impl Body {
+    fn len(&self) -> usize {
+        match self {
+            Self::Encoded(body) => body.len(),
+            Self::Message { len, .. } => *len,
+        }
+    }
+
+    fn write(&self, into: &mut Vec<u8>) {
+        match self {
+            Self::Encoded(body) => into.extend_from_slice(body),
+            Self::Message { request, .. } => _ = request.encode_within(into, usize::MAX),
+        }
+    }
+
+    fn encoded(&self) -> Bytes {
+        if let Self::Encoded(body) = self {
+            return body.clone();
+        }
+        let mut body = Vec::with_capacity(self.len());
+        self.write(&mut body);
+        body.into()
     }
 }
 
@@ -342,9 +294,9 @@ impl<S: Socket> Future for Calling<S> {
             return if has_begun { Poll::Pending } else { Poll::Ready(Err(CallError::Full)) };
         }
         let ended = ready!(Pin::new(&mut *call).poll(cx));
-        if let End::Heard(Heard::Answer(kind, body)) = ended.end {
+        if let End::Heard(Heard::Answer(said)) = ended.end {
             let answered = |answer| Answered { answer, maybe_done_before: false, is_busy: ended.is_busy };
-            return Poll::Ready(read_answer(kind, &body).map(answered));
+            return Poll::Ready(answer_in(said).map(answered));
         }
         let idle = InFlight { shared: call.shared.clone(), to: call.to, id: None };
         let begun = std::mem::replace(call, idle);
@@ -382,10 +334,8 @@ impl<S: Socket> Drop for InFlight<S> {
 
 impl<S: Socket> InFlight<S> {
     /// Sends the request or its announcement. Returns false if too many calls are in flight.
-    fn begin(&mut self, question: &mut Question, waker: Option<&Waker>) -> bool {
+    fn begin(&mut self, question: &Question, waker: Option<&Waker>) -> bool {
         let begin = |Datagrams { peers, channels, outbox, .. }: &mut _| {
-            let whole = Frame { kind: question.kind, id: 0, expires: 0, body: &question.body };
-            question.is_announced |= !outbox.fits(self.to, &whole);
             peers.begin(self.to, question, waker, channels, outbox)
         };
         self.id = self.shared.with(begin);
@@ -399,31 +349,34 @@ impl<S: Socket> InFlight<S> {
     }
 
     /// The slow path, for a call whose first attempt ended without an answer: switches to TCP, retries, or fails.
-    async fn go_on(mut self, mut ended: Ended, mut question: Question) -> Result<Answered, CallError> {
+    async fn go_on(mut self, mut ended: Ended, question: Question) -> Result<Answered, CallError> {
         let mut copies = Copies::default();
         let mut has_expired = false;
         loop {
-            let Ended { end, times_sent, is_busy } = ended;
+            let Ended { end, lane, times_sent, is_busy } = ended;
+            let was_sent = lane != Lane::Announced && times_sent > 0;
             copies.is_busy |= is_busy;
-            if !question.is_announced {
-                copies.by_datagram += times_sent;
+            match (lane, &end) {
+                (Lane::Announced, _) => {}
+                (Lane::Link, End::LinkBroken) => {
+                    // The link's task may not have noticed yet.
+                    self.shared.idle_streams.close(self.to);
+                    copies.unanswered_on_stream |= was_sent;
+                }
+                (Lane::Datagram | Lane::Link, _) => copies.whole += times_sent,
             }
-            match end {
-                End::Heard(Heard::Answer(kind, body)) => {
-                    return Ok(copies.answered(read_answer(kind, &body)?));
-                }
+            let needs_stream = match end {
+                End::Heard(Heard::Answer(said)) => return Ok(copies.answered(answer_in(said)?)),
                 End::Heard(Heard::Overloaded) => return Err(copies.refused()),
-                End::Heard(Heard::UseStream) if question.options.is_short_only && !question.is_announced => {
-                    return Err(CallError::LongAnswer);
-                }
-                End::Heard(Heard::UseStream) => {
-                    copies.was_executed |= !question.is_announced;
-                    match self.ask_by_stream(question.clone(), &mut copies).await? {
-                        OnStream::Answered(answered) => return Ok(answered),
-                        // The server has just restarted. The next handshake gives its new clock.
-                        OnStream::Expired if !has_expired => has_expired = true,
-                        OnStream::Expired => return Err(copies.refused()),
+                End::Heard(Heard::UseStream { accepts_links }) => {
+                    if accepts_links {
+                        self.shared.want_link(self.to);
                     }
+                    if question.options.is_short_only && was_sent {
+                        return Err(CallError::LongAnswer);
+                    }
+                    copies.was_executed |= was_sent;
+                    true
                 }
                 End::TooLong => return self.change_lanes(question, copies).await,
                 End::Closed => return Err(CallError::Closed),
@@ -432,24 +385,39 @@ impl<S: Socket> InFlight<S> {
                 End::TimedOut(waited) if !copies.any() => return Err(CallError::Absent(waited)),
                 End::TimedOut(_) => return Err(CallError::TimedOut),
                 // Retry under a new id.
-                End::Restarted if question.is_announced => {}
-                End::Restarted if question.options.passed_on => return Err(CallError::Restarted),
-                End::Restarted => copies.elsewhere = true,
+                End::Restarted | End::LinkBroken if !was_sent => false,
+                End::LinkBroken if question.is_idempotent => false,
+                End::Restarted | End::LinkBroken if question.options.passed_on => {
+                    return Err(CallError::Restarted);
+                }
+                End::Restarted => {
+                    copies.elsewhere = true;
+                    false
+                }
+                End::LinkBroken => return self.change_lanes(question, copies).await,
+            };
+            if needs_stream {
+                match self.ask_by_stream(question.clone(), &mut copies).await? {
+                    OnStream::Answered(answered) => return Ok(answered),
+                    // The server has just restarted. The next handshake gives its new clock.
+                    OnStream::Expired if !has_expired => has_expired = true,
+                    OnStream::Expired => return Err(copies.refused()),
+                }
             }
             self.forget();
-            if !self.begin(&mut question, None) {
+            if !self.begin(&question, None) {
                 return Err(if copies.any() { copies.refused() } else { CallError::Full });
             }
             ended = (&mut self).await;
         }
     }
 
-    /// Moves a request that was already sent by UDP to TCP. It keeps its id, so it is executed once. A datagram may
-    /// still arrive, so no error can promise that the request will not start.
+    /// Moves a request that was already sent to a connection of its own. It keeps its id, so it is executed once. The
+    /// first copy may still arrive, so no error can promise that it will not start, unless the server's process has ended.
     async fn change_lanes(&self, question: Question, mut copies: Copies) -> Result<Answered, CallError> {
         let reason = match self.ask_by_stream(question, &mut copies).await {
             Ok(OnStream::Answered(answered)) => return Ok(answered),
-            Err(error) if error.may_begin_later() => return Err(error),
+            Err(error) if error.may_begin_later() || matches!(error, CallError::Ended) => return Err(error),
             Err(error) => error.to_string(),
             Ok(OnStream::Expired) => "the request has expired".into(),
         };
@@ -457,7 +425,14 @@ impl<S: Socket> InFlight<S> {
     }
 }
 
-pub(crate) fn read_answer(kind: Kind, body: &Bytes) -> Result<Answer, CallError> {
+fn answer_in(said: Said) -> Result<Answer, CallError> {
+    match said {
+        Said::Answer(answer) => Ok(*answer),
+        Said::Encoded(kind, body) => read_answer(kind, &body),
+    }
+}
+
+pub(crate) fn read_answer(kind: Kind, body: &[u8]) -> Result<Answer, CallError> {
     let not_an_answer = || CodecError::Malformed(format!("{kind:?} is not an answer"));
     Answer::decode(kind, body).unwrap_or_else(|| Err(not_an_answer())).map_err(CallError::Malformed)
 }

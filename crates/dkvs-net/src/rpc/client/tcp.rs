@@ -1,4 +1,4 @@
-//! Calls by TCP. Connections are pooled, and a request is resent if its connection breaks.
+//! Calls on a TCP connection of their own. Connections are pooled, and a request is resent if its connection breaks.
 //!
 //! A request keeps its session and id on every connection, so the server deduplicates retries. It carries a lease, as
 //! by UDP: after an outage, TCP may deliver a put that its caller gave up on minutes ago.
@@ -62,6 +62,7 @@ impl<S: Socket> InFlight<S> {
         let runtime = shared.runtime.clone();
         let asking = runtime.spawn(async move {
             let Question { kind, body, options, is_idempotent, failover_after, .. } = question;
+            let body = body.encoded();
             let frame = Frame { kind, id, expires: 0, body: &body };
             let was_sent = AtomicBool::new(left.any());
             let asking = shared.ask_by_stream(to, frame, &options, &mut left, &was_sent);
@@ -135,7 +136,7 @@ impl<S: Socket> Shared<S> {
                     self.idle_streams.trim(total.limit() - total.taken());
                     let connected = self.connect(to, options.deadline).await;
                     let connected = connected.map_err(|error| copies.not_connected(to, error))?;
-                    let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream());
+                    let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream(0));
                     stream::connect(connected, hello).await
                 }
             };
@@ -181,7 +182,7 @@ impl<S: Socket> Shared<S> {
         }
     }
 
-    async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {
+    pub(super) async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {
         // The server has just answered by UDP, so a slow connect means a firewall. Leave time for another server.
         let connected = timeout_at(halfway(deadline), self.socket.connect(to)).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
@@ -223,6 +224,7 @@ impl<S: Socket> Shared<S> {
                 | Kind::ClientRequest
                 | Kind::ReplicaRequest
                 | Kind::AdminRequest
+                | Kind::LinkedRequest
                 | Kind::Busy
                 | Kind::UseStream => return Ok(Exchanged::Answered(header.kind, body)),
             }

@@ -1,15 +1,20 @@
 //! The serving side: deduplicates and admits requests, and hands them to a [`Service`].
 //!
 //! ```text
-//!   UDP ─┬─> expired? duplicate? over budget? ──> admission queue ──> Service ──> Responder ──> outbox or TCP
-//!   TCP ─┘
+//!   UDP ──┬─> expired? duplicate? over budget? ──> admission queue ──> Service ──> Responder ──> outbox, link or TCP
+//!   link ─┤
+//!   TCP ──┘
 //! ```
 //! A server is one thread, on which [`Server::run`] runs the event loop. The service answers within the tick, or keeps
-//! the [`Responder`] for later. Only slow client requests that came by UDP wait in the admission queue.
+//! the [`Responder`] for later. Only slow client requests wait in the admission queue, unless they have
+//! a TCP connection of their own.
 //!
 //! Client requests and server requests have separate budgets, because the former wait for the latter. With a shared
 //! budget, servers full of client requests would refuse each other's requests, and none would complete.
 
+mod inbound;
+mod link;
+mod responder;
 mod sessions;
 mod tcp;
 
@@ -20,37 +25,33 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_metrics::{Budget, Level, Permit};
-use dkvs_proto::frame::{Frame, Kind};
-use dkvs_proto::message::{Answer, Request};
+use dkvs_metrics::{Budget, Level};
+use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, Kind};
+use dkvs_proto::message::Request;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
+use self::inbound::Links;
+use self::responder::{Answering, Caller};
+pub use self::responder::{Reach, Responder};
 use self::sessions::{Admission, Sessions};
 use crate::admission::AdmissionQueue;
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::event_loop::Shared;
+use crate::link::local::{LocalCaller, LocalServer};
 use crate::rpc::endpoint::Endpoint;
 use crate::rpc::lease::{ExpiryClock, Lease};
 use crate::seal::channels::Sender;
 use crate::socket::Socket;
 use crate::tcp::connections::StreamPlaces;
-use crate::udp::datagrams::{Datagrams, Requests};
-use crate::udp::outbox::Pushed;
+use crate::udp::datagrams::Requests;
 
 /// Clients get an eighth as much as `stream_bytes_max`, because the coordinator holds copies of each long request while
 /// it calls the replicas.
 const CLIENTS_PART: usize = 8;
-
-/// A server is busy if client requests use more than a third of their budget. Server requests do not count: they pile
-/// up behind one slow disk, which a quorum does not need.
-const BUSY_PART: usize = 3;
-
-/// With more TCP requests in progress, a server is busy for long requests: its own calls then queue for connections.
-const BUSY_STREAMS: usize = 64;
 
 /// A request as it arrived.
 #[derive(Debug)]
@@ -86,67 +87,15 @@ impl Budgets {
     }
 }
 
-/// Where an answer goes.
-enum Caller {
-    Datagram(SocketAddr),
-    Stream(oneshot::Sender<(Kind, Bytes)>),
-}
-
-/// The part of a server that a [`Responder`] uses.
-trait Answering {
-    fn send(&self, to: SocketAddr, id: u64, answer: &Answer);
-    fn send_encoded(&self, to: SocketAddr, kind: Kind, id: u64, body: &[u8]);
-    /// Ends a request. Without an answer to remember, a retransmission is executed again.
-    fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>);
-    fn served(&self);
-}
-
-/// The right to answer one request, once.
-pub struct Responder {
-    server: Rc<dyn Answering>,
-    caller: Option<Caller>,
-    session: u64,
+/// A request that is decoded, and not admitted yet.
+struct Taken {
+    from: SocketAddr,
+    sender: Sender,
     id: u64,
-    /// Whether [`Sessions`] tracks the request, so that retransmissions get `Working`.
-    is_known: bool,
-    is_put: bool,
-    _permit: Permit,
-}
-
-impl std::fmt::Debug for Responder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Responder for {:x}/{}", self.session, self.id)
-    }
-}
-
-impl Responder {
-    /// Sends the answer. Retransmissions of a put get the same answer from now on.
-    pub fn send(mut self, answer: &Answer) {
-        let Some(caller) = self.caller.take() else { return };
-        if let (Caller::Datagram(to), false) = (&caller, self.is_put) {
-            return self.server.send(*to, self.id, answer);
-        }
-        let (kind, body) = answer.encode();
-        let body = Bytes::from(body);
-        if self.is_put {
-            self.is_known = false;
-            self.server.ended(self.session, self.id, Some((kind, body.clone())));
-        }
-        match caller {
-            Caller::Datagram(to) => self.server.send_encoded(to, kind, self.id, &body),
-            // The connection may have ended meanwhile.
-            Caller::Stream(answered) => drop(answered.send((kind, body))),
-        }
-    }
-}
-
-impl Drop for Responder {
-    fn drop(&mut self) {
-        if self.is_known {
-            self.server.ended(self.session, self.id, None);
-        }
-        self.server.served();
-    }
+    expires: u64,
+    request: Request,
+    /// Bytes of its body.
+    len: usize,
 }
 
 /// Serves requests on a port, and calls from it.
@@ -165,6 +114,9 @@ struct Serving<S: Socket> {
     clients: Budgets,
     servers: Budgets,
     streams: Rc<StreamPlaces>,
+    links: Links,
+    /// Takes the links of this process's other threads, once the server runs.
+    local: (LocalServer, Cell<Option<mpsc::UnboundedReceiver<LocalCaller>>>),
     /// Unanswered requests, and answers that are being written to a TCP connection.
     open: Cell<usize>,
     /// TCP connections with an unanswered request.
@@ -198,6 +150,7 @@ impl<S: Socket, V: Service> Server<S, V> {
         let clock = ExpiryClock::new(random.next_u64());
         let endpoint = Endpoint::new(socket, config, random.next_u64(), Some(clock));
         let config = &endpoint.shared.config;
+        let (local, callers) = mpsc::unbounded_channel();
         let serving = Serving {
             shared: endpoint.shared.clone(),
             sessions: RefCell::new(Sessions::new(config.sessions_max)),
@@ -206,6 +159,8 @@ impl<S: Socket, V: Service> Server<S, V> {
             clients: Budgets::new(config.requests_max, config.stream_bytes_max / CLIENTS_PART),
             servers: Budgets::new(config.requests_max, config.stream_bytes_max),
             streams: StreamPlaces::new(config.streams_max, config.stream_idle_max),
+            links: Links::default(),
+            local: (LocalServer(local), Cell::new(Some(callers))),
             open: Cell::new(0),
             on_streams: Cell::new(0),
             is_closing: Cell::new(false),
@@ -219,6 +174,9 @@ impl<S: Socket, V: Service> Server<S, V> {
     pub async fn run(&self) {
         let Self { serving, service, .. } = self;
         tokio::task::spawn_local(tcp::accept(serving.clone(), service.clone()));
+        if let Some(callers) = serving.local.1.take() {
+            tokio::task::spawn_local(link::local::accept(callers, serving.clone(), service.clone()));
+        }
         let shared = &serving.shared;
         let requested = |now, requests: &Requests<'_>| serving.received(now, requests, service);
         let _clearing = Clearing(serving);
@@ -231,6 +189,12 @@ impl<S: Socket, V: Service> Server<S, V> {
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.endpoint.local_addr()
+    }
+
+    /// The way to this server for other threads of the process.
+    #[must_use]
+    pub fn local(&self) -> LocalServer {
+        self.serving.local.0.clone()
     }
 
     /// The service that answers requests.
@@ -298,10 +262,13 @@ impl<S: Socket> Serving<S> {
         let Requests { from, sender, oldest, frames } = requests;
         self.sessions.borrow_mut().seen(sender.session, *oldest, now);
         for frame in frames {
+            let link = (frame.kind == Kind::LinkedRequest).then(|| self.links.of(*sender)).flatten();
             if frame.body.is_empty() {
-                self.announced(now, *from, frame);
+                self.announced(now, *from, sender.session, frame);
+            } else if link.as_ref().is_some_and(|link| link.has_answer(frame.id, *oldest)) {
+                self.notice(frame.id, Kind::Working, Bytes::new(), Caller::Datagram(*from, None));
             } else {
-                self.take(now, *from, *sender, frame, Caller::Datagram(*from), service);
+                self.take_frame(now, *from, *sender, frame, Caller::Datagram(*from, link), service);
             }
         }
     }
@@ -315,42 +282,56 @@ impl<S: Socket> Serving<S> {
         !self.queue.borrow().is_empty()
     }
 
-    /// Answers the announcement of a long request.
-    fn announced(&self, now: Instant, from: SocketAddr, frame: &Frame<'_>) {
+    /// Answers the announcement of a long request, or a probe for one, which extends its lease.
+    fn announced(&self, now: Instant, from: SocketAddr, session: u64, frame: &Frame<'_>) {
+        let caller = Caller::Datagram(from, None);
         if !self.clock.lease(frame.expires, now).holds_at(now) {
-            return self.expired(now, frame.id, Caller::Datagram(from));
+            return self.expired(now, frame.id, caller);
         }
-        let is_full = self.is_closing.get() || self.budgets(frame.kind).stream_bytes.is_used_up();
-        if is_full {
-            Counters::count(&self.shared.counters.overloaded);
+        self.sessions.borrow().extend(session, frame.id, frame.expires, now);
+        if self.is_closing.get() || self.budgets(frame.kind).stream_bytes.is_used_up() {
+            self.overloaded(frame.id, caller);
+        } else {
+            self.notice(frame.id, Kind::UseStream, Bytes::from_static(ACCEPTS_LINKS), caller);
         }
-        let kind = if is_full { Kind::Overloaded } else { Kind::UseStream };
-        self.send_encoded(from, kind, frame.id, &[]);
     }
 
-    /// Hands a request to the service, unless it is expired, a duplicate or over budget.
-    fn take<V: Service>(
+    fn take_frame<V: Service>(
         self: &Rc<Self>,
         now: Instant,
         from: SocketAddr,
-        Sender { session, role }: Sender,
-        frame: &Frame<'_>,
+        sender: Sender,
+        &Frame { kind, id, expires, body }: &Frame<'_>,
         caller: Caller,
         service: &Rc<V>,
     ) {
-        let Some(Ok(request)) = Request::decode(frame.kind, frame.body) else {
-            return Counters::count(&self.shared.counters.junk);
-        };
-        let (is_put, is_known) = (!request.is_idempotent(), request.takes_time());
+        match Request::decode(kind, body) {
+            Some(Ok(request)) => {
+                self.take(
+                    now,
+                    Taken { from, sender, id, expires, request, len: body.len() },
+                    caller,
+                    service,
+                );
+            }
+            Some(Err(_)) | None => Counters::count(&self.shared.counters.junk),
+        }
+    }
+
+    /// Hands a request to the service, unless it is expired, a duplicate or over budget.
+    fn take<V: Service>(self: &Rc<Self>, now: Instant, taken: Taken, mut caller: Caller, service: &Rc<V>) {
+        let Taken { from, sender: Sender { session, role }, id, expires, request, len } = taken;
+        // A local link never repeats a request, so its answers need not be kept.
+        let (is_put, is_known) = (!request.is_idempotent() && !caller.is_local(), request.takes_time());
         let lease = if is_known {
-            let lease = self.clock.extensible_lease(frame.expires, now);
-            let name = (from.ip(), session, frame.id);
-            let admission = self.sessions.borrow_mut().admit(name, frame.expires, &lease, is_put, now);
+            let lease = self.clock.extensible_lease(expires, now);
+            let admission =
+                self.sessions.borrow_mut().admit((from.ip(), session, id), expires, &lease, is_put, now);
             match admission {
                 Admission::Execute => {}
-                Admission::Expired => return self.expired(now, frame.id, caller),
-                Admission::Working => return self.notice(frame.id, Kind::Working, &Bytes::new(), caller),
-                Admission::Answered(kind, body) => return self.notice(frame.id, kind, &body, caller),
+                Admission::Expired => return self.expired(now, id, caller),
+                Admission::Working => return self.notice(id, Kind::Working, Bytes::new(), caller),
+                Admission::Answered(kind, body) => return self.notice(id, kind, body, caller),
                 Admission::Over => return,
                 // Stay silent: `Overloaded` promises that a put will never start. The server cannot remember this one,
                 // so a duplicate still in flight may start once there is capacity.
@@ -358,35 +339,28 @@ impl<S: Socket> Serving<S> {
             }
             lease
         } else {
-            let lease = self.clock.lease(frame.expires, now);
+            let lease = self.clock.lease(expires, now);
             if !lease.holds_at(now) {
-                return self.expired(now, frame.id, caller);
+                return self.expired(now, id, caller);
             }
             lease
         };
-        // TCP has its own limits, and bypasses the admission queue.
-        let waits = is_known && frame.kind == Kind::ClientRequest && matches!(caller, Caller::Datagram(_));
-        let is_refused = self.is_closing.get() || waits && !self.queue.borrow().has_capacity();
-        let permit = if is_refused { None } else { self.budgets(frame.kind).requests.try_take(1) };
-        let Some(permit) = permit else {
-            Counters::count(&self.shared.counters.overloaded);
+        let budgets = self.budgets(request.kind());
+        // Connections of single calls have their own limits, and bypass the admission queue.
+        let waits = is_known && request.kind() == Kind::ClientRequest && !matches!(caller, Caller::Stream(_));
+        let is_refused = self.is_closing.get()
+            || waits && !self.queue.borrow().has_capacity()
+            || !caller.hold(&budgets.stream_bytes, len);
+        let Some(permit) = (!is_refused).then(|| budgets.requests.try_take(1)).flatten() else {
             if is_known {
-                let refusal = is_put.then_some((Kind::Overloaded, Bytes::new()));
-                self.ended(session, frame.id, refusal);
+                self.ended(session, id, is_put.then_some((Kind::Overloaded, Bytes::new())));
             }
-            return self.notice(frame.id, Kind::Overloaded, &Bytes::new(), caller);
+            return self.overloaded(id, caller);
         };
         self.begun();
         let server: Rc<dyn Answering> = self.clone();
-        let reply = Responder {
-            server,
-            caller: Some(caller),
-            session,
-            id: frame.id,
-            is_known,
-            is_put,
-            _permit: permit,
-        };
+        let reply =
+            Responder { server, caller: Some(caller), session, id, is_known, is_put, _permit: permit };
         let arrived = Arrived { from, role, request, lease };
         if waits {
             self.queue.borrow_mut().push((arrived, reply));
@@ -395,19 +369,23 @@ impl<S: Socket> Serving<S> {
         }
     }
 
+    /// Has the event loop start the requests that a link has added to the admission queue.
+    fn wake_for_queue(&self) {
+        if !self.queue.borrow().is_empty() {
+            self.shared.with(|datagrams| datagrams.has_queued = true);
+        }
+    }
+
     /// Refuses an expired request. The answer carries the server's clock, in case the caller's estimate is poor.
     fn expired(&self, now: Instant, id: u64, caller: Caller) {
         Counters::count(&self.shared.counters.expired);
         let clock = self.clock.reading(now).to_be_bytes();
-        self.notice(id, Kind::Expired, &Bytes::copy_from_slice(&clock), caller);
+        self.notice(id, Kind::Expired, Bytes::copy_from_slice(&clock), caller);
     }
 
-    fn notice(&self, id: u64, kind: Kind, body: &Bytes, caller: Caller) {
-        match caller {
-            Caller::Datagram(to) => self.send_encoded(to, kind, id, body),
-            // The connection may have ended meanwhile.
-            Caller::Stream(answered) => drop(answered.send((kind, body.clone()))),
-        }
+    fn overloaded(&self, id: u64, caller: Caller) {
+        Counters::count(&self.shared.counters.overloaded);
+        self.notice(id, Kind::Overloaded, Bytes::new(), caller);
     }
 
     fn begun(&self) {
@@ -415,51 +393,6 @@ impl<S: Socket> Serving<S> {
     }
 
     fn budgets(&self, kind: Kind) -> &Budgets {
-        if kind == Kind::ClientRequest { &self.clients } else { &self.servers }
-    }
-
-    /// Whether the receiver of such an answer should slow down.
-    fn is_busy(&self, answer: Kind) -> bool {
-        self.queue.borrow().is_busy()
-            || self.clients.requests.taken() > self.clients.requests.limit() / BUSY_PART
-            || answer == Kind::UseStream && self.on_streams.get() > BUSY_STREAMS
-    }
-
-    fn push(&self, to: SocketAddr, kind: Kind, id: u64, write_body: impl FnOnce(&mut Vec<u8>)) {
-        let pushed = self.shared.with(|Datagrams { outbox, .. }| {
-            if self.is_busy(kind) {
-                Counters::count(&self.shared.counters.busy);
-                outbox.push_answer(to, Kind::Busy, id, |_| {});
-            }
-            match outbox.push_answer(to, kind, id, write_body) {
-                Pushed::TooLong => outbox.push_answer(to, Kind::UseStream, id, |_| {}),
-                pushed @ (Pushed::Queued | Pushed::Lost) => pushed,
-            }
-        });
-        if pushed != Pushed::Queued {
-            Counters::count(&self.shared.counters.unsent);
-        }
-    }
-}
-
-impl<S: Socket> Answering for Serving<S> {
-    fn send(&self, to: SocketAddr, id: u64, answer: &Answer) {
-        self.push(to, answer.kind(), id, |into| answer.encode_into(into));
-    }
-
-    fn send_encoded(&self, to: SocketAddr, kind: Kind, id: u64, body: &[u8]) {
-        self.push(to, kind, id, |into| into.extend_from_slice(body));
-    }
-
-    fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>) {
-        self.sessions.borrow_mut().ended(session, id, answer);
-    }
-
-    fn served(&self) {
-        let open = self.open.get() - 1;
-        self.open.set(open);
-        if open == 0 && self.is_closing.get() {
-            self.all_served.notify_one();
-        }
+        if matches!(kind, Kind::ClientRequest | Kind::LinkedRequest) { &self.clients } else { &self.servers }
     }
 }

@@ -144,6 +144,11 @@ impl Sessions {
         Admission::Execute
     }
 
+    /// Extends the lease of a request in progress, if there is one.
+    pub(crate) fn extend(&self, session: u64, id: u64, expires: u64, now: Instant) {
+        self.underway.get(&(session, id)).inspect(|begun| begun.lease.extend(expires, now));
+    }
+
     /// Reserves an entry for a put's answer. Returns false if there is none.
     fn reserve(&mut self, machine: IpAddr, name: u64, now: Instant) -> bool {
         if self.answers >= ANSWERS_MAX {

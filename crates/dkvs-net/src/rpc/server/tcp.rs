@@ -1,4 +1,4 @@
-//! Serves requests by TCP.
+//! Accepts TCP connections, and serves those that carry one call at a time.
 //!
 //! Memory for a request is allocated as its bytes arrive, because the announced length is untrusted. If the budget runs
 //! out, the server discards the rest of the request and answers *overloaded*.
@@ -14,9 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::{Answering, Caller, Service, Serving};
+use super::responder::{Answering, Caller};
+use super::{Service, Serving};
 use crate::counters::Counters;
 use crate::event_loop::others_first;
+use crate::link::wire::{LINK_INDEX, Wire};
 use crate::rpc::client::tcp::WORKING_PAUSE;
 use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
@@ -96,15 +98,21 @@ impl<S: Socket> Serving<S> {
         let hello = place.wait(Awaited::Request, read_hello(&mut stream)).await?;
         let greet = |datagrams: &mut Datagrams| datagrams.channels.greeted_by_stream(Instant::now(), &hello);
         let greeted = self.shared.with(greet).map_err(|junk| malformed(&junk.to_string()));
-        let Greeted { answer, sender, credential, keys } = greeted?;
+        let Greeted { answer, sender, credential, keys, index } = greeted?;
         place.wait(Awaited::Rest, stream.write_all(&answer)).await?;
-        let stream = SealedStream::new(stream, keys, sender.session);
+        let serving = async {
+            if index == LINK_INDEX {
+                return self.serve_link(Wire::new(stream, keys), &place, sender, from, service).await;
+            }
+            let stream = SealedStream::new(stream, keys, sender.session);
+            self.serve_requests(stream, &place, sender, from, service).await
+        };
         tokio::select! {
             biased;
             () = self.shared.config.keys.until_refused(&credential) => {
                 Err(malformed("its credential is no longer accepted"))
             }
-            served = self.serve_requests(stream, &place, sender, from, service) => served,
+            served = serving => served,
         }
     }
 
@@ -191,7 +199,7 @@ impl<S: Socket> Serving<S> {
         let FrameHeader { kind, id, .. } = head.frame;
         let (answered, answer) = oneshot::channel();
         let frame = Frame { kind, id, expires: head.expires, body: &body };
-        self.take(now, from, sender, &frame, Caller::Stream(answered), service);
+        self.take_frame(now, from, sender, &frame, Caller::Stream(answered), service);
         // The request has its own copy of a long value.
         drop(body);
         answer.await.map_err(|_| malformed("a request that gets no answer"))

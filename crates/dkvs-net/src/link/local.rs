@@ -1,0 +1,52 @@
+//! The link between two threads of one process: a front end and its server.
+//!
+//! Messages cross it as they are, so both sides share the bytes of a value. Each side sends the messages of a tick at
+//! once, which wakes the other thread once. The caller's limit on calls in flight bounds both directions.
+
+use std::sync::Arc;
+
+use dkvs_proto::frame::Kind;
+use dkvs_proto::message::{Answer, Request};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::seal::channels::Sender;
+
+/// The way to a server of this process; see [`Endpoint::link_locally`](crate::Endpoint::link_locally). Clones reach the
+/// same server, from any thread.
+#[derive(Clone, Debug)]
+pub struct LocalServer(pub(crate) mpsc::UnboundedSender<LocalCaller>);
+
+/// The server's end of a local link.
+#[derive(Debug)]
+pub(crate) struct LocalCaller {
+    pub(crate) sender: Sender,
+    pub(crate) requests: mpsc::UnboundedReceiver<Vec<LocalRequest>>,
+    pub(crate) replies: mpsc::UnboundedSender<Vec<Reply>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct LocalRequest {
+    pub(crate) id: u64,
+    /// When its lease ends. Both sides have the same clock.
+    pub(crate) until: Instant,
+    pub(crate) is_short_only: bool,
+    pub(crate) request: Arc<Request>,
+    /// Bytes that it would have if it were encoded.
+    pub(crate) len: usize,
+}
+
+/// An answer or a notice that is not encoded.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    pub(crate) id: u64,
+    pub(crate) is_busy: bool,
+    pub(crate) said: Said,
+}
+
+#[derive(Debug)]
+pub(crate) enum Said {
+    Answer(Box<Answer>),
+    /// A notice, or an answer that was kept for retransmissions.
+    Encoded(Kind, bytes::Bytes),
+}

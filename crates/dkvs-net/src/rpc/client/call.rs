@@ -1,0 +1,167 @@
+//! One call: its request, its timers, and how it ends.
+
+use std::net::SocketAddr;
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, Kind};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::Body;
+use crate::link::local::Said;
+use crate::rpc::lease::{Lease, expires};
+use crate::seal::channels::Way;
+use crate::udp::outbox::{Outbox, Pushed};
+
+/// Tasks to wake once the port's lock is released.
+pub(crate) type Woken = SmallVec<[Waker; 4]>;
+
+/// How a request travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    /// In a datagram, which is retransmitted.
+    Datagram,
+    /// Once on the link. Datagrams without a body probe the server meanwhile.
+    Link,
+    /// A datagram without a body announces it. Then it takes a connection of its own.
+    Announced,
+}
+
+/// An answer or a notice that ends a call.
+#[derive(Debug)]
+pub(crate) enum Heard {
+    Answer(Said),
+    UseStream { accepts_links: bool },
+    Overloaded,
+}
+
+#[derive(Debug)]
+pub(crate) enum End {
+    Heard(Heard),
+    /// The server has restarted, and the request had gone to its previous process.
+    Restarted,
+    /// The link that carried the request, or was to carry it, is closed.
+    LinkBroken,
+    /// The path MTU has dropped, and the request no longer fits a datagram.
+    TooLong,
+    /// No sign of life for this long.
+    Silent(Duration),
+    /// No answer by the deadline. Holds the call's duration.
+    TimedOut(Duration),
+    /// The local endpoint is closed.
+    Closed,
+}
+
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) end: End,
+    pub(crate) lane: Lane,
+    pub(crate) times_sent: u32,
+    pub(crate) is_busy: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(super) kind: Kind,
+    pub(super) lane: Lane,
+    /// Encoded, in the lane of datagrams.
+    pub(super) body: Body,
+    /// Whether this is a client's read, and so may get a long answer on the link.
+    pub(super) takes_long_answer: bool,
+    pub(super) is_short_only: bool,
+    pub(super) began: Instant,
+    /// When the caller gives up.
+    pub(super) deadline: Instant,
+    /// When the caller gives up if the server shows no sign of life.
+    pub(super) silent_at: Instant,
+    /// After a sign of life, this much silence still ends the call.
+    pub(super) failover_after: Option<Duration>,
+    /// The lease of the request on whose behalf the call is made.
+    pub(super) within: Option<Lease>,
+    pub(super) repeat_at: Instant,
+    pub(super) pause: Duration,
+    /// Transmissions that the server may start. Probes do not count.
+    pub(super) times_sent: u32,
+    /// Whether its lease expired on the link, so that it has to be sent again.
+    pub(super) has_expired: bool,
+    /// Whether the server has acknowledged the request.
+    pub(super) sign_of_life: bool,
+    /// Whether some transmission was answered with `Busy`.
+    pub(super) is_busy: bool,
+    pub(super) state: State,
+}
+
+#[derive(Debug)]
+pub(super) enum State {
+    Waiting(Option<Waker>),
+    Ended(End),
+    /// The caller has taken the result.
+    Over,
+}
+
+impl Call {
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.state, State::Waiting(_))
+    }
+
+    /// When the request's lease ends. After a sign of life, the caller waits until the deadline.
+    pub(super) fn until(&self, sign_of_life: bool) -> Instant {
+        let own = if sign_of_life { self.deadline } else { self.silent_at };
+        let within = self.within.as_ref().and_then(Lease::until);
+        within.map_or(own, |within| within.min(own))
+    }
+
+    /// Queues the call's datagram if there is a channel, and a hello if the channel is missing or old.
+    pub(super) fn send(
+        &mut self,
+        now: Instant,
+        (to, id): (SocketAddr, u64),
+        way: Option<Way>,
+        has_link: bool,
+        outbox: &mut Outbox,
+    ) -> Option<Pushed> {
+        if way.is_none_or(|way| way.is_old) {
+            outbox.greet(to);
+        }
+        let expires = expires(way?.clock, self.until(self.sign_of_life), now);
+        self.times_sent += u32::from(self.lane != Lane::Link);
+        let (kind, body) = match (self.lane, &self.body) {
+            (Lane::Datagram, Body::Encoded(body)) if has_link && self.takes_long_answer => {
+                (Kind::LinkedRequest, body)
+            }
+            (Lane::Datagram, Body::Encoded(body)) => (self.kind, body),
+            _ => (self.kind, &Bytes::new()),
+        };
+        Some(outbox.push(to, &Frame { kind, id, expires, body }))
+    }
+
+    /// Applies an answer or a notice. A notice about a probe says nothing about the request on the link.
+    pub(super) fn heard(&mut self, said: Said, is_by_link: bool, woken: &mut Woken) {
+        self.sign_of_life = true;
+        let is_about_request = is_by_link || self.lane != Lane::Link;
+        let heard = match &said {
+            Said::Encoded(Kind::Busy, _) => return self.is_busy = true,
+            Said::Encoded(Kind::Expired, _) if is_by_link && self.lane == Lane::Link => {
+                (self.times_sent, self.has_expired) = (0, true);
+                return;
+            }
+            Said::Encoded(Kind::Expired | Kind::Working, _) => return,
+            Said::Encoded(Kind::UseStream | Kind::Overloaded, _) if !is_about_request => return,
+            Said::Encoded(Kind::UseStream, body) => {
+                Heard::UseStream { accepts_links: body.starts_with(ACCEPTS_LINKS) }
+            }
+            Said::Encoded(Kind::Overloaded, _) => Heard::Overloaded,
+            Said::Encoded(..) | Said::Answer(_) => Heard::Answer(said),
+        };
+        self.end(End::Heard(heard), woken);
+    }
+
+    pub(super) fn end(&mut self, end: End, woken: &mut Woken) {
+        if let State::Waiting(waker) = &mut self.state {
+            woken.extend(waker.take());
+            self.state = State::Ended(end);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The caller's end of a [link](crate::link): a task that takes requests from the calls in flight, and brings answers.
+
+mod local;
+mod tcp;
+
+use std::task::Context;
+
+use bytes::Bytes;
+use dkvs_proto::frame::Kind;
+use tokio::time::Instant;
+
+use super::Body;
+use super::call::Woken;
+use super::in_flight::{Peer, Peers};
+use super::link_state::LinkId;
+use crate::link::local::{Reply, Said};
+
+/// A request that leaves on a link.
+struct Leaving {
+    kind: Kind,
+    id: u64,
+    /// When its lease ends.
+    until: Instant,
+    is_short_only: bool,
+    body: Body,
+}
+
+/// The link is closed.
+struct Gone;
+
+impl Peers {
+    /// The server of a link that is not closed.
+    fn linked(&mut self, LinkId { to, number }: LinkId) -> Result<(&mut Peer, &mut Woken), Gone> {
+        let is_it = |peer: &&mut Peer| peer.link.link.as_ref().is_some_and(|link| link.number == number);
+        Ok((self.peers.get_mut(&to).filter(is_it).ok_or(Gone)?, &mut self.woken))
+    }
+
+    /// The requests of the next record, if the task can send one and there is a reason to. Wakes the task at the next
+    /// change.
+    fn next_record(
+        &mut self,
+        id: LinkId,
+        can_send: bool,
+        cx: &Context<'_>,
+    ) -> Result<Option<Vec<Leaving>>, Gone> {
+        let (Peer { link, calls, .. }, woken) = self.linked(id)?;
+        let link = link.link.as_mut().ok_or(Gone)?;
+        if !link.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
+            woken.extend(link.task.replace(cx.waker().clone()));
+        }
+        if !can_send {
+            return Ok(None);
+        }
+        if std::mem::take(&mut link.wants_ping) {
+            return Ok(Some(Vec::new()));
+        }
+        let mut leaving = Vec::new();
+        while leaving.is_empty() && !link.queue.is_empty() {
+            link.queue.take_record(|id| {
+                if let Some(call) = calls.get_mut(&id).filter(|call| call.is_waiting()) {
+                    call.times_sent += 1;
+                    let (kind, until, body) = (call.kind, call.until(call.sign_of_life), call.body.clone());
+                    leaving.push(Leaving { kind, id, until, is_short_only: call.is_short_only, body });
+                }
+            });
+        }
+        Ok(Some(leaving).filter(|leaving| !leaving.is_empty()))
+    }
+
+    /// Handles what has come on a link. `is_whole` says whether that included the end of a record.
+    fn heard_on_link(&mut self, id: LinkId, replies: Vec<Reply>, is_whole: bool) -> Result<(), Gone> {
+        let ((peer, woken), now) = (self.linked(id)?, Instant::now());
+        if let Some(link) = &mut peer.link.link {
+            (link.is_open, link.unanswered_since) = (link.is_open || is_whole, None);
+        }
+        for Reply { id, is_busy, said } in replies {
+            if is_busy {
+                peer.heard(now, id, Said::Encoded(Kind::Busy, Bytes::new()), true, woken);
+            }
+            peer.heard(now, id, said, true, woken);
+        }
+        Ok(())
+    }
+
+    fn link_ended(&mut self, id: LinkId) {
+        if let Ok((peer, woken)) = self.linked(id) {
+            peer.close_link(Instant::now(), woken);
+        }
+    }
+}

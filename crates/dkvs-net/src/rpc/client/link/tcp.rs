@@ -1,0 +1,152 @@
+//! The task of a link on TCP: connects, then writes requests and reads answers until the link ends.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_proto::frame::{Frame, Kind, write_head_of};
+use dkvs_proto::message::Answer;
+use tokio::time::{Instant, timeout};
+
+use super::{Gone, Leaving, LinkId};
+use crate::event_loop::{Shared, others_first};
+use crate::link::local::{Reply, Said};
+use crate::link::wire::{LINK_INDEX, Wire};
+use crate::rpc::lease::{KnownClock, expires};
+use crate::seal::channels::Way;
+use crate::seal::stream;
+use crate::socket::Socket;
+use crate::tcp::framing::malformed;
+use crate::udp::datagrams::Datagrams;
+
+/// The time for the connection, its handshake and the first ping.
+const OPENING_MAX: Duration = Duration::from_secs(3);
+
+struct Task<'a, S: Socket> {
+    shared: &'a Shared<S>,
+    id: LinkId,
+    session: u64,
+    /// The latest estimate of the server's clock.
+    clock: KnownClock,
+    wire: Wire<S::Stream>,
+    is_open: bool,
+}
+
+impl From<Gone> for io::Error {
+    fn from(Gone: Gone) -> Self {
+        Self::other("the link was closed")
+    }
+}
+
+impl<S: Socket> Shared<S> {
+    /// Notes a long call to a server that accepts links, and opens one in the background if it is time.
+    pub(in crate::rpc::client) fn want_link(self: &Arc<Self>, to: SocketAddr) {
+        // Links stay for long, so they leave half of the descriptors to other connections.
+        let total = &self.stream_permits.total;
+        let Some(permit) = (total.taken() < total.limit() / 2).then(|| total.try_take(1)).flatten() else {
+            return;
+        };
+        let begun = self.with(|Datagrams { peers, channels, .. }| {
+            let now = Instant::now();
+            let (way, state) = (channels.way(to, now)?, &mut peers.peers.get_mut(&to)?.link);
+            state.is_due(now).then(|| (state.begin(to, Some(way.session)), way))
+        });
+        let Some((id, way)) = begun else { return };
+        self.idle_streams.trim(total.limit() - total.taken());
+        let shared = self.clone();
+        self.runtime.spawn(async move {
+            if let Some(Err(error)) = shared.closed.run_until_cancelled(shared.run_link(id, way)).await {
+                tracing::debug!(%to, %error, "a link has ended");
+            }
+            shared.idle_streams.close(to);
+            shared.with(|Datagrams { peers, .. }| peers.link_ended(id));
+            drop(permit);
+        });
+    }
+
+    async fn run_link(&self, id: LinkId, Way { session, clock, .. }: Way) -> io::Result<()> {
+        let opening = async {
+            let connected = self.socket.connect(id.to).await?;
+            let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream(LINK_INDEX));
+            let stream = stream::connect(connected, hello).await?;
+            if stream.session != session {
+                return Err(io::Error::other("the server has restarted"));
+            }
+            let (stream, keys) = stream.into_parts();
+            let mut task =
+                Task { shared: self, id, session, clock, wire: Wire::new(stream, keys), is_open: false };
+            while !task.is_open {
+                poll_fn(|cx| task.poll_step(cx)).await?;
+            }
+            Ok(task)
+        };
+        let mut task = timeout(OPENING_MAX, opening).await??;
+        loop {
+            poll_fn(|cx| task.poll_step(cx)).await?;
+            // Callers use their answers while these are in the CPU's cache.
+            others_first().await;
+        }
+    }
+}
+
+impl<S: Socket> Task<'_, S> {
+    /// Writes all that the kernel takes, and reads once. Ready if bytes have come.
+    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            let is_flushed = self.wire.poll_flush(cx)?.is_ready();
+            let (leaving, oldest, way) = self.shared.with(|Datagrams { peers, channels, .. }| {
+                let LinkId { to, .. } = self.id;
+                (
+                    peers.next_record(self.id, is_flushed, cx),
+                    peers.oldest(to),
+                    channels.way(to, Instant::now()),
+                )
+            });
+            let Some(leaving) = leaving? else { break };
+            self.clock = way.filter(|way| way.session == self.session).map_or(self.clock, |way| way.clock);
+            let (clock, now) = (self.clock, Instant::now());
+            self.wire.seal(oldest, |into| {
+                for Leaving { kind, id, until, body, .. } in leaving {
+                    write_head_of(kind, id, expires(clock, until, now), body.len(), into);
+                    body.write(into);
+                }
+            });
+        }
+        self.poll_receive(cx)
+    }
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (mut replies, mut is_whole, mut reading) = (Vec::new(), false, None);
+        let received = self.wire.poll_receive(cx, |_, frames| {
+            is_whole = true;
+            for frame in frames {
+                if frame.kind == Kind::Expired {
+                    reading = frame.body.first_chunk().map(|reading| u64::from_be_bytes(*reading));
+                }
+                replies.push(Reply { id: frame.id, is_busy: false, said: decode(frame)? });
+            }
+            Ok(())
+        });
+        if received.is_ready() {
+            self.is_open |= is_whole;
+            self.shared.with(|Datagrams { peers, channels, .. }| {
+                reading.inspect(|&reading| channels.told(self.id.to, self.session, reading, Instant::now()));
+                peers.heard_on_link(self.id, replies, is_whole)
+            })?;
+        }
+        received
+    }
+}
+
+/// Decodes an answer straight from the link's buffer. A malformed one stays encoded, and fails only its own call.
+fn decode(&Frame { kind, body, .. }: &Frame<'_>) -> io::Result<Said> {
+    match Answer::decode(kind, body) {
+        Some(Ok(answer)) => Ok(Said::Answer(Box::new(answer))),
+        None if kind.is_request() => Err(malformed("a request in place of an answer")),
+        Some(Err(_)) | None => Ok(Said::Encoded(kind, Bytes::copy_from_slice(body))),
+    }
+}

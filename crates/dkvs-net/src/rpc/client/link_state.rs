@@ -1,0 +1,125 @@
+//! The state of the [link](crate::link) to one server, which the calls and the link's task share.
+//!
+//! The queue holds ids. A request gets its lease when it leaves, and one that was abandoned never leaves.
+//!
+//! TCP takes minutes to notice a lost path. So a caller that waits for a link pings it, and closes it if no byte comes.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+use dkvs_proto::limits::LINK_BODY_LEN_MAX;
+use tokio::time::Instant;
+
+use super::Body;
+use super::call::Woken;
+use crate::link::queue::SendQueue;
+use crate::seal::channels::Way;
+
+/// The pause between a link's end and the next attempt.
+const REOPEN_PAUSE: Duration = Duration::from_millis(200);
+
+/// The link to one server, if there is one.
+#[derive(Debug, Default)]
+pub(super) struct LinkState {
+    pub(super) link: Option<Link>,
+    /// When a long call may open a link. The first one does not, because it may be the only one.
+    opens_from: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    /// Tells it from earlier links to the server, whose tasks may still run.
+    pub(super) number: u64,
+    /// The session of the server's process. `None` for a local link.
+    session: Option<u64>,
+    /// Whether the server has answered the first ping.
+    pub(super) is_open: bool,
+    pub(super) queue: SendQueue<u64>,
+    pub(super) wants_ping: bool,
+    /// When a ping was asked for, if no byte has come since.
+    pub(super) unanswered_since: Option<Instant>,
+    pub(super) task: Option<Waker>,
+}
+
+/// Names a link for its task.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LinkId {
+    pub(super) to: SocketAddr,
+    pub(super) number: u64,
+}
+
+impl LinkState {
+    pub(super) fn is_absent(&self) -> bool {
+        self.link.is_none()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.is_open)
+    }
+
+    /// Whether a request goes on the link. On TCP it needs the clock of the server's process for its lease.
+    pub(super) fn carries(&self, body: &Body, is_short: bool, way: Option<Way>) -> bool {
+        self.link.as_ref().is_some_and(|link| match link.session {
+            None => matches!(body, Body::Message { .. }),
+            Some(session) => {
+                let is_same = way.is_some_and(|way| way.session == session);
+                link.is_open && is_same && !is_short && body.len() <= LINK_BODY_LEN_MAX
+            }
+        })
+    }
+
+    /// Whether the link leads to another process than the one with this session.
+    pub(super) fn leads_elsewhere(&self, session: u64) -> bool {
+        self.link.as_ref().and_then(|link| link.session).is_some_and(|own| own != session)
+    }
+
+    pub(super) fn unanswered_since(&self) -> Option<Instant> {
+        self.link.as_ref()?.unanswered_since
+    }
+
+    pub(super) fn push(&mut self, id: u64, len: usize, woken: &mut Woken) {
+        if let Some(link) = &mut self.link {
+            link.queue.push(len, id);
+            woken.extend(link.task.take());
+        }
+    }
+
+    /// Asks a link on TCP for a sign of life, unless it owes one already.
+    pub(super) fn ping(&mut self, now: Instant, woken: &mut Woken) {
+        if let Some(link @ Link { session: Some(_), is_open: true, unanswered_since: None, .. }) =
+            &mut self.link
+        {
+            (link.wants_ping, link.unanswered_since) = (true, Some(now));
+            woken.extend(link.task.take());
+        }
+    }
+
+    pub(super) fn close(&mut self, now: Instant, woken: &mut Woken) {
+        woken.extend(self.link.take().and_then(|link| link.task));
+        self.opens_from = Some(now + REOPEN_PAUSE);
+    }
+
+    /// Notes a long call without a link. Returns whether it is time to open one.
+    pub(super) fn is_due(&mut self, now: Instant) -> bool {
+        let is_due = self.opens_from.is_some_and(|from| now >= from);
+        self.opens_from.get_or_insert(now);
+        is_due && self.is_absent()
+    }
+
+    pub(super) fn begin(&mut self, to: SocketAddr, session: Option<u64>) -> LinkId {
+        static LINKS: AtomicU64 = AtomicU64::new(0);
+        let (number, is_local) = (LINKS.fetch_add(1, Ordering::Relaxed), session.is_none());
+        self.link = Some(Link {
+            number,
+            session,
+            is_open: is_local,
+            queue: SendQueue::default(),
+            wants_ping: !is_local,
+            unanswered_since: None,
+            task: None,
+        });
+        LinkId { to, number }
+    }
+}

@@ -1,0 +1,53 @@
+//! Serves the [local links](crate::link::local) of this process's other threads.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::Instant;
+
+use super::{OnLink, Served};
+use crate::link::local::{LocalCaller, LocalRequest};
+use crate::rpc::server::responder::Caller;
+use crate::rpc::server::{Service, Serving, Taken};
+use crate::socket::Socket;
+
+/// Serves callers until the port is closed.
+pub(in crate::rpc::server) async fn accept<S: Socket, V: Service>(
+    mut callers: UnboundedReceiver<LocalCaller>,
+    serving: Rc<Serving<S>>,
+    service: Rc<V>,
+) {
+    let closed = serving.shared.closed.clone();
+    while let Some(Some(caller)) = closed.run_until_cancelled(callers.recv()).await {
+        let serving = serve(caller, serving.clone(), service.clone());
+        tokio::task::spawn_local(closed.clone().run_until_cancelled_owned(serving));
+    }
+}
+
+async fn serve<S: Socket, V: Service>(caller: LocalCaller, serving: Rc<Serving<S>>, service: Rc<V>) {
+    let LocalCaller { sender, mut requests, replies } = caller;
+    let (served, from) =
+        (Served::new(sender, true, &serving.links, &*serving), serving.shared.socket.local_addr());
+    poll_fn(|cx| {
+        loop {
+            while let leaving = served.take_record(cx)
+                && !leaving.is_empty()
+            {
+                // If the caller has gone, its requests end too.
+                let _ = replies.send(leaving);
+            }
+            let Some(arrived) = ready!(requests.poll_recv(cx)) else { return Poll::Ready(()) };
+            let now = Instant::now();
+            for LocalRequest { id, until, is_short_only, request, len } in arrived {
+                let (expires, request) = (serving.clock.expiry(until, now), Arc::unwrap_or_clone(request));
+                let caller = Caller::Link(OnLink::new(&served.link, is_short_only));
+                serving.take(now, Taken { from, sender, id, expires, request, len }, caller, &service);
+            }
+            serving.wake_for_queue();
+        }
+    })
+    .await;
+}

@@ -1,0 +1,52 @@
+//! The server's end of a [link](crate::link): a task that takes requests from it, and sends their answers.
+//!
+//! A link applies backpressure: it is not read while its caller leaves answers unread, or while its requests are in
+//! progress and half of the budget is taken. TCP then slows the caller, and no request has to be refused.
+
+pub(super) mod local;
+pub(super) mod tcp;
+
+use std::rc::Rc;
+use std::task::Context;
+
+use super::inbound::{Inbound, Links, OnLink};
+use super::responder::Answering;
+use crate::link::local::Reply;
+use crate::seal::channels::Sender;
+
+/// A link for as long as its task runs.
+struct Served<'a> {
+    link: Rc<Inbound>,
+    links: &'a Links,
+    server: &'a dyn Answering,
+}
+
+impl<'a> Served<'a> {
+    fn new(sender: Sender, is_local: bool, links: &'a Links, server: &'a dyn Answering) -> Self {
+        Self { link: Inbound::new(sender, is_local), links, server }
+    }
+
+    /// The replies of the next record. If there are none, the task is woken by the next one.
+    fn take_record(&self, cx: &Context<'_>) -> Vec<Reply> {
+        let mut replies = Vec::new();
+        self.link.queue.borrow_mut().take_record(|(reply, _permit)| replies.push(reply));
+        if replies.is_empty() {
+            self.link.task.set(Some(cx.waker().clone()));
+            self.all_sent();
+        }
+        replies
+    }
+
+    fn all_sent(&self) {
+        if self.link.is_sending.take() {
+            self.server.served();
+        }
+    }
+}
+
+impl Drop for Served<'_> {
+    fn drop(&mut self) {
+        self.links.close(&self.link);
+        self.all_sent();
+    }
+}

@@ -1,0 +1,131 @@
+//! Serves a link on TCP.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use dkvs_proto::frame::{Frame, Kind, end_frame, write_head};
+use tokio::time::Instant;
+
+use super::{OnLink, Served};
+use crate::event_loop::others_first;
+use crate::link::local::{Reply, Said};
+use crate::link::wire::Wire;
+use crate::rpc::server::responder::Caller;
+use crate::rpc::server::{Service, Serving};
+use crate::seal::channels::Sender;
+use crate::socket::Socket;
+use crate::tcp::connections::{Awaited, StreamPlace};
+use crate::tcp::framing::malformed;
+
+struct Task<'a, S: Socket, V> {
+    serving: &'a Rc<Serving<S>>,
+    service: &'a Rc<V>,
+    served: Served<'a>,
+    from: SocketAddr,
+    wire: Wire<S::Stream>,
+    is_registered: bool,
+    /// Selects the budget that holds up the link.
+    kind: Kind,
+    /// Whether a ping waits for its answer. Any record will do.
+    is_pinged: bool,
+}
+
+impl<S: Socket> Serving<S> {
+    pub(in crate::rpc::server) async fn serve_link<V: Service>(
+        self: &Rc<Self>,
+        wire: Wire<S::Stream>,
+        place: &StreamPlace,
+        sender: Sender,
+        from: SocketAddr,
+        service: &Rc<V>,
+    ) -> io::Result<()> {
+        let served = Served::new(sender, false, &self.links, &**self);
+        let mut task = Task {
+            serving: self,
+            service,
+            served,
+            from,
+            wire,
+            is_registered: false,
+            kind: Kind::ClientRequest,
+            is_pinged: false,
+        };
+        loop {
+            let awaited = if task.wire.is_within_record() { Awaited::Rest } else { Awaited::Request };
+            place.wait(awaited, poll_fn(|cx| task.poll_step(cx))).await?;
+            // A busy link must not hold up the event loop.
+            others_first().await;
+        }
+    }
+}
+
+impl<S: Socket, V: Service> Task<'_, S, V> {
+    /// Writes a record, and reads once. Ready if either has made progress.
+    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let was_flushed = self.wire.is_flushed();
+        let mut has_moved = self.wire.poll_flush(cx)?.is_ready() && !was_flushed;
+        if self.wire.is_flushed() {
+            let replies = self.served.take_record(cx);
+            if std::mem::take(&mut self.is_pinged) || !replies.is_empty() {
+                self.wire.seal(0, |into| replies.into_iter().for_each(|reply| write(reply, into)));
+                let _is_flushed = self.wire.poll_flush(cx)?;
+                has_moved = true;
+            }
+        }
+        // The task is woken when a record is flushed, or a request has ended.
+        has_moved |= self.has_capacity() && self.poll_receive(cx)?.is_ready();
+        if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    fn has_capacity(&self) -> bool {
+        let (link, budget) = (&self.served.link, &self.serving.budgets(self.kind).stream_bytes);
+        // Clients' requests wait for those of servers. So a link that has brought one of the latter is not held up by
+        // the budget of the former.
+        let is_tight = budget.taken() > budget.limit() / 2 && link.in_progress.get() > 0;
+        link.has_capacity(&self.serving.clients.stream_bytes) && !is_tight
+    }
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { serving, service, served, from, wire, is_registered, kind, is_pinged } = self;
+        let sender = served.link.sender;
+        let received = wire.poll_receive(cx, |oldest, frames| {
+            if !std::mem::replace(is_registered, true) {
+                serving.links.register(&served.link);
+            }
+            *is_pinged |= frames.is_empty();
+            let now = Instant::now();
+            serving.sessions.borrow_mut().seen(sender.session, oldest, now);
+            for frame in frames {
+                if !frame.kind.is_request() {
+                    return Err(malformed("an answer in place of a request"));
+                }
+                if frame.kind == Kind::ReplicaRequest {
+                    *kind = frame.kind;
+                }
+                let caller = Caller::Link(OnLink::new(&served.link, false));
+                serving.take_frame(now, *from, sender, frame, caller, service);
+            }
+            Ok(())
+        });
+        serving.wake_for_queue();
+        received
+    }
+}
+
+fn write(Reply { id, is_busy, said }: Reply, into: &mut Vec<u8>) {
+    if is_busy {
+        Frame::answer(Kind::Busy, id, &[]).write(into);
+    }
+    match said {
+        Said::Encoded(kind, body) => Frame::answer(kind, id, &body).write(into),
+        Said::Answer(answer) => {
+            let start = into.len();
+            write_head(answer.kind(), id, into);
+            answer.encode_into(into);
+            end_frame(&mut into[start..]);
+        }
+    }
+}
