@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_net::Socket;
+use dkvs_net::{LocalServer, Socket};
 use dkvs_replica::ReplicaError;
 use dkvs_storage::{Start, Store, StoreError};
 use tokio::sync::{mpsc, oneshot};
@@ -28,6 +28,7 @@ type Work<S, T> = Box<dyn FnOnce(Rc<Server<S, T>>) -> Pin<Box<dyn Future<Output 
 pub struct Hosted<S: Socket, T: Store> {
     work: mpsc::UnboundedSender<Work<S, T>>,
     local_addr: SocketAddr,
+    local: LocalServer,
     metrics: Arc<Metrics>,
 }
 
@@ -61,7 +62,8 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         config: ServerConfig,
     ) -> Result<Self, HostError> {
         let (work, mut to_do) = mpsc::unbounded_channel::<Work<S, T>>();
-        let (started, starting) = oneshot::channel::<Result<(SocketAddr, Arc<Metrics>), HostError>>();
+        let (started, starting) =
+            oneshot::channel::<Result<(SocketAddr, LocalServer, Arc<Metrics>), HostError>>();
         let name = format!("dkvs-{}", config.ring.servers()[config.me].name.port());
         std::thread::Builder::new().name(name).spawn(move || {
             let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -75,7 +77,7 @@ impl<S: Socket, T: Store> Hosted<S, T> {
                     Ok(server) => Rc::new(server),
                     Err(error) => return drop(started.send(Err(error))),
                 };
-                if started.send(Ok((server.local_addr(), server.metrics()))).is_err() {
+                if started.send(Ok((server.local_addr(), server.local(), server.metrics()))).is_err() {
                     return;
                 }
                 while let Some(work) = to_do.recv().await {
@@ -84,14 +86,20 @@ impl<S: Socket, T: Store> Hosted<S, T> {
             });
         })?;
         let gone = || HostError::System(io::Error::other("the server's thread has ended"));
-        let (local_addr, metrics) = starting.await.map_err(|_| gone())??;
-        Ok(Self { work, local_addr, metrics })
+        let (local_addr, local, metrics) = starting.await.map_err(|_| gone())??;
+        Ok(Self { work, local_addr, local, metrics })
     }
 
     /// The address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
+    }
+
+    /// The way to the server for clients in this process.
+    #[must_use]
+    pub fn local(&self) -> &LocalServer {
+        &self.local
     }
 
     /// The server's metrics. Reading them does not involve its thread.

@@ -168,6 +168,10 @@ impl ClientReply {
         Self { reply, metrics: metrics.clone(), operation, arrived: Instant::now() }
     }
 
+    pub(crate) fn reach(&self) -> dkvs_net::Reach {
+        self.reply.reach()
+    }
+
     pub(crate) fn send(self, answer: ClientAnswer) {
         if let Some(operation) = self.operation {
             let took = self.arrived.elapsed();
@@ -179,7 +183,7 @@ impl ClientReply {
                 count(outcome(operation, &answer));
             }
         }
-        self.reply.send(&Answer::Client(answer));
+        self.reply.send_owned(Answer::Client(answer));
     }
 }
 

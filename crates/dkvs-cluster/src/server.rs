@@ -372,6 +372,12 @@ impl<S: Socket, T: Store> Server<S, T> {
         self.net.service().dispatcher().owners.peers.endpoint.local_addr()
     }
 
+    /// The way to this server for clients in this process.
+    #[must_use]
+    pub fn local(&self) -> dkvs_net::LocalServer {
+        self.net.local()
+    }
+
     /// The server's metrics. Any thread may read them.
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {

@@ -39,6 +39,9 @@ use crate::owners::told;
 /// Record bytes per message. With the headers, this fits a datagram of the default size.
 const RECORDS_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 120;
 
+/// The same for records that need a link.
+const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
+
 /// Encoding overhead of an entry.
 const ENTRY_LEN: usize = 4;
 
@@ -53,6 +56,14 @@ pub(super) struct Arrived {
 
 /// A slot becomes `None` when its put is done or has left the batch.
 type Batch = Vec<Option<Box<Sent>>>;
+
+/// Records for one owner, and the slots of their puts.
+#[derive(Default)]
+struct Message {
+    puts: Vec<usize>,
+    entries: Vec<Entry>,
+    len: usize,
+}
 
 enum Event {
     OwnCopies(Result<(), StoreError>),
@@ -211,7 +222,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Box::pin(async move { Event::OwnCopies(replica.done(commit).await) })
     }
 
-    /// Sends these puts' records to an owner, packed into datagram-sized messages.
+    /// Sends these puts' records to an owner. Short ones share datagram-sized messages, and long ones share longer
+    /// messages, so a short put never waits for a link.
     fn merge_batch(
         &self,
         (batch, puts): (&Batch, &[usize]),
@@ -219,32 +231,32 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         (terms, deadline): (Terms, Instant),
         mut call: impl FnMut(LocalBoxFuture<'static, Event>),
     ) {
-        let (mut message, mut len) = (Vec::new(), 0);
+        let mut messages =
+            [RECORDS_LEN_MAX, LONG_RECORDS_LEN_MAX].map(|len_max| (Message::default(), len_max));
         for &place in puts {
             let Some(Sent { put, made, .. }) = batch[place].as_deref() else { continue };
-            let entry = Entry { key: put.key.clone(), record: made.record.clone() };
-            let entry_len = ENTRY_LEN + entry.key.len() + entry.record.len();
-            if len + entry_len > RECORDS_LEN_MAX && !message.is_empty() {
-                call(self.one_message(std::mem::take(&mut message), owner, terms, deadline));
-                len = 0;
+            let entry_len = ENTRY_LEN + put.key.len() + made.record.len();
+            let (message, len_max) = &mut messages[usize::from(entry_len > RECORDS_LEN_MAX)];
+            if message.len + entry_len > *len_max && message.len > 0 {
+                call(self.one_message(std::mem::take(message), owner, terms, deadline));
             }
-            len += entry_len;
-            message.push((place, entry));
+            message.len += entry_len;
+            message.puts.push(place);
+            message.entries.push(Entry { key: put.key.clone(), record: made.record.clone() });
         }
-        if !message.is_empty() {
+        for (message, _) in messages.into_iter().filter(|(message, _)| message.len > 0) {
             call(self.one_message(message, owner, terms, deadline));
         }
     }
 
     fn one_message(
         &self,
-        message: Vec<(usize, Entry)>,
+        Message { puts, entries, .. }: Message,
         owner: ServerIndex,
         terms: Terms,
         deadline: Instant,
     ) -> LocalBoxFuture<'static, Event> {
         let owners = self.owners.clone();
-        let (puts, entries): (Vec<usize>, Vec<Entry>) = message.into_iter().unzip();
         Box::pin(async move {
             let merged = owners.merge_many(owner, entries, terms, deadline).await;
             Event::Merged { owner, puts, merged }

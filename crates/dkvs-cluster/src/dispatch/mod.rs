@@ -27,8 +27,8 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Arrived, Lease, Responder, Socket};
-use dkvs_proto::limits::COPIES_LEN_MAX;
+use dkvs_net::{Arrived, Lease, Reach, Responder, Socket};
+use dkvs_proto::limits::{COPIES_LEN_MAX, LONG_COPY_LEN_MAX};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
@@ -183,7 +183,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 });
             }
             ClientRequest::ReadMany(read) => {
-                reply.send(ClientAnswer::Copies(self.copies(&read)));
+                let copies = self.copies(&read, reply.reach());
+                reply.send(ClientAnswer::Copies(copies));
             }
             ClientRequest::List(request) => {
                 let dispatcher = self.clone();
@@ -206,16 +207,22 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
     }
 
-    /// A batch read from the cache. A miss yields `None`, and the reply ends where the datagram is full.
-    fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany) -> Vec<Option<OwnCopy>> {
+    /// A batch read from the cache. A miss yields `None`. Over a network the reply ends where the datagram is full, and
+    /// a long first copy travels alone, so that no short one waits for it.
+    fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany, reach: Reach) -> Vec<Option<OwnCopy>> {
         let (now, mut copies, mut len) = (self.owners.clock.now(), Vec::with_capacity(keys.len()), 0);
         let contexts = self.owners.peers.endpoint.keys().contexts();
-        for key in keys {
-            let stored = check_key(key).ok().and_then(|()| self.owners.replica.committed_at_hand(key));
-            let stored = stored.filter(|stored| !stored.is_incomplete());
+        for (key, stored) in keys.iter().zip(self.owners.replica.all_committed_at_hand(keys)) {
+            let stored = stored.filter(|stored| check_key(key).is_ok() && !stored.is_incomplete());
             let copy = stored.map(|stored| own_copy(key, &stored, *with_values, now, &contexts));
+            let copy = copy.filter(|copy| copy.len_max() <= LONG_COPY_LEN_MAX);
             len += copy.as_ref().map_or(1, OwnCopy::len_max);
-            if len > COPIES_LEN_MAX {
+            let fits = match reach {
+                Reach::Datagram => len <= COPIES_LEN_MAX,
+                Reach::Link => len <= COPIES_LEN_MAX || copies.is_empty(),
+                Reach::Process => true,
+            };
+            if !fits {
                 break;
             }
             copies.push(copy);

@@ -167,7 +167,11 @@ impl<S: Socket> Peers<S> {
         let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let answer = match self.addresses.current(to) {
-            Ok(address) => self.endpoint.call(address, &request, CallOptions::until(deadline)).await,
+            Ok(address) => self
+                .endpoint
+                .ask_owned(address, request, CallOptions::until(deadline))
+                .await
+                .map(|answered| answered.answer),
             // A server without an address counts as a silent one.
             Err(_) => {
                 sleep_until(deadline).await;

@@ -167,6 +167,12 @@ impl<T: Store> Replica<T> {
         self.state.borrow_mut().records.committed_if_here(key).map(Stored::trusted)
     }
 
+    /// [`Replica::committed_at_hand`] for many keys. It is faster than asking for each.
+    pub fn all_committed_at_hand(&self, keys: &[Bytes]) -> impl Iterator<Item = Option<Stored>> + use<T> {
+        let found = self.state.borrow_mut().records.all_committed_if_here(keys);
+        found.into_iter().map(|bytes| bytes.map(Stored::trusted))
+    }
+
     /// The committed record of a key.
     ///
     /// # Errors

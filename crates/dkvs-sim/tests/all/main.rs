@@ -3,4 +3,5 @@
 
 mod checkers;
 mod determinism;
+mod round_trips;
 mod stops;

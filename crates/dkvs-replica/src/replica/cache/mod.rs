@@ -122,6 +122,22 @@ impl Cache {
         committed.or_else(|| self.is_complete.then(Bytes::new))
     }
 
+    /// [`Cache::committed_if_here`] for many keys.
+    pub(crate) fn all_committed_if_here(&mut self, keys: &[Bytes]) -> Vec<Option<Bytes>> {
+        let rows = self.cache.find_all(keys);
+        // Reads the entries' heads into the CPU's cache. These loads overlap, which those between atomic clones cannot.
+        let heads = rows.iter().flatten().map(|&row| self.cache[row].1.committed.first().copied());
+        std::hint::black_box(heads.flatten().fold(0, u8::wrapping_add));
+        let mut committed = |row| {
+            let (_, cell) = &mut self.cache[row];
+            cell.is_used = true;
+            cell.committed.clone()
+        };
+        rows.into_iter()
+            .map(|row| row.map(&mut committed).or_else(|| self.is_complete.then(Bytes::new)))
+            .collect()
+    }
+
     /// The commit of the key's newest version; 0 if it was loaded from the store.
     pub(crate) fn commit_of(&self, key: &[u8]) -> u64 {
         self.cache.find(key).map_or(0, |row| self.cache[row].1.commit)

@@ -51,6 +51,21 @@ impl<V: Default> Table<V> {
         self.maps[map].find(hash, |&(_, row)| self[row].0[..] == *key).map(|&(_, row)| row)
     }
 
+    /// [`Table::find`] for many keys. A lookup is a chain of CPU cache misses. So each step is taken for all keys
+    /// before the next one, and their misses overlap.
+    pub(crate) fn find_all(&self, keys: &[impl AsRef<[u8]>]) -> SmallVec<[Option<Row>; 64]> {
+        let hashes: SmallVec<[_; 64]> = keys.iter().map(|key| self.hash(key.as_ref())).collect();
+        let by_hash = |&(hash, map): &(u64, usize)| self.maps[map].find(hash, |_| true).map(|&(_, row)| row);
+        let mut rows: SmallVec<[_; 64]> = hashes.iter().map(by_hash).collect();
+        std::hint::black_box(rows.iter().flatten().map(|&row| self[row].0.len()).sum::<usize>());
+        for (row, key) in rows.iter_mut().zip(keys) {
+            if row.is_some_and(|row| self[row].0[..] != *key.as_ref()) {
+                *row = self.find(key.as_ref());
+            }
+        }
+        rows
+    }
+
     /// Adds a key that the table does not have.
     pub(crate) fn add(&mut self, key: &[u8], value: V) -> Row {
         let row = self.free.pop().unwrap_or_else(|| self.new_row());
