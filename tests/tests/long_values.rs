@@ -1,14 +1,16 @@
 //! Values that are too long for a datagram travel by TCP, between real servers and clients. TCP may deliver a
 //! request long after it was sent.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dkvs::{Client, ClientConfig};
+use dkvs::{Client, ClientConfig, Operation, ServerName};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RawClient;
 use dkvs_tests::tools::say;
-use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually};
+use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually, free_ports};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -162,7 +164,7 @@ async fn redis_commands_over_many_long_values_are_paced_by_their_bytes() {
     let (address, stop) = (listener.local_addr().unwrap(), tokio_util::sync::CancellationToken::new());
     tokio::spawn(dkvs_redis::serve(listener, client.clone(), dkvs_redis::Config::default(), stop.clone()));
     let _stop = stop.drop_guard();
-    let mut redis = dkvs_tests::redis::RawClient::connect(address).await;
+    let mut redis = RawClient::connect(address).await;
 
     // One server gets all requests.
     let keys = (0..).map(|number| format!("k{number}")).filter(|key| first_owner(&fleet, key) == 0);
@@ -186,4 +188,49 @@ async fn redis_commands_over_many_long_values_are_paced_by_their_bytes() {
     }
     assert_eq!(redis.ask(&format!("DEL {all}")).await, KEYS.to_string());
     assert!(client.get(keys[0].clone()).if_short().await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_front_end_takes_values_from_its_own_server_and_digests_from_another() {
+    const KEYS: u64 = 30;
+
+    let directory = RunDirectory::new("own_server", rand::random());
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
+    let address = SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
+    fleet.configure(0, &format!("redis = \"{address}\""));
+    fleet.start(&fleet.all());
+    let (client, mut redis) = (fleet.client(config()).await, RawClient::connect(address).await);
+    let value = |key| format!("{key:05}").repeat(10_000);
+    let counts = async |server| {
+        let name: ServerName = fleet.address(server).to_string().parse().unwrap();
+        let requests = client.status(&name).await.unwrap().requests;
+        [Operation::Put, Operation::Read, Operation::Check].map(|operation| {
+            requests.iter().filter(|it| it.operation == operation).map(|it| it.ok).sum::<u64>()
+        })
+    };
+    let all_counts = async || [counts(0).await, counts(1).await, counts(2).await];
+
+    // On a busy machine, the front end may fail over from its server in some round.
+    eventually("a round in which the others only replicate and send digests", || async {
+        let before = all_counts().await;
+        let mut redis = RawClient::connect(address).await;
+        for key in 0..KEYS {
+            redis.send(format!("SET {key} {}\r\n", value(key))).await;
+            assert_eq!(redis.reply().await, "OK");
+        }
+        redis.send((0..KEYS).map(|key| format!("STRLEN {key}\r\n")).collect::<String>()).await;
+        for _ in 0..KEYS {
+            assert_eq!(redis.reply().await, "50000");
+        }
+        let after = all_counts().await;
+        let added = |server: usize| [0, 1, 2].map(|kind| after[server][kind] - before[server][kind]);
+        let others = [0, 1, 2].map(|kind| added(1)[kind] + added(2)[kind]);
+        (added(0) == [KEYS, KEYS, 0] && others == [0, 0, KEYS]).then_some(())
+    })
+    .await;
+
+    // Its own copy alone is no quorum.
+    assert!(redis.ask("GET 7").await.contains(&value(7)));
+    fleet.kill(&[1, 2]);
+    assert!(redis.ask("GET 7").await.contains("CLUSTERDOWN"));
 }

@@ -1,7 +1,7 @@
 //! Starts the Redis and HTTP front ends.
 //!
-//! Each front end runs on its own thread. It is an ordinary client of the cluster, and reaches even the servers of this
-//! process through their ports.
+//! Each front end runs on its own thread. It is an ordinary client of the cluster, but reaches the servers of this
+//! process by local links, without the network.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -13,6 +13,7 @@ use anyhow::{Context, anyhow, bail};
 use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
+use dkvs_net::LocalServer;
 use dkvs_tls::Tls;
 use tokio_util::sync::CancellationToken;
 
@@ -51,8 +52,13 @@ impl Protocol {
     }
 }
 
-/// The servers of this process, each with its metrics.
-type ServerMetrics = Vec<(ServerName, Arc<dyn Source>)>;
+/// A server of this process.
+pub(crate) struct OwnServer {
+    pub(crate) name: ServerName,
+    pub(crate) address: SocketAddr,
+    pub(crate) local: LocalServer,
+    pub(crate) metrics: Arc<dyn Source>,
+}
 
 /// What a front end needs to start.
 #[derive(Clone)]
@@ -63,7 +69,8 @@ struct Setup {
     /// The keys that verify clients' credentials.
     credentials: Keys,
     tls: Option<Tls>,
-    metrics: ServerMetrics,
+    local: Vec<(ServerName, LocalServer)>,
+    metrics: Vec<(ServerName, Arc<dyn Source>)>,
     /// Metrics of the Redis front end and of the log queue.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
@@ -121,15 +128,12 @@ impl Ports {
     }
 
     /// Starts the front ends, with the servers of this process as their seeds.
-    pub(crate) async fn open(
-        self,
-        servers: &[SocketAddr],
-        metrics: ServerMetrics,
-        settings: &Settings,
-    ) -> anyhow::Result<FrontEnds> {
+    pub(crate) async fn open(self, servers: &[OwnServer], settings: &Settings) -> anyhow::Result<FrontEnds> {
         let has_redis = self.has(Protocol::Redis);
         let Self { listeners, is_local } = self;
-        let servers: Vec<String> = servers.iter().map(|server| reachable(*server).to_string()).collect();
+        let local = servers.iter().map(|server| (server.name.clone(), server.local.clone())).collect();
+        let metrics = servers.iter().map(|server| (server.name.clone(), server.metrics.clone())).collect();
+        let servers: Vec<_> = servers.iter().map(|server| reachable(server.address).to_string()).collect();
         let endpoint = EndpointConfig {
             keys: settings.front_end_keys(),
             outgoing_streams_max: settings.connections.outgoing,
@@ -146,6 +150,7 @@ impl Ports {
             client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
             credentials: settings.keys().clone(),
             tls: settings.tls.clone(),
+            local,
             metrics,
             other_metrics,
             redis,
@@ -184,7 +189,9 @@ impl FrontEnd {
             runtime.block_on(async {
                 let opened = async {
                     let listener = tokio::net::TcpListener::from_std(listener)?;
-                    anyhow::Ok((listener, Client::connect_with(&setup.servers, setup.client.clone()).await?))
+                    let client = Client::connect_with(&setup.servers, setup.client.clone()).await?;
+                    client.link_locally(setup.local).await;
+                    anyhow::Ok((listener, client))
                 };
                 match opened.await {
                     Ok((listener, client)) => {

@@ -72,7 +72,6 @@ use crate::config::Config;
 use crate::descriptors::Process;
 use crate::front_ends::{Ports, Protocol};
 use crate::reload::Reload;
-use crate::running::Running;
 use crate::settings::Settings;
 
 /// The banner line for a cluster with a key.
@@ -140,10 +139,9 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
             Servers::Local(local) => local::start(&local, &settings).await?,
             Servers::Single(single) => single::start(single, &settings).await?,
         };
-        let addresses: Vec<_> = servers.iter().map(Running::local_addr).collect();
         let names = banner.servers.iter().map(|row| row.name.clone());
-        let metrics = names.zip(servers.iter().map(Running::metrics)).collect();
-        let front_ends = front_ends.open(&addresses, metrics, &settings).await?;
+        let own: Vec<_> = names.zip(&servers).map(|(name, server)| server.for_front_ends(name)).collect();
+        let front_ends = front_ends.open(&own, &settings).await?;
         banner.hints = front_ends.hints();
         if settings.keys().has_secrets() {
             banner.hints.push(KEY_HINT.into());

@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
@@ -13,7 +12,6 @@ use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_metrics::Source;
 use dkvs_net::{Bound, Port};
 use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -21,7 +19,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use crate::advice::{advice, store_advice};
 use crate::banner::Banner;
 use crate::config::millis;
-use crate::front_ends::FrontEnds;
+use crate::front_ends::{FrontEnds, OwnServer};
 use crate::migrate;
 use crate::reload::Reload;
 use crate::signals::{Asked, Signals};
@@ -149,8 +147,9 @@ impl Running {
         Ok(joined.context("the server's thread has ended")??)
     }
 
-    pub(crate) fn metrics(&self) -> Arc<dyn Source> {
-        self.server.metrics().clone()
+    pub(crate) fn for_front_ends(&self, name: ServerName) -> OwnServer {
+        let (local, metrics) = (self.server.local().clone(), self.server.metrics().clone());
+        OwnServer { name, address: self.local_addr(), local, metrics }
     }
 
     /// Stops the server. After `Ok`, all acknowledged writes are on disk, and the directory is marked clean.

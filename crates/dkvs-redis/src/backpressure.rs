@@ -3,24 +3,28 @@
 //! A command or a pipeline can start hundreds of operations at once. With long values, most would time out while queued
 //! behind each other. So they wait here, before their timeouts start.
 //!
-//! A value's length is unknown until it is read. A few reads at a time fetch it outright. The rest ask for [short
-//! values only](Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long
-//! ones. Long reads also wait while [`crate::reply_memory`] is overdrawn.
+//! A value's length is unknown until it is read. A batch fetches cached values of up to 256 KiB, and counts as long as
+//! recent ones were. Of the keys that it leaves, a few at a time are fetched outright. The rest ask for [short values
+//! only](Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long ones. Long
+//! reads also wait while [`crate::reply_memory`] is overdrawn.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Error, Get, Got, Put, Socket, Written};
+use dkvs::{Client, Error, Get, Got, Put, Socket, Written};
 use dkvs_metrics::{Budget, LenEstimate};
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
 
-/// Budget for reads in flight. Writes have another of the same size.
+/// Budget for reads in flight. Batches of reads have another of the same size, and so have writes.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Each operation counts as at least this long.
+/// Each batch counts as at least this long.
+const BATCH_LEN_MIN: usize = BYTES_MAX / 64;
+
+/// Each read counts as at least this long.
 const LEN_MIN: usize = BYTES_MAX / 32;
 
 /// A read of unknown length counts as this long.
@@ -40,6 +44,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Backpressure {
     reads: Budget,
     read_queue: tokio::sync::Mutex<()>,
+    batches: Budget,
+    /// The mean length of the values in recent batches.
+    batched_len: LenEstimate,
     writes: Budget,
     timeout: Duration,
     recent_len: LenEstimate,
@@ -54,6 +61,8 @@ impl Backpressure {
         Arc::new(Self {
             reads: Budget::new(BYTES_MAX),
             read_queue: tokio::sync::Mutex::default(),
+            batches: Budget::new(BYTES_MAX),
+            batched_len: LenEstimate::new(0),
             writes: Budget::new(BYTES_MAX),
             timeout: timeout.saturating_mul(TIMEOUTS),
             recent_len: LenEstimate::new(0),
@@ -94,9 +103,31 @@ impl Backpressure {
         Box::pin(persist(send)).await?
     }
 
+    /// Reads a batch, if the budget has space for as many values of the recent length. Otherwise each key is left to
+    /// [`Backpressure::get`].
+    pub(crate) async fn get_many<S: Socket>(
+        &self,
+        client: &Client<S>,
+        keys: Vec<Bytes>,
+        (n, r): (Option<usize>, Option<usize>),
+        mut found: impl FnMut(usize, Got),
+    ) {
+        let (count, mut total_len) = (keys.len(), 0);
+        let expected = self.batched_len.get().saturating_mul(count).clamp(BATCH_LEN_MIN, BYTES_MAX);
+        let Some(_permit) = self.batches.try_take(expected).filter(|_| !self.replies.is_overdrawn()) else {
+            return;
+        };
+        let found = |index, got| {
+            total_len += len(&got);
+            found(index, got);
+        };
+        client.try_get_each(keys, n, r, found).await;
+        self.batched_len.saw(total_len / count.max(1));
+    }
+
     /// Writes a value of `len` bytes.
     pub(crate) async fn put<S: Socket>(self: Arc<Self>, put: Put<S>, len: usize) -> Result<Written, Error> {
-        let (_permit, put) = (self.writes.take(len.max(LEN_MIN)).await, put.timeout(self.timeout));
+        let (_permit, put) = (self.writes.take(len).await, put.timeout(self.timeout));
         persist(|| put.clone().into_future()).await
     }
 
@@ -106,7 +137,7 @@ impl Backpressure {
     }
 
     fn saw(&self, got: Option<&Got>) {
-        let len = got.into_iter().flat_map(Got::siblings).flatten().map(Bytes::len).sum();
+        let len = got.map_or(0, len);
         self.recent_len.saw(len);
         if Self::is_long(len) {
             *self.long_at() = Some(Instant::now());
@@ -120,6 +151,11 @@ impl Backpressure {
     fn long_at(&self) -> MutexGuard<'_, Option<Instant>> {
         self.long_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Bytes of all values of a key.
+pub(crate) fn len(got: &Got) -> usize {
+    got.siblings().iter().flatten().map(Bytes::len).sum()
 }
 
 /// Retries an operation as long as it has certainly had no effect.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{
-    Client, Context, Error, Got, Hlc, KeyPage, KeyReport, Partition, Quorum, ServerName, Socket, TTL_MAX,
-    WallMs, Written,
+    Client, Context, Error, Got, Hlc, KeyPage, KeyReport, Partition, Put, Quorum, ServerName, Socket,
+    TTL_MAX, WallMs, Written,
 };
 use dkvs_metrics::Budget;
 use futures::future::{BoxFuture, join_all};
@@ -62,6 +62,8 @@ impl Change {
     }
 }
 
+pub(crate) type Found<'a> = &'a mut (dyn FnMut(usize, Got) + Send);
+
 /// A client of the cluster. It hides the type of the client's socket, which only tests choose.
 pub(crate) trait Store: Send + Sync + 'static {
     /// Validates `numbers` and fills in the cluster's defaults.
@@ -69,8 +71,9 @@ pub(crate) trait Store: Send + Sync + 'static {
 
     fn get(&self, key: Bytes, numbers: Numbers) -> BoxFuture<'static, Result<Got, Failure>>;
 
-    /// Reads a batch. A key that comes back as `None` must be read on its own with [`Store::get`].
-    fn get_many(&self, keys: Vec<Bytes>, numbers: Numbers) -> BoxFuture<'_, Vec<Option<Got>>>;
+    /// Reads a batch, and calls `found` with the index and the result of some keys. Each other key must be read on its
+    /// own with [`Store::get`].
+    fn get_many<'a>(&'a self, keys: Vec<Bytes>, numbers: Numbers, found: Found<'a>) -> BoxFuture<'a, ()>;
 
     fn put(&self, change: Change, numbers: Numbers) -> BoxFuture<'static, Result<Written, Error>>;
 
@@ -120,8 +123,8 @@ impl<S: Socket> Store for Cluster<S> {
         Box::pin(self.backpressure.clone().get(get))
     }
 
-    fn get_many(&self, keys: Vec<Bytes>, Numbers { n, r, .. }: Numbers) -> BoxFuture<'_, Vec<Option<Got>>> {
-        Box::pin(self.client.try_get_many(keys, n, r))
+    fn get_many<'a>(&'a self, keys: Vec<Bytes>, numbers: Numbers, found: Found<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(self.backpressure.get_many(&self.client, keys, (numbers.n, numbers.r), found))
     }
 
     fn put(
@@ -141,9 +144,8 @@ impl<S: Socket> Store for Cluster<S> {
             Some(Expiry::After(ttl)) => put.expires_at(crate::time::in_future(ttl)),
             Some(Expiry::At(time)) => put.expires_at(time),
         };
-        if let Some(context) = context {
-            put = put.context(&context);
-        }
+        // Redis clients see one of the siblings in any case.
+        put = context.iter().fold(put.prefer_local(), Put::context);
         if let Some(written) = written {
             put = put.written(written);
         }

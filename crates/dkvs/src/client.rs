@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::KEY_LEN_MAX;
@@ -45,6 +45,8 @@ pub(crate) struct Task<'a> {
     pub(crate) deadline: Instant,
     /// Whether a long answer ends the operation with [`long_answer`].
     pub(crate) is_short_only: bool,
+    /// Whether an owner in this process coordinates it, in place of the first owner.
+    pub(crate) prefers_local: bool,
 }
 
 /// The result of a coordinated operation.
@@ -97,6 +99,8 @@ struct Inner<S: Socket> {
     reads: AtomicUsize,
     batching: Batching,
     waiting_gets: WaitingGets,
+    /// The servers of this process.
+    local: OnceLock<Vec<ServerName>>,
 }
 
 pub(crate) fn endpoint<S: Socket>(socket: S, config: &ClientConfig) -> Result<(Endpoint<S>, StdRng), Error> {
@@ -142,6 +146,7 @@ impl<S: Socket> Client<S> {
             reads: AtomicUsize::new(0),
             batching: Batching::new(),
             waiting_gets: WaitingGets::default(),
+            local: OnceLock::new(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -237,6 +242,10 @@ impl<S: Socket> Client<S> {
         &self.inner.reads
     }
 
+    pub(crate) fn local(&self) -> &OnceLock<Vec<ServerName>> {
+        &self.inner.local
+    }
+
     pub(crate) fn batching(&self) -> &Batching {
         &self.inner.batching
     }
@@ -294,7 +303,7 @@ impl<S: Socket> Client<S> {
     async fn attempt<A>(
         &self,
         snapshot: &Snapshot,
-        Task { key, kind, chosen, sloppy, deadline, is_short_only }: Task<'_>,
+        Task { key, kind, chosen, sloppy, deadline, is_short_only, prefers_local }: Task<'_>,
         attempts: &mut Attempts,
         request: impl Fn(Terms) -> ClientRequest,
         read: impl Fn(ClientAnswer) -> Option<A>,
@@ -307,7 +316,8 @@ impl<S: Socket> Client<S> {
         let share = deadline.saturating_duration_since(start) / shares.max(SILENCE_SHARE);
         let silence = share.min(self.inner.config.silence_max);
         let is_write = kind == QuorumKind::Write;
-        let candidates = snapshot.candidates(key, n, &self.overdue(kind));
+        let local = if prefers_local { self.local_servers(snapshot) } else { Default::default() };
+        let candidates = snapshot.candidates(key, n, &local, &self.overdue(kind));
         let last = candidates.last().copied();
         let mut route = Route::new(candidates, is_write);
         if attempts.maybe_done {
@@ -324,7 +334,11 @@ impl<S: Socket> Client<S> {
                 CallOptions { deadline, silence: Some(silence), within: None, passed_on, is_short_only };
             let answered = match snapshot.address_of(server) {
                 Ok(to) => {
-                    self.inner.endpoint.ask(to, &request, options).with_failover(Some(server) != last).await
+                    self.inner
+                        .endpoint
+                        .ask_owned(to, request, options)
+                        .with_failover(Some(server) != last)
+                        .await
                 }
                 Err(error) => Err(CallError::NoAddress(error)),
             };

@@ -50,8 +50,8 @@ impl<S: Socket> Client<S> {
         stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
     }
 
-    /// Reads those keys that one batch can settle: their owners agree, and have short values in their caches. The
-    /// results are in the order of the keys, and `None` stands for a key that has to be read alone. The numbers are the
+    /// Reads those keys that one batch can settle: their owners agree, and have values of up to 256 KiB in their
+    /// caches. The results are in the order of the keys, and `None` stands for a key that has to be read alone. The numbers are the
     /// copies and the read quorum; `None` for the defaults. Most programs want [`Client::get_many`].
     pub async fn try_get_many(
         &self,
@@ -59,8 +59,21 @@ impl<S: Socket> Client<S> {
         n: Option<usize>,
         r: Option<usize>,
     ) -> Vec<Option<Got>> {
-        let (snapshot, start, timeout) = (self.snapshot(), Instant::now(), self.timeout());
         let mut found: Vec<_> = keys.iter().map(|_| None).collect();
+        self.try_get_each(keys, n, r, |index, got| found[index] = Some(got)).await;
+        found
+    }
+
+    /// As [`Client::try_get_many`], but calls `found` with each key's index and result as soon as that is known. So a
+    /// short value does not wait for a long one.
+    pub async fn try_get_each(
+        &self,
+        keys: Vec<Bytes>,
+        n: Option<usize>,
+        r: Option<usize>,
+        mut found: impl FnMut(usize, Got),
+    ) {
+        let (snapshot, start, timeout) = (self.snapshot(), Instant::now(), self.timeout());
         let fits = |(_, key): &(usize, Bytes)| (1..=BATCH_KEY_LEN_MAX).contains(&key.len());
         let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
         if keys.len() > 1
@@ -70,13 +83,12 @@ impl<S: Socket> Client<S> {
             let (chosen, deadline) = (self.chosen(n, r, None), start + timeout);
             let done = |index: usize, outcome| {
                 if let ReadOutcome::Agreed(got) = outcome {
-                    found[indices[index]] = Some(got);
+                    found(indices[index], got);
                 }
             };
             self.read(&snapshot, &keys, ReadOptions { chosen, start, deadline, is_short_only: false }, done)
                 .await;
         }
-        found
     }
 
     async fn send_batch(&self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
@@ -225,6 +237,7 @@ impl<S: Socket> Get<S> {
             sloppy: self.sloppy,
             deadline,
             is_short_only,
+            prefers_local: true,
         };
         // Boxed, so that gets without a coordinator need no memory for it.
         let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read)).await?;

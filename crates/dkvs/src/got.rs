@@ -1,9 +1,11 @@
 //! The answer to a get.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
 use dkvs_core::ring::servers::ServerName;
-use dkvs_proto::message::client::{Found, GetDone, PutBody};
+use dkvs_proto::message::client::{Found, GetDone, PutBody, Token};
 use smallvec::SmallVec;
 
 use crate::context::Context;
@@ -36,12 +38,26 @@ pub struct Got {
     siblings: SmallVec<[Option<Bytes>; 1]>,
     versions: Vec<Version>,
     context: Context,
-    answered: Vec<ServerName>,
+    answered: Arc<[ServerName]>,
     stand_ins: Vec<StandIn>,
 }
 
 impl Got {
     pub(crate) fn new(snapshot: &Snapshot, done: GetDone) -> Self {
+        Self::of(
+            done.values,
+            done.context,
+            snapshot.names(done.answered).into(),
+            snapshot.stand_ins(done.stand_ins),
+        )
+    }
+
+    pub(crate) fn of(
+        values: Vec<Found>,
+        context: Option<Token>,
+        answered: Arc<[ServerName]>,
+        stand_ins: Vec<StandIn>,
+    ) -> Self {
         let version = |Found { body, written, expires }| {
             let value = match body {
                 PutBody::Value(value) => Some(value),
@@ -49,7 +65,7 @@ impl Got {
             };
             Version { value, written, expires }
         };
-        let mut versions: Vec<Version> = done.values.into_iter().map(version).collect();
+        let mut versions: Vec<Version> = values.into_iter().map(version).collect();
         // Concurrent rewrites of a value with its old timestamp leave duplicates of one write.
         versions.dedup_by(|copy, first| {
             copy.written == first.written && copy.value.is_some() && copy.value == first.value
@@ -58,9 +74,9 @@ impl Got {
         Self {
             siblings: shown.map(|version| version.value.clone()).collect(),
             versions,
-            context: done.context.map(|token| Context(token.0)).unwrap_or_default(),
-            answered: snapshot.names(done.answered),
-            stand_ins: snapshot.stand_ins(done.stand_ins),
+            context: context.map(|token| Context(token.0)).unwrap_or_default(),
+            answered,
+            stand_ins,
         }
     }
 

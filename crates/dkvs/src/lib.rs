@@ -75,10 +75,12 @@ mod health;
 mod inspect;
 mod into_bytes;
 mod keys;
+mod local;
 mod put;
 mod read;
 mod snapshot;
 pub mod types;
+
 mod window;
 
 pub use client::{Client, check_key};

@@ -45,6 +45,7 @@ pub struct Put<S: Socket = Port> {
     name: Option<u128>,
     sloppy: Option<bool>,
     timeout: Duration,
+    prefers_local: bool,
 }
 
 /// A successful write: at least `w` servers have acknowledged it.
@@ -112,6 +113,7 @@ impl<S: Socket> Put<S> {
             name: None,
             sloppy: None,
             timeout,
+            prefers_local: false,
         }
     }
 
@@ -183,6 +185,14 @@ impl<S: Socket> Put<S> {
         self
     }
 
+    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the key's
+    /// first owner does, and so orders most concurrent writes without a context. With several coordinators, such writes
+    /// become siblings more often.
+    pub fn prefer_local(mut self) -> Self {
+        self.prefers_local = true;
+        self
+    }
+
     async fn send(self) -> Result<Written, Error> {
         let start = Instant::now();
         let deadline = start + self.timeout;
@@ -237,6 +247,7 @@ impl<S: Socket> Put<S> {
             sloppy: self.sloppy,
             deadline,
             is_short_only: false,
+            prefers_local: self.prefers_local,
         };
         let _place = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         // Boxed, so that a queued put takes little memory.

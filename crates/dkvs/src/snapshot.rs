@@ -212,14 +212,23 @@ impl Snapshot {
     }
 
     /// The candidate coordinators, best first: owners before other servers, and suspects last. During a membership
-    /// change, owners in both layouts come first, then owners in the new one.
-    pub(crate) fn candidates(&self, key: &[u8], n: usize, overdue: &[SocketAddr]) -> Vec<ServerIndex> {
+    /// change, owners in both layouts come first, then owners in the new one. At other times an owner among `local`
+    /// comes first.
+    pub(crate) fn candidates(
+        &self,
+        key: &[u8],
+        n: usize,
+        local: &[ServerIndex],
+        overdue: &[SocketAddr],
+    ) -> Vec<ServerIndex> {
         let ring = &*self.ring;
         let partition = Partition::of_key(key);
         let mut candidates = ring.preference_list(partition).to_vec();
         if ring.is_changing() {
             let (owners, old) = (ring.owners(partition, n), ring.settled_owners(partition, n));
             candidates.sort_by_key(|server| (!owners.contains(server), !old.contains(server)));
+        } else if let Some(at) = candidates.iter().take(n).position(|owner| local.contains(owner)) {
+            candidates[..=at].rotate_right(1);
         }
         self.slow_last(&mut candidates, overdue);
         candidates

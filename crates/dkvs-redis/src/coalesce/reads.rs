@@ -68,21 +68,19 @@ impl Reads {
         }
     }
 
-    async fn send(self: Arc<Self>, Batch { terms: numbers, keys, waiters, .. }: Batch<Numbers, Reader>) {
-        let found = self.store.get_many(keys.clone(), numbers).await;
+    async fn send(self: Arc<Self>, Batch { terms: numbers, keys, mut waiters, .. }: Batch<Numbers, Reader>) {
+        let mut found =
+            |index: usize, got| tell(waiters[index].drain(..), Ok::<_, Failure>(self.fetched(got)));
+        self.store.get_many(keys.clone(), numbers, &mut found).await;
         // Replies leave in the order of the keys, so later values must not take the budget that earlier ones wait for.
-        for ((key, readers), got) in keys.into_iter().zip(waiters).zip(found) {
-            if let Some(got) = got {
-                tell(readers, Ok::<_, Failure>(self.fetched(got)));
-            } else {
-                let (reads, getting) = (self.clone(), self.store.get(key, numbers));
-                tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
-            }
+        for (key, readers) in keys.into_iter().zip(waiters).filter(|(_, readers)| !readers.is_empty()) {
+            let (reads, getting) = (self.clone(), self.store.get(key, numbers));
+            tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
         }
     }
 
     fn fetched(&self, got: Got) -> Fetched {
-        let len = got.siblings().iter().flatten().map(Bytes::len).sum();
+        let len = crate::backpressure::len(&got);
         Fetched { got, _charge: (len > FREE_LEN_MAX).then(|| self.budget.charge(len)) }
     }
 }

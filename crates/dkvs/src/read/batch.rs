@@ -1,7 +1,8 @@
 //! Packs the keys of a read into messages, so that request and answer each fit a datagram.
 //!
 //! An owner answers a batch from its cache, in the same tick. It leaves out the keys that are not there or do not fit,
-//! so a slow disk or a long value delays no other key.
+//! so a slow disk or a long value delays no other key. While values are long, each is asked for in a message of its
+//! own, and its answer comes on the link.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -54,6 +55,8 @@ pub(super) struct Message {
 pub(super) struct Packer<'a> {
     keys: &'a [Bytes],
     values_max: usize,
+    /// The servers of this process. Their messages have no limit.
+    local: &'a [ServerIndex],
     messages: SmallVec<[Message; 2]>,
 }
 
@@ -94,17 +97,17 @@ impl Message {
 }
 
 impl<'a> Packer<'a> {
-    pub(super) fn new(keys: &'a [Bytes], batching: &Batching) -> Self {
+    pub(super) fn new(keys: &'a [Bytes], batching: &Batching, local: &'a [ServerIndex]) -> Self {
         let values_max = (COPIES_LEN_MAX / batching.copy_len.get().max(1)).clamp(1, KEYS_MAX);
-        Self { keys, values_max, messages: SmallVec::new() }
+        Self { keys, values_max, local, messages: SmallVec::new() }
     }
 
     /// Adds the question about one key.
     pub(super) fn add(&mut self, index: usize, question: Question) {
         let keys_max = if question.with_values { self.values_max } else { KEYS_MAX };
-        let len = self.keys[index].len() + 1;
+        let (len, is_local) = (self.keys[index].len() + 1, self.local.contains(&question.owner));
         match self.messages.iter_mut().rfind(|message| message.question == question) {
-            Some(last) if last.indices.len() < keys_max && last.keys_len < KEYS_LEN => {
+            Some(last) if is_local || last.indices.len() < keys_max && last.keys_len < KEYS_LEN => {
                 last.indices.push(index);
                 last.keys_len += len;
             }

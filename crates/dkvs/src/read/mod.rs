@@ -6,8 +6,8 @@
 //!                                          not equal: a server coordinates the get, with read repair
 //! ```
 //! Equal digests mean equal records, so R owners hold the values that the get returns. The client merges and writes
-//! nothing. It rotates the second owner, so that all owners are read now and then. An owner that fails is replaced by
-//! the next one. During a membership change, R owners of each layout must agree.
+//! nothing. The owners take turns, and one in the client's own process always comes first. An owner that fails is
+//! replaced by the next one. During a membership change, R owners of each layout must agree.
 //!
 //! A message costs about as much as the work for a key. So keys that go to the same owner share messages ([`batch`]),
 //! and gets that run at the same time form batches by themselves ([`coalesce`]).
@@ -15,16 +15,17 @@
 pub(crate) mod batch;
 pub(crate) mod coalesce;
 pub(crate) mod options;
+mod order;
 
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::route::RouteReply;
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{Answered, CallError, CallOptions, Socket};
-use dkvs_proto::message::client::{ClientAnswer, Failure, GetDone, OwnCopy};
+use dkvs_proto::message::client::{ClientAnswer, Failure, OwnCopy};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::{Either, ready};
 use futures::stream::FuturesUnordered;
@@ -34,12 +35,15 @@ use tokio::time::Instant;
 
 use self::batch::{Message, Packer, Question};
 use self::options::{ReadOptions, ReadOutcome};
+use self::order::{Order, Owners};
 use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, QuorumReport, long_answer};
 use crate::got::Got;
-use crate::snapshot::{Chosen, Snapshot};
+use crate::snapshot::Snapshot;
 
-type Owners = SmallVec<[ServerIndex; 8]>;
+/// The names of the owners that answered. The keys of a batch share a few such lists.
+#[derive(Default)]
+struct Names(SmallVec<[(Owners, Arc<[ServerName]>); 2]>);
 
 /// One key's progress towards its quorum.
 #[derive(Default)]
@@ -47,7 +51,7 @@ struct KeyRead {
     r: usize,
     /// The owners that may replace one that fails, the best one last.
     spare: Owners,
-    answered: Vec<ServerIndex>,
+    answered: Owners,
     /// The copy that has the values.
     whole: Option<OwnCopy>,
     digest: Option<EntryHash>,
@@ -78,10 +82,15 @@ impl<S: Socket> Client<S> {
         mut done: impl FnMut(usize, ReadOutcome),
     ) {
         let (is_changing, overdue) = (snapshot.ring.is_changing(), self.overdue(QuorumKind::Read));
-        let mut packer = Packer::new(keys, self.batching());
+        let order = Order {
+            local: self.local_servers(snapshot),
+            turn: self.reads().fetch_add(1, Ordering::Relaxed),
+            overdue,
+        };
+        let mut packer = Packer::new(keys, self.batching(), &order.local);
         let mut reads = SmallVec::<[Option<KeyRead>; 1]>::with_capacity(keys.len());
         for (index, key) in keys.iter().enumerate() {
-            let (mut spare, r) = match self.readers(snapshot, key, options.chosen, &overdue) {
+            let (mut spare, r) = match order.readers(snapshot, key, options.chosen, keys.len() > 1) {
                 Ok(Some(readers)) => readers,
                 other => {
                     done(index, other.map_or_else(ReadOutcome::Failed, |_| ReadOutcome::Coordinate));
@@ -98,7 +107,8 @@ impl<S: Socket> Client<S> {
             reads.push(Some(KeyRead { r, spare, ..KeyRead::default() }));
         }
         let mut under_way = FuturesUnordered::new();
-        while reads.iter().any(Option::is_some) {
+        let (mut left, mut names) = (reads.iter().flatten().count(), Names::default());
+        while left > 0 {
             under_way.extend(packer.finish().map(|message| self.ask_owner(snapshot, keys, message, options)));
             let Some((Message { question, indices, .. }, answer)) = under_way.next().await else { return };
             self.window(QuorumKind::Read).heard(&answer);
@@ -106,6 +116,7 @@ impl<S: Socket> Client<S> {
             if let Heard::Copies(copies) = &heard
                 && question.with_values
                 && keys.len() > 1
+                && !order.local.contains(&question.owner)
             {
                 self.batching().learn_lengths(indices.len(), copies);
             }
@@ -113,7 +124,7 @@ impl<S: Socket> Client<S> {
                 let Some(read) = &mut reads[index] else { continue };
                 let outcome = match &mut heard {
                     Heard::Copies(copies) => match copies.get_mut(position).and_then(Option::take) {
-                        Some(copy) => read.add(snapshot, question, copy),
+                        Some(copy) => read.add(snapshot, &mut names, question, copy),
                         None => Some(ReadOutcome::Alone),
                     },
                     Heard::OwnerFailed { report, is_overloaded } => {
@@ -124,33 +135,11 @@ impl<S: Socket> Client<S> {
                     Heard::Refused(error) => Some(ReadOutcome::Failed(error.clone())),
                 };
                 if let Some(outcome) = outcome {
-                    reads[index] = None;
+                    (reads[index], left) = (None, left - 1);
                     done(index, outcome);
                 }
             }
         }
-    }
-
-    /// The owners in the order in which they are asked, and how many must agree. `None` if too few can be asked.
-    fn readers(
-        &self,
-        snapshot: &Snapshot,
-        key: &[u8],
-        chosen: Chosen,
-        overdue: &[SocketAddr],
-    ) -> Result<Option<(Owners, usize)>, Error> {
-        if snapshot.ring.is_changing() {
-            return Ok(snapshot.readers(key, chosen, overdue)?.map(|all| (all[..].into(), all.len())));
-        }
-        let quorum = snapshot.quorum(chosen)?;
-        let mut owners = Owners::from_slice(snapshot.ring.owners_of_key(key, quorum.n()));
-        if let [_, rest @ ..] = &mut owners[..]
-            && !rest.is_empty()
-        {
-            rest.rotate_left(self.reads().fetch_add(1, Ordering::Relaxed) % rest.len());
-        }
-        snapshot.slow_last(&mut owners, overdue);
-        Ok(Some((owners, quorum.r())))
     }
 
     fn ask_owner(
@@ -166,7 +155,7 @@ impl<S: Socket> Client<S> {
                 let silence = Some(share.min(self.config().silence_max));
                 let options = CallOptions { silence, is_short_only, ..CallOptions::until(deadline) };
                 let request = Request::Client(message.request(snapshot.ring.id(), keys));
-                let call = self.endpoint().ask(to, &request, options);
+                let call = self.endpoint().ask_owned(to, request, options);
                 Either::Left(call.with_failover(message.question.has_failover))
             }
             Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
@@ -175,9 +164,26 @@ impl<S: Socket> Client<S> {
     }
 }
 
+impl Names {
+    fn of(&mut self, snapshot: &Snapshot, owners: &Owners) -> Arc<[ServerName]> {
+        if let Some((_, names)) = self.0.iter().find(|(known, _)| known == owners) {
+            return names.clone();
+        }
+        let names: Arc<[_]> = owners.iter().map(|&owner| snapshot.name(owner)).collect();
+        self.0.push((owners.clone(), names.clone()));
+        names
+    }
+}
+
 impl KeyRead {
     /// Counts an owner's copy. Returns the outcome after the last one.
-    fn add(&mut self, snapshot: &Snapshot, question: Question, copy: OwnCopy) -> Option<ReadOutcome> {
+    fn add(
+        &mut self,
+        snapshot: &Snapshot,
+        names: &mut Names,
+        question: Question,
+        copy: OwnCopy,
+    ) -> Option<ReadOutcome> {
         self.differ |= *self.digest.get_or_insert(copy.fingerprint) != copy.fingerprint;
         self.has_dropped |= copy.has_dropped;
         self.answered.push(question.owner);
@@ -195,11 +201,7 @@ impl KeyRead {
         else {
             return Some(ReadOutcome::Coordinate);
         };
-        let answered = std::mem::take(&mut self.answered);
-        Some(ReadOutcome::Agreed(Got::new(
-            snapshot,
-            GetDone { values, context, answered, stand_ins: Vec::new() },
-        )))
+        Some(ReadOutcome::Agreed(Got::of(values, context, names.of(snapshot, &self.answered), Vec::new())))
     }
 
     /// Has `ask` put a failed owner's question to the next owner. Returns the outcome if there is none.

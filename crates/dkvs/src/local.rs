@@ -1,0 +1,38 @@
+//! Servers that run in the client's own process, as for the front ends of `dkvs-server`.
+
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::{LocalServer, Socket, resolve};
+use smallvec::SmallVec;
+
+use crate::client::Client;
+use crate::snapshot::Snapshot;
+
+impl<S: Socket> Client<S> {
+    /// Reaches these servers of this process without the network. A get then takes its values from one of them if that
+    /// is an owner, and only digests from the others. Quorums, timeouts and errors stay the same.
+    ///
+    /// Call it once, before the first operation. A server whose name does not resolve is left out.
+    pub async fn link_locally(&self, servers: Vec<(ServerName, LocalServer)>) {
+        let (snapshot, mut names, mut links) = (self.snapshot(), Vec::new(), Vec::new());
+        for (name, server) in servers {
+            // A server that is about to join is not in the ring yet.
+            let address = match snapshot.ring.servers().position(&name) {
+                Some(index) => snapshot.address_of(index).ok(),
+                None => resolve(&name.host().to_string(), name.port()).await.ok(),
+            };
+            if let Some(address) = address {
+                names.push(name);
+                links.push((address, server));
+            }
+        }
+        if self.local().set(names).is_ok() {
+            self.endpoint().link_locally(links);
+        }
+    }
+
+    /// The servers of this process that are in the snapshot's ring.
+    pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
+        let names = self.local().get().into_iter().flatten();
+        names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
+    }
+}

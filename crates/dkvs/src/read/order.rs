@@ -1,0 +1,53 @@
+//! Which owners a read asks, and in which order.
+
+use std::net::SocketAddr;
+
+use dkvs_core::ring::servers::ServerIndex;
+use smallvec::SmallVec;
+
+use crate::error::Error;
+use crate::snapshot::{Chosen, Snapshot};
+
+pub(super) type Owners = SmallVec<[ServerIndex; 8]>;
+
+/// The preferences of one read, for all its keys.
+pub(super) struct Order {
+    /// The servers of this process. One of them sends the values, which then need no copy.
+    pub(super) local: Owners,
+    /// Counts the client's reads, so that the owners take turns.
+    pub(super) turn: usize,
+    pub(super) overdue: Vec<SocketAddr>,
+}
+
+impl Order {
+    /// A key's owners in the order in which they are asked, and how many must agree. `None` if too few can be asked.
+    pub(super) fn readers(
+        &self,
+        snapshot: &Snapshot,
+        key: &[u8],
+        chosen: Chosen,
+        is_batch: bool,
+    ) -> Result<Option<(Owners, usize)>, Error> {
+        if snapshot.ring.is_changing() {
+            return Ok(snapshot.readers(key, chosen, &self.overdue)?.map(|all| (all[..].into(), all.len())));
+        }
+        let quorum = snapshot.quorum(chosen)?;
+        let mut owners = Owners::from_slice(snapshot.ring.owners_of_key(key, quorum.n()));
+        // With R = 1 nothing shows that a copy is stale, so the first owner keeps its place: it coordinates most puts.
+        let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());
+        let servers = snapshot.ring.servers().len();
+        let (_, rest) = owners.split_at_mut(kept);
+        if is_batch {
+            // All keys prefer the same servers, so a batch takes as few messages as it can.
+            let first = self.turn % servers;
+            rest.sort_unstable_by_key(|owner| (owner.as_usize() < first, *owner));
+        } else if !rest.is_empty() {
+            rest.rotate_left(self.turn % rest.len());
+        }
+        if let Some(at) = owners.iter().position(|owner| self.local.contains(owner)) {
+            owners[..=at].rotate_right(1);
+        }
+        snapshot.slow_last(&mut owners, &self.overdue);
+        Ok(Some((owners, quorum.r())))
+    }
+}
