@@ -1,74 +1,87 @@
-//! Three DKVS servers, loaded by `dkvs-client bench`.
+//! DKVS: one process for each server, and a Redis front end at the first. The native client is `dkvs-client bench`.
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Process, cpu_time, free_ports, sibling};
-use crate::redis;
-use crate::{Durability, KEYS, Load, Measured, Op, SERVERS, START_TIME_MAX, System, VALUE_LEN};
+use crate::SERVERS;
+use crate::load::{Client, Data, Durability, Load, Op, REDIS_CLIENTS, Sample};
+use crate::process::{Process, cpu_times, data_directory, free_ports, output, retry, sibling};
+use crate::redis_benchmark::RedisBenchmark;
+use crate::resp::{self, Connection, Traffic};
+use crate::rounds::System;
+
+/// All other settings keep their defaults.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) servers: usize,
+    pub(crate) durability: Durability,
+    pub(crate) table_bytes_max: Option<usize>,
+}
 
 pub(crate) struct Dkvs {
     servers: Vec<Process>,
     client: PathBuf,
-    /// The address for Redis clients, at the first server.
-    redis: SocketAddrV4,
+    front_end: SocketAddrV4,
+    data: Data,
+    benchmark: RedisBenchmark,
     /// Holds the servers' data, and `servers.txt`.
     directory: TempDir,
 }
 
+impl Settings {
+    pub(crate) const DEFAULT: Self =
+        Self { servers: SERVERS, durability: Durability::Fsync, table_bytes_max: None };
+}
+
 impl Dkvs {
-    pub(crate) fn start(durability: Durability) -> Result<Self> {
-        let directory = TempDir::new()?;
-        let addresses = free_ports::<SERVERS>()?;
-        let mut list = String::new();
-        for address in addresses {
-            writeln!(list, "{} {} 64", address.ip(), address.port())?;
+    /// Starts the servers, and writes the keys that `client` will ask for.
+    pub(crate) fn start(settings: Settings, data: Data, client: Client) -> Result<Self> {
+        let directory = data_directory()?;
+        let mut addresses = free_ports(settings.servers + 1)?;
+        let front_end = addresses.remove(0);
+        let list: Vec<_> =
+            addresses.iter().map(|address| format!("{} {} 64\n", address.ip(), address.port())).collect();
+        std::fs::write(directory.path().join("servers.txt"), list.concat())?;
+        if let Some(bytes) = settings.table_bytes_max {
+            std::fs::write(directory.path().join("dkvs.toml"), format!("table_bytes_max = {bytes}\n"))?;
         }
-        std::fs::write(directory.path().join("servers.txt"), list)?;
-        let durability = match durability {
-            Durability::Memory => "memory",
-            Durability::Fsync => "fsync",
-        };
-        let program = sibling("dkvs-server")?;
-        let [redis_address] = free_ports()?;
-        let first = addresses[0].port().to_string();
-        let start = |(ip, port): (String, String)| {
-            let mut command = Command::new(&program);
-            command.args([&*ip, &*port, "--durability", durability]).current_dir(&directory);
-            if port == first {
-                command.args(["--redis", &redis_address.to_string()]);
+        let mut servers = Vec::new();
+        for address in addresses {
+            let mut command = Command::new(sibling("dkvs-server")?);
+            command.args([address.ip().to_string(), address.port().to_string()]).current_dir(&directory);
+            if settings.durability == Durability::Memory {
+                command.args(["--durability", "memory"]);
             }
-            Process::start(&mut command)
-        };
-        let names = addresses.iter().map(|address| (address.ip().to_string(), address.port().to_string()));
-        let servers = names.map(start).collect::<Result<_>>()?;
-        let dkvs = Self { servers, client: sibling("dkvs-client")?, redis: redis_address, directory };
-        dkvs.wait()?;
-        dkvs.bench("load", 64, None)?;
-        drop(redis::write_keys(redis_address)?);
+            if settings.table_bytes_max.is_some() {
+                command.args(["--config", "dkvs.toml"]);
+            }
+            if servers.is_empty() {
+                command.args(["--redis", &front_end.to_string()]);
+            }
+            servers.push(Process::start(&mut command)?);
+        }
+        let benchmark = RedisBenchmark::new(front_end, data);
+        let dkvs = Self { servers, client: sibling("dkvs-client")?, front_end, data, benchmark, directory };
+        retry(|| dkvs.require_health().and_then(|()| Connection::open(front_end)))?;
+        match client {
+            Client::Native { .. } => drop(dkvs.bench("load", 64, &[], Duration::ZERO)?),
+            Client::Resp { .. } => resp::fill(front_end, data)?,
+            Client::RedisBenchmark { .. } => dkvs.benchmark.fill()?,
+        }
         Ok(dkvs)
     }
 
-    /// Waits until all servers are well.
-    fn wait(&self) -> Result<()> {
-        let start = Instant::now();
-        loop {
-            let status = self.command().arg("status").output()?;
-            if status.status.success() {
-                return Ok(());
-            }
-            let said = String::from_utf8_lossy(&status.stderr);
-            ensure!(start.elapsed() < START_TIME_MAX, "DKVS does not start: {said}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+    fn require_health(&self) -> Result<()> {
+        let status = output(self.command().arg("status"), Duration::ZERO)?;
+        ensure!(status.status.success(), "DKVS does not start: {}", String::from_utf8_lossy(&status.stderr));
+        Ok(())
     }
 
     fn command(&self) -> Command {
@@ -77,15 +90,17 @@ impl Dkvs {
         command
     }
 
-    fn bench(&self, workload: &str, outstanding: usize, time: Option<Duration>) -> Result<Value> {
+    /// `end` are the flags that end the benchmark, after about `time`.
+    fn bench(&self, workload: &str, in_flight: usize, end: &[&str], time: Duration) -> Result<Value> {
         let mut command = self.command();
-        command.args(["bench", "--json", "--workload", workload]);
-        command.args(["--keys", &KEYS.to_string(), "--value-size", &VALUE_LEN.to_string()]);
-        command.args(["--outstanding", &outstanding.to_string()]);
-        if let Some(time) = time {
-            command.args(["--duration", &format!("{}ms", time.as_millis())]);
-        }
-        let output = command.output()?;
+        command.args(["bench", "--json", "--workload", workload, "--outstanding", &in_flight.to_string()]);
+        command.args([
+            "--keys",
+            &self.data.keys.to_string(),
+            "--value-size",
+            &self.data.value_len.to_string(),
+        ]);
+        let output = output(command.args(end), time)?;
         let result: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
         ensure!(result["ok"] == true, "dkvs-client bench: {result}");
         if result["errors"] != 0 {
@@ -97,27 +112,46 @@ impl Dkvs {
 }
 
 impl System for Dkvs {
-    fn run(&mut self, load: Load, time: Duration) -> Result<Measured> {
-        if load.by_redis {
-            let before = cpu_time(&self.servers)?;
-            // Two servers have the value when it is acknowledged, so there is nothing to wait for.
-            let latencies = redis::ask(self.redis, load, None, time)?;
-            return Ok(Measured::new(&latencies, time, cpu_time(&self.servers)? - before));
-        }
-        let (workload, read_before) = match load.op {
-            // The client looks at every key before it begins.
-            Op::Get => ("get", KEYS),
-            Op::Put => ("put", 0),
-        };
-        let before = cpu_time(&self.servers)?;
-        let result = self.bench(workload, load.outstanding, Some(time))?;
-        let cpu_time = cpu_time(&self.servers)? - before;
-        let number = |name: &str| result["all"][name].as_f64().with_context(|| format!("no {name}"));
-        let ops = number("ops")? + f64::from(read_before);
-        Ok(Measured {
-            ops_per_s: number("ops_per_s")?,
-            p50_us: number("p50_us")?,
-            cpu_us: cpu_time.as_secs_f64() * 1e6 / ops,
-        })
+    fn servers(&self) -> &[Process] {
+        &self.servers
     }
+
+    fn run(&mut self, load: Load, time: Duration) -> Result<Sample> {
+        match load.client {
+            Client::Native { in_flight } => {
+                let duration = format!("{}ms", time.as_millis());
+                let result = self.bench(load.verb(), in_flight, &["--duration", &duration], time)?;
+                sample(&result).with_context(|| format!("not as expected: {result}"))
+            }
+            Client::Resp { pipeline } => {
+                // Two servers have a value when it is acknowledged, so there is nothing to wait for.
+                let traffic =
+                    Traffic { op: load.op, connections: REDIS_CLIENTS, pipeline, waits_for_replica: false };
+                traffic.run(self.front_end, self.data, time)
+            }
+            Client::RedisBenchmark { pipeline } => self.benchmark.run(load.op, pipeline, time),
+        }
+    }
+
+    /// `dkvs-client bench` reads every key before it times any get. A benchmark of one get shows what that costs.
+    fn prepare(&mut self, load: Load) -> Result<Vec<Duration>> {
+        if !matches!(load, Load { op: Op::Get, client: Client::Native { .. } }) {
+            return Ok(Vec::new());
+        }
+        let before = cpu_times(&self.servers)?;
+        self.bench("get", 1, &["--ops", "1"], Duration::ZERO)?;
+        let after = cpu_times(&self.servers)?;
+        Ok(after.iter().zip(before).map(|(after, before)| after.saturating_sub(before)).collect())
+    }
+}
+
+fn sample(result: &Value) -> Option<Sample> {
+    let all = &result["all"];
+    Some(Sample {
+        ops: all["ops"].as_u64()?,
+        errors: result["errors"].as_u64()?,
+        ops_per_s: all["ops_per_s"].as_f64()?,
+        p50_us: all["p50_us"].as_f64()?,
+        p99_us: all["p99_us"].as_f64()?,
+    })
 }

@@ -9,12 +9,14 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use hdrhistogram::Histogram;
 use quinn_udp::{RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 
-use crate::process::{Process, cpu_time, free_ports, sibling};
-use crate::{Load, Measured, Op, SERVERS, System};
+use crate::SERVERS;
+use crate::load::{Client, Load, Op, Sample};
+use crate::process::{Process, free_ports, sibling};
+use crate::rounds::System;
 
 /// Room for a value and a small header.
 const DATAGRAM_LEN: usize = 128;
@@ -30,12 +32,12 @@ const ANSWERS: usize = 2;
 
 pub(crate) struct Echo {
     servers: Vec<Process>,
-    addresses: [SocketAddrV4; SERVERS],
+    addresses: Vec<SocketAddrV4>,
 }
 
 impl Echo {
     pub(crate) fn start() -> Result<Self> {
-        let (addresses, program) = (free_ports()?, sibling("dkvs-peers")?);
+        let (addresses, program) = (free_ports(SERVERS)?, sibling("dkvs-peers")?);
         let start = |address: &SocketAddrV4| {
             Process::start(Command::new(&program).args(["echo", &address.port().to_string()]))
         };
@@ -44,11 +46,15 @@ impl Echo {
 }
 
 impl System for Echo {
-    fn run(&mut self, load: Load, time: Duration) -> Result<Measured> {
-        ensure!(load.op == Op::Get, "an echo keeps nothing");
-        let before = cpu_time(&self.servers)?;
-        let latencies = ask(&self.addresses, load.outstanding, time)?;
-        Ok(Measured::new(&latencies, time, cpu_time(&self.servers)? - before))
+    fn servers(&self) -> &[Process] {
+        &self.servers
+    }
+
+    fn run(&mut self, load: Load, time: Duration) -> Result<Sample> {
+        let Load { op: Op::Get, client: Client::Native { in_flight } } = load else {
+            bail!("an echo stands for native gets only")
+        };
+        Ok(Sample::new(&ask(&self.addresses, in_flight, time)?, time))
     }
 }
 

@@ -1,72 +1,105 @@
-//! Compares DKVS with Redis on one machine, and gets also with bare datagrams.
+//! Compares DKVS with Redis and etcd on one machine.
 //!
-//! Redis clients also send the same load to both, as redis-benchmark does: 50 connections, with 1 or 16 commands
-//! at once.
+//! Each system runs as three server processes on loopback, with its files on a disk. In the default run all of them
+//! sync every write, but they do not promise the same:
 //!
-//! Each system runs as three server processes on loopback. In every round, all systems take the same load,
-//! one after the other, in short phases. So other work on the machine slows all of them alike, and the ratio
-//! within a round means more than the numbers.
+//! | | a write waits for | a read asks |
+//! |---|---|---|
+//! | DKVS | two servers | two servers |
+//! | Redis, by redis-benchmark | the primary | the primary |
+//! | Redis, with `WAIT 1` | the primary and one replica | the primary |
+//! | etcd | two members | the leader, which confirms its role with another member |
 //!
-//! It leaves out a network, and more than one client. On a machine with few cores, servers and client share
-//! them.
+//! Servers and client share the cores, which those of a real cluster do not. So the report also has each server's CPU
+//! time per operation. It leaves out a network, and more than one client process.
 
-mod process;
+mod load;
+
+mod rounds;
+
+mod compare;
+
+mod report;
+
+mod curves;
+
+mod plot;
+
+mod figures;
 
 mod dkvs;
 
 mod redis;
 
+mod etcd;
+
 mod echo;
 
-mod report;
+mod redis_benchmark;
+
+mod resp;
+
+mod installed;
+
+mod process;
+
+mod signals;
 
 use std::io::Write;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use clap::{Parser, Subcommand, ValueEnum};
-use hdrhistogram::Histogram;
-use tokio::signal::unix::{SignalKind, signal};
+use anyhow::Result;
+use clap::{Parser, Subcommand, value_parser};
 
-use crate::dkvs::Dkvs;
-use crate::echo::Echo;
-use crate::redis::Redis;
-use crate::report::{Name, Report};
+use crate::compare::Part;
+use crate::curves::Curve;
+use crate::installed::Installed;
+use crate::rounds::Schedule;
 
 /// Servers of each system. All of them have every key.
 const SERVERS: usize = 3;
 
-const KEYS: u32 = 10_000;
+const COMPARISON: Schedule = Schedule { rounds: 5, phase: Duration::from_millis(1_500) };
 
-const VALUE_LEN: usize = 100;
+/// The curves have twice as many phases in a round.
+const CURVES: Schedule = Schedule { rounds: 3, phase: Duration::from_millis(500) };
 
-/// The number of connections of redis-benchmark.
-const REDIS_CLIENTS: usize = 50;
+const NOTES: &str = "\
+Figures are medians of the rounds. A ratio is the median of the ratios within each round. CPU time is per operation \
+and server, and includes the background work that a phase leaves. The first server is the Redis front end of DKVS, \
+the primary of Redis, or the leader of etcd.
 
-/// Each phase is preceded by a shorter one that does not count.
-const WARM_UP: Duration = Duration::from_millis(200);
+dkvs-server and dkvs-client must be in the directory of this program. The servers keep their files in TMPDIR, which \
+must be on a disk.";
 
-const PHASE: Duration = Duration::from_millis(1_500);
-
-/// How long a system may take to start.
-const START_TIME_MAX: Duration = Duration::from_secs(30);
-
-/// Compare DKVS with Redis on this machine
+/// Compare DKVS with Redis and etcd on this machine
 #[derive(Debug, Parser)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, after_help = NOTES)]
 struct Args {
-    /// Measure only one kind of operation
+    /// Measure only one part
     #[arg(long, value_enum, value_name = "PART")]
     only: Option<Part>,
 
-    /// Number of measurements of each system
-    #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u16).range(1..))]
-    rounds: u16,
+    /// Number of measurements of each system [default: 5, or 3 with --curves]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
+    rounds: Option<u16>,
+
+    /// Length of one measurement, in milliseconds [default: 1500, or 500 with --curves]
+    #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(50..=60_000))]
+    phase: Option<u64>,
 
     /// Print a JSON object
     #[arg(long)]
     json: bool,
+
+    /// Measure curves instead, and write an SVG plot of each into this directory
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["only", "json"])]
+    curves: Option<PathBuf>,
+
+    /// Measure only one of the curves
+    #[arg(long, value_enum, value_name = "NAME", requires = "curves", conflicts_with_all = ["only", "json"])]
+    curve: Option<Curve>,
 
     #[command(subcommand)]
     command: Option<Command>,
@@ -79,86 +112,10 @@ enum Command {
     Echo { port: u16 },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
-    /// Gets
-    Get,
-    /// Puts that do not wait for the disk
-    Put,
-    /// Puts that wait until they are on disk
-    Fsync,
-    /// GETs of Redis clients, to both systems
-    RedisGet,
-    /// SETs of Redis clients, to both systems
-    RedisSet,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Durability {
-    Memory,
-    Fsync,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Op {
-    Get,
-    Put,
-}
-
-/// The operations of a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Load {
-    op: Op,
-    outstanding: usize,
-    /// Whether Redis clients send it to DKVS too. There are always [`REDIS_CLIENTS`] of them, and each sends its
-    /// share at once.
-    by_redis: bool,
-}
-
-/// How a system did under a load.
-#[derive(Clone, Copy, Debug)]
-struct Measured {
-    ops_per_s: f64,
-    p50_us: f64,
-    /// Processor time of all servers for each operation.
-    cpu_us: f64,
-}
-
-/// Something that takes a load.
-trait System {
-    fn run(&mut self, load: Load, time: Duration) -> Result<Measured>;
-}
-
-impl Measured {
-    /// From latencies in nanoseconds.
-    fn new(latencies: &Histogram<u64>, time: Duration, cpu_time: Duration) -> Self {
-        let ops = latencies.len() as f64;
-        Self {
-            ops_per_s: ops / time.as_secs_f64(),
-            p50_us: latencies.value_at_quantile(0.5) as f64 / 1e3,
-            cpu_us: cpu_time.as_secs_f64() * 1e6 / ops,
-        }
-    }
-}
-
-impl Part {
-    fn durability(self) -> Durability {
-        match self {
-            Self::Get | Self::Put | Self::RedisGet | Self::RedisSet => Durability::Memory,
-            Self::Fsync => Durability::Fsync,
-        }
-    }
-
-    fn loads(self) -> impl Iterator<Item = Load> {
-        let (op, outstanding): (_, &[usize]) = match self {
-            Self::Get => (Op::Get, &[64, 1]),
-            Self::Put => (Op::Put, &[64, 1]),
-            Self::Fsync => (Op::Put, &[64, 512, 1]),
-            Self::RedisGet => (Op::Get, &[REDIS_CLIENTS, 16 * REDIS_CLIENTS]),
-            Self::RedisSet => (Op::Put, &[REDIS_CLIENTS, 16 * REDIS_CLIENTS]),
-        };
-        let by_redis = matches!(self, Self::RedisGet | Self::RedisSet);
-        outstanding.iter().map(move |&outstanding| Load { op, outstanding, by_redis })
+impl Args {
+    fn schedule(&self, default: Schedule) -> Schedule {
+        let phase = self.phase.map_or(default.phase, Duration::from_millis);
+        Schedule { rounds: self.rounds.unwrap_or(default.rounds), phase }
     }
 }
 
@@ -167,70 +124,18 @@ fn main() -> Result<()> {
     if let Some(Command::Echo { port }) = args.command {
         return echo::serve(port);
     }
-    stop_on_signals()?;
-    let report = compare(&args)?;
+    signals::catch()?;
+    let result = measure(&args);
+    // A signal may reach the servers too, and then causes errors that would mislead.
+    signals::check().and(result)
+}
+
+fn measure(args: &Args) -> Result<()> {
+    let installed = Installed::find()?;
+    if let Some(directory) = &args.curves {
+        return curves::run(directory, args.curve, args.schedule(CURVES), installed);
+    }
+    let report = compare::run(args.only, args.schedule(COMPARISON), installed)?;
     let text = if args.json { report.json() } else { report.table() };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
-}
-
-/// Set when the user ends the comparison. The processes that it started must not outlive it.
-static IS_STOPPED: AtomicBool = AtomicBool::new(false);
-
-fn stop_on_signals() -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let signals = {
-        let _entered = runtime.enter();
-        [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(signal)
-    };
-    for signal in signals {
-        let mut signal = signal?;
-        runtime.spawn(async move {
-            signal.recv().await;
-            IS_STOPPED.store(true, Ordering::Relaxed);
-        });
-    }
-    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
-    Ok(())
-}
-
-fn compare(args: &Args) -> Result<Report> {
-    let mut report = Report::default();
-    for durability in [Durability::Memory, Durability::Fsync] {
-        let is_meant = |part: &Part| args.only.is_none_or(|only| only == *part);
-        let parts = Part::value_variants().iter().filter(|part| part.durability() == durability);
-        let parts: Vec<Part> = parts.copied().filter(is_meant).collect();
-        if parts.is_empty() {
-            continue;
-        }
-        let mut systems: Vec<(Name, Box<dyn System>)> = Vec::new();
-        if Redis::is_installed() {
-            systems.push((Name::Redis, Box::new(Redis::start(durability)?)));
-        }
-        systems.push((Name::Dkvs, Box::new(Dkvs::start(durability)?)));
-        systems.push((Name::Echo, Box::new(Echo::start()?)));
-        for round in 1..=args.rounds {
-            for (part, load) in parts.iter().flat_map(|&part| part.loads().map(move |load| (part, load))) {
-                for (name, system) in &mut systems {
-                    // An echo keeps nothing, and knows no Redis.
-                    if *name == Name::Echo && (load.op == Op::Put || load.by_redis) {
-                        continue;
-                    }
-                    ensure!(!IS_STOPPED.load(Ordering::Relaxed), "stopped");
-                    system.run(load, WARM_UP)?;
-                    let measured = system.run(load, PHASE)?;
-                    let Measured { ops_per_s, p50_us, cpu_us } = measured;
-                    let (outstanding, numbers) =
-                        (load.outstanding, [ops_per_s, p50_us, cpu_us].map(report::number));
-                    let [ops_per_s, p50_us, cpu_us] = numbers;
-                    writeln!(
-                        std::io::stderr(),
-                        "round {round}, {part:?}, {outstanding} outstanding, {name:?}: {ops_per_s} ops/s, \
-                         p50 {p50_us} µs, server CPU {cpu_us} µs"
-                    )?;
-                    report.add(part, load, *name, measured);
-                }
-            }
-        }
-    }
-    Ok(report)
 }

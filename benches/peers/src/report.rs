@@ -1,160 +1,192 @@
-//! The results: medians over all rounds, and the ratio of DKVS to Redis within a round.
+//! The results of the comparison, as a table and as JSON: medians over all rounds, and ratios within a round.
 
-use std::fmt::Write;
+use serde_json::{Map, Value, json};
 
-use serde_json::json;
+use crate::SERVERS;
+use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median, numbers};
+use crate::load::{Client, Data, Durability, Load, Op, REDIS_CLIENTS};
+use crate::rounds::{Measured, Phases};
 
-use crate::{Load, Measured, Part};
+const P50_US: Figure = |measured| measured.sample.p50_us;
+const P99_US: Figure = |measured| measured.sample.p99_us;
+const CPU_US_OF_ALL: Figure = |measured| measured.cpu_us.iter().sum();
 
 /// A system that is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
-    Redis,
     Dkvs,
+    Redis,
+    Etcd,
     Echo,
 }
 
-struct Metric {
-    name: &'static str,
-    part: Part,
-    outstanding: usize,
-    value: fn(&Measured) -> f64,
+pub(crate) struct Report(pub(crate) Vec<Row>);
+
+/// One load, on all systems that took it.
+pub(crate) struct Row {
+    pub(crate) load: Load,
+    pub(crate) data: Data,
+    pub(crate) durability: Durability,
+    pub(crate) systems: Vec<(Name, Phases)>,
 }
 
-const fn metric(name: &'static str, part: Part, outstanding: usize, value: fn(&Measured) -> f64) -> Metric {
-    Metric { name, part, outstanding, value }
-}
+impl Name {
+    const ALL: [Self; 4] = [Self::Dkvs, Self::Redis, Self::Etcd, Self::Echo];
 
-const METRICS: [Metric; 13] = [
-    metric("get 64 ops/s", Part::Get, 64, |measured| measured.ops_per_s),
-    metric("get 1 p50 µs", Part::Get, 1, |measured| measured.p50_us),
-    metric("put memory 64 ops/s", Part::Put, 64, |measured| measured.ops_per_s),
-    metric("put memory 1 p50 µs", Part::Put, 1, |measured| measured.p50_us),
-    metric("put fsync 64 ops/s", Part::Fsync, 64, |measured| measured.ops_per_s),
-    metric("put fsync 512 ops/s", Part::Fsync, 512, |measured| measured.ops_per_s),
-    metric("put fsync 1 p50 µs", Part::Fsync, 1, |measured| measured.p50_us),
-    metric("GET 50 × 1 ops/s", Part::RedisGet, 50, |measured| measured.ops_per_s),
-    metric("GET 50 × 16 ops/s", Part::RedisGet, 800, |measured| measured.ops_per_s),
-    metric("SET 50 × 1 ops/s", Part::RedisSet, 50, |measured| measured.ops_per_s),
-    metric("SET 50 × 16 ops/s", Part::RedisSet, 800, |measured| measured.ops_per_s),
-    metric("server CPU µs a get", Part::Get, 64, |measured| measured.cpu_us),
-    metric("server CPU µs a put", Part::Put, 64, |measured| measured.cpu_us),
-];
-
-/// All that was measured, in the order of rounds.
-#[derive(Debug, Default)]
-pub(crate) struct Report(Vec<(Part, Load, Name, Measured)>);
-
-/// One metric of all systems.
-struct Row {
-    name: &'static str,
-    redis: Option<f64>,
-    dkvs: Option<f64>,
-    echo: Option<f64>,
-    /// DKVS by Redis: lowest, median and highest of the rounds.
-    ratios: Option<[f64; 3]>,
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Dkvs => "DKVS",
+            Self::Redis => "Redis",
+            Self::Etcd => "etcd",
+            Self::Echo => "echo",
+        }
+    }
 }
 
 impl Report {
-    pub(crate) fn add(&mut self, part: Part, load: Load, name: Name, measured: Measured) {
-        self.0.push((part, load, name, measured));
-    }
-
-    /// The metrics that were measured.
-    fn rows(&self) -> impl Iterator<Item = Row> {
-        METRICS.iter().filter_map(|metric| {
-            let of = |name| self.values(metric, name);
-            let (redis, dkvs) = (of(Name::Redis), of(Name::Dkvs));
-            let mut ratios: Vec<_> = dkvs.iter().zip(&redis).map(|(dkvs, redis)| dkvs / redis).collect();
-            ratios.sort_by(f64::total_cmp);
-            let ratios = median(ratios.clone()).map(|median| [ratios[0], median, ratios[ratios.len() - 1]]);
-            let name = metric.name;
-            let row =
-                Row { name, redis: median(redis), dkvs: median(dkvs), echo: median(of(Name::Echo)), ratios };
-            row.dkvs.is_some().then_some(row)
-        })
-    }
-
-    /// One value for each round.
-    fn values(&self, metric: &Metric, of: Name) -> Vec<f64> {
-        let is_meant = |part: &Part, load: &Load, name: &Name| {
-            *part == metric.part && load.outstanding == metric.outstanding && *name == of
-        };
-        let found = self.0.iter().filter(|(part, load, name, _)| is_meant(part, load, name));
-        found.map(|(.., measured)| (metric.value)(measured)).collect()
-    }
-
     /// For people, and for docs/performance.md.
     pub(crate) fn table(&self) -> String {
-        let heading = ["", "Redis", "DKVS", "DKVS / Redis (lowest to highest)", "echo"];
-        let mut rows = vec![heading.map(String::from)];
-        let shown = |value: Option<f64>| value.map(number).unwrap_or_default();
-        rows.extend(self.rows().map(|row| {
-            let ratios = row.ratios.map(|[low, median, high]| format!("{median:.2} ({low:.2} to {high:.2})"));
-            let ratios = ratios.unwrap_or_default();
-            [row.name.to_owned(), shown(row.redis), shown(row.dkvs), ratios, shown(row.echo)]
-        }));
-        let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let widths: [usize; 5] = std::array::from_fn(width);
-        rows.insert(1, widths.map(|width| "-".repeat(width)));
-        let mut table = String::new();
-        for row in rows {
-            for (cell, width) in row.iter().zip(widths) {
-                let _ = write!(table, "| {cell:width$} ");
-            }
-            table.push_str("|\n");
-        }
-        table
+        let has_echo = self.0.iter().any(|row| !row.phases(Name::Echo).is_empty());
+        let names = || Name::ALL.into_iter().filter(move |&name| has_echo || name != Name::Echo);
+        let peers = [Name::Redis, Name::Etcd];
+        let mut heading = vec![String::new()];
+        heading.extend(names().map(|name| name.as_str().to_owned()));
+        heading.extend(peers.map(|peer| format!("DKVS / {} (range)", peer.as_str())));
+        heading.extend(names().map(|name| format!("CPU µs/op, each {} server", name.as_str())));
+        let cells = |row: &Row| {
+            let (unit, figure) = row.figure();
+            let mut cells = vec![format!("{}, {unit}", row.title())];
+            cells.extend(names().map(|name| cell(row.phases(name), figure)));
+            cells.extend(
+                peers.map(|peer| row.ratio(peer, figure).map(|ratio| ratio.to_string()).unwrap_or_default()),
+            );
+            cells.extend(names().map(|name| numbers(&cpu_us(row.phases(name)))));
+            cells
+        };
+        figures::table(heading, self.0.iter().map(cells).collect())
     }
 
     pub(crate) fn json(&self) -> String {
-        let rows = self.rows().map(|row| {
-            let [ratio_min, ratio, ratio_max] = row.ratios.map_or([None; 3], |ratios| ratios.map(Some));
-            json!({
-                "metric": row.name, "redis": row.redis, "dkvs": row.dkvs, "echo": row.echo,
-                "ratio": ratio, "ratio_min": ratio_min, "ratio_max": ratio_max,
-            })
+        let rows = self.0.iter().map(|row| {
+            let (unit, figure) = row.figure();
+            row.json(&format!("{} {unit}", row.metric()), figure)
         });
-        json!({ "metrics": rows.collect::<Vec<_>>() }).to_string() + "\n"
+        let totals = self.0.iter().filter_map(|row| Some(row.json(row.cpu_metric()?, CPU_US_OF_ALL)));
+        json!({ "metrics": rows.chain(totals).collect::<Vec<_>>() }).to_string() + "\n"
     }
 }
 
-/// The middle, or the mean of the two in the middle.
-fn median(mut values: Vec<f64>) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    let upper = *values.get(values.len() / 2)?;
-    let lower = values[(values.len() - 1) / 2];
-    Some((lower + upper) / 2.0)
+impl Row {
+    /// Empty if the system has not run.
+    fn phases(&self, of: Name) -> &[Measured] {
+        self.systems.iter().find(|(name, _)| *name == of).map_or(&[], |(_, phases)| phases)
+    }
+
+    fn ratio(&self, peer: Name, figure: Figure) -> Option<Ratio> {
+        Ratio::new(self.phases(Name::Dkvs), self.phases(peer), figure)
+    }
+
+    /// A lone request is judged by its latency.
+    fn figure(&self) -> (&'static str, Figure) {
+        if self.load.client == (Client::Native { in_flight: 1 }) {
+            ("p50 µs", P50_US)
+        } else {
+            ("ops/s", OPS_PER_S)
+        }
+    }
+
+    /// The operation, with the durability of a native put.
+    fn verb(&self) -> &'static str {
+        match (self.load.client, self.load.op, self.durability) {
+            (Client::Native { .. }, Op::Put, Durability::Memory) => "put memory",
+            (Client::Native { .. }, Op::Put, Durability::Fsync) => "put fsync",
+            _ => self.load.verb(),
+        }
+    }
+
+    fn title(&self) -> String {
+        let (verb, len) = (self.verb(), self.data.value_len);
+        let size = if len < 1_000 { format!("{len} B") } else { format!("{} kB", len / 1_000) };
+        match self.load.client {
+            Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
+            Client::Resp { pipeline } => format!("{verb}, not synced, pipeline {pipeline}"),
+            Client::RedisBenchmark { pipeline: 1 } => format!("redis-benchmark {verb}, {size}"),
+            Client::RedisBenchmark { pipeline } => {
+                format!("redis-benchmark {verb}, {size}, pipeline {pipeline}")
+            }
+        }
+    }
+
+    /// The name in JSON, which programs rely on.
+    fn metric(&self) -> String {
+        let (verb, len) = (self.verb(), self.data.value_len);
+        match self.load.client {
+            Client::Native { in_flight } => format!("{verb} {in_flight}"),
+            Client::Resp { pipeline } => format!("{verb} {REDIS_CLIENTS} × {pipeline}"),
+            Client::RedisBenchmark { pipeline } => {
+                format!("redis-benchmark {verb} {len} B {REDIS_CLIENTS} × {pipeline}")
+            }
+        }
+    }
+
+    /// The name in JSON for the CPU time of all servers together, which only two rows have.
+    fn cpu_metric(&self) -> Option<&'static str> {
+        match (self.load.client, self.load.op, self.durability) {
+            (Client::Native { in_flight: 64 }, Op::Get, _) => Some("server CPU µs a get"),
+            (Client::Native { in_flight: 64 }, Op::Put, Durability::Memory) => Some("server CPU µs a put"),
+            _ => None,
+        }
+    }
+
+    fn json(&self, metric: &str, figure: Figure) -> Value {
+        let mut object = json!({ "metric": metric });
+        let mut details = Map::new();
+        for name in Name::ALL {
+            let (key, phases) = (name.as_str().to_lowercase(), self.phases(name));
+            let of = |figure: Figure| median(phases.iter().map(figure));
+            object[&key] = json!(of(figure));
+            let detail = json!({
+                "ops_per_s": of(OPS_PER_S), "p50_us": of(P50_US), "p99_us": of(P99_US),
+                "cpu_us": cpu_us(phases), "errors": errors(phases),
+            });
+            details.insert(key, if phases.is_empty() { Value::Null } else { detail });
+        }
+        for (key, peer) in [("ratio", Name::Redis), ("etcd_ratio", Name::Etcd)] {
+            let ratio = self.ratio(peer, figure);
+            object[key] = json!(ratio.map(|ratio| ratio.median));
+            object[format!("{key}_min")] = json!(ratio.map(|ratio| ratio.min));
+            object[format!("{key}_max")] = json!(ratio.map(|ratio| ratio.max));
+        }
+        object["details"] = details.into();
+        object
+    }
 }
 
-/// A number in about three digits or more.
-pub(crate) fn number(value: f64) -> String {
-    if value < 100.0 { format!("{value:.1}") } else { format!("{value:.0}") }
+/// Each server's median CPU time per operation.
+fn cpu_us(phases: &[Measured]) -> Vec<f64> {
+    let of =
+        |server: usize| median(phases.iter().filter_map(|measured| measured.cpu_us.get(server).copied()));
+    (0..SERVERS).filter_map(of).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Op;
+    use crate::load::Sample;
 
     #[test]
-    fn ratios_are_those_within_a_round() {
-        let load = Load { op: Op::Get, outstanding: 64, by_redis: false };
-        let mut report = Report::default();
-        // The second round ran on a busy machine.
-        for (redis, dkvs) in [(100.0, 50.0), (10.0, 6.0), (100.0, 40.0)] {
-            for (name, ops_per_s) in [(Name::Redis, redis), (Name::Dkvs, dkvs)] {
-                report.add(Part::Get, load, name, Measured { ops_per_s, p50_us: 1.0, cpu_us: 1.0 });
-            }
-        }
-        let row = report.rows().next().unwrap();
-        assert_eq!((row.redis, row.dkvs, row.echo), (Some(100.0), Some(40.0), None));
-        assert_eq!(row.ratios, Some([0.4, 0.5, 0.6]));
-    }
-
-    #[test]
-    fn the_median_of_an_even_number_is_between_the_two_in_the_middle() {
-        assert_eq!(median(vec![4.0, 1.0, 2.0, 9.0]), Some(3.0));
-        assert_eq!(median(Vec::new()), None);
+    fn json_has_the_cpu_time_of_each_server_and_null_for_a_missing_system() {
+        let phases = |ops_per_s| {
+            vec![Measured { sample: Sample { ops_per_s, ..Sample::default() }, cpu_us: vec![3.0, 2.0, 1.0] }]
+        };
+        let load = Load { op: Op::Get, client: Client::Native { in_flight: 64 } };
+        let systems = vec![(Name::Dkvs, phases(50.0)), (Name::Redis, phases(100.0))];
+        let report = Report(vec![Row { load, data: Data::SHORT, durability: Durability::Fsync, systems }]);
+        let json: Value = serde_json::from_str(&report.json()).unwrap();
+        let (get, cpu) = (&json["metrics"][0], &json["metrics"][1]);
+        let fields = ["metric", "dkvs", "redis", "ratio", "etcd", "etcd_ratio"].map(|field| &get[field]);
+        assert_eq!(json!(fields), json!(["get 64 ops/s", 50.0, 100.0, 0.5, null, null]));
+        assert_eq!(get["details"]["dkvs"]["cpu_us"], json!([3.0, 2.0, 1.0]));
+        assert_eq!(json!([cpu["metric"], cpu["dkvs"]]), json!(["server CPU µs a get", 6.0]));
     }
 }

@@ -1,0 +1,122 @@
+//! The rows of the comparison, and which systems run for each.
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use crate::dkvs::{Dkvs, Settings};
+use crate::echo::Echo;
+use crate::etcd::Etcd;
+use crate::installed::Installed;
+use crate::load::{Client, Data, Durability, Load, Op};
+use crate::redis::Redis;
+use crate::report::{Name, Report, Row};
+use crate::rounds::{Contender, Schedule, System};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Part {
+    /// SETs and GETs of redis-benchmark; the first half of the default run
+    RedisBenchmark,
+    /// Gets and synced puts of each system's native client; the second half of the default run
+    Native,
+    /// Native gets, also beside bare datagrams
+    Get,
+    /// Native puts that do not wait for the disk
+    Put,
+    /// Native puts that wait until they are on disk, also with 512 in flight
+    Fsync,
+    /// GETs of a built-in Redis client
+    RedisGet,
+    /// SETs of a built-in Redis client that do not wait for the disk; Redis waits for one replica
+    RedisSet,
+}
+
+/// Loads that share freshly started clusters. They all have the same kind of client.
+struct Trial {
+    systems: &'static [Name],
+    durability: Durability,
+    data: Data,
+    loads: Vec<Load>,
+}
+
+pub(crate) fn run(only: Option<Part>, schedule: Schedule, installed: Installed) -> Result<Report> {
+    let parts = only.map_or(vec![Part::RedisBenchmark, Part::Native], |part| vec![part]);
+    let mut rows = Vec::new();
+    for trial in parts.into_iter().flat_map(Part::trials) {
+        rows.extend(trial.run(schedule, installed)?);
+    }
+    Ok(Report(rows))
+}
+
+impl Part {
+    fn trials(self) -> Vec<Trial> {
+        use Name::{Dkvs, Echo, Etcd, Redis};
+        let native = |op, in_flight: &[usize]| -> Vec<Load> {
+            in_flight.iter().map(|&in_flight| Load { op, client: Client::Native { in_flight } }).collect()
+        };
+        let resp = |op| [1, 16].map(|pipeline| Load { op, client: Client::Resp { pipeline } }).to_vec();
+        let (systems, durability, loads): (&[Name], _, _) = match self {
+            Self::RedisBenchmark => {
+                return vec![
+                    Trial::redis_benchmark(Data::SHORT, &[1, 16]),
+                    Trial::redis_benchmark(Data { keys: 5_000, value_len: 4_000 }, &[1]),
+                    Trial::redis_benchmark(Data { keys: 300, value_len: 100_000 }, &[1]),
+                ];
+            }
+            Self::Native => {
+                let loads = [Op::Get, Op::Put].map(|op| native(op, &[64, 1])).concat();
+                (&[Dkvs, Redis, Etcd], Durability::Fsync, loads)
+            }
+            Self::Get => (&[Dkvs, Redis, Etcd, Echo], Durability::Fsync, native(Op::Get, &[64, 1])),
+            Self::Put => (&[Dkvs, Redis], Durability::Memory, native(Op::Put, &[64, 1])),
+            Self::Fsync => (&[Dkvs, Redis, Etcd], Durability::Fsync, native(Op::Put, &[64, 512, 1])),
+            Self::RedisGet => (&[Dkvs, Redis], Durability::Memory, resp(Op::Get)),
+            Self::RedisSet => (&[Dkvs, Redis], Durability::Memory, resp(Op::Put)),
+        };
+        vec![Trial { systems, durability, data: Data::SHORT, loads }]
+    }
+}
+
+impl Trial {
+    fn redis_benchmark(data: Data, pipelines: &[usize]) -> Self {
+        let both =
+            |&pipeline| [Op::Put, Op::Get].map(|op| Load { op, client: Client::RedisBenchmark { pipeline } });
+        let loads = pipelines.iter().flat_map(both).collect();
+        Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data, loads }
+    }
+
+    fn run(&self, schedule: Schedule, installed: Installed) -> Result<Vec<Row>> {
+        let names: Vec<Name> =
+            self.systems.iter().copied().filter(|&name| self.can_run(name, installed)).collect();
+        let mut contenders = names.iter().map(|&name| self.start(name)).collect::<Result<Vec<_>>>()?;
+        let results = schedule.run(&mut contenders, &self.loads)?;
+        let row = |(&load, phases)| Row {
+            load,
+            data: self.data,
+            durability: self.durability,
+            systems: names.iter().copied().zip(phases).collect(),
+        };
+        Ok(self.loads.iter().zip(results).map(row).collect())
+    }
+
+    fn can_run(&self, name: Name, installed: Installed) -> bool {
+        let has_client =
+            installed.redis_benchmark || !matches!(self.loads[0].client, Client::RedisBenchmark { .. });
+        let has_server = match name {
+            Name::Dkvs | Name::Echo => true,
+            Name::Redis => installed.redis,
+            Name::Etcd => installed.etcd,
+        };
+        has_client && has_server
+    }
+
+    fn start(&self, name: Name) -> Result<Contender> {
+        let (durability, data, client) = (self.durability, self.data, self.loads[0].client);
+        let system: Box<dyn System> = match name {
+            Name::Dkvs => Box::new(Dkvs::start(Settings { durability, ..Settings::DEFAULT }, data, client)?),
+            Name::Redis => Box::new(Redis::start(durability, data, client)?),
+            Name::Etcd => Box::new(Etcd::start(data)?),
+            Name::Echo => Box::new(Echo::start()?),
+        };
+        Contender::new(format!("{}, {} B", name.as_str(), data.value_len), system)
+    }
+}

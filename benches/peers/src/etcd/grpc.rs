@@ -1,0 +1,85 @@
+//! Unary gRPC calls over HTTP/2, without TLS or compression.
+
+use std::net::SocketAddrV4;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderValue, Request, Uri};
+use tokio::net::TcpStream;
+
+/// So large that flow control never delays a reply.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+/// A flag for compression, and the message's length in four bytes.
+const PREFIX_LEN: usize = 5;
+
+/// Clones share one TCP connection, as the calls of etcd's own client do.
+#[derive(Clone)]
+pub(super) struct Channel {
+    sender: SendRequest<Bytes>,
+    authority: Authority,
+}
+
+impl Channel {
+    pub(super) async fn open(server: SocketAddrV4) -> Result<Self> {
+        let stream = TcpStream::connect(server).await?;
+        stream.set_nodelay(true)?;
+        let mut builder = h2::client::Builder::new();
+        let (sender, connection) =
+            builder.initial_connection_window_size(WINDOW_BYTES).handshake(stream).await?;
+        // If the connection fails, so do its calls.
+        tokio::spawn(connection);
+        Ok(Self { sender, authority: server.to_string().parse()? })
+    }
+
+    /// Returns the reply's message if its `grpc-status` is OK.
+    pub(super) async fn call(&self, method: &'static str, message: &[u8]) -> Result<Bytes> {
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
+        let request = Request::post(uri.path_and_query(PathAndQuery::from_static(method)).build()?)
+            .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+            .header(http::header::TE, HeaderValue::from_static("trailers"))
+            .body(())?;
+        let (response, mut stream) = self.sender.clone().ready().await?.send_request(request, false)?;
+        stream.send_data([&prefix(message.len())?, message].concat().into(), true)?;
+        let (head, mut body) = response.await?.into_parts();
+        ensure!(head.status.is_success(), "{method}: HTTP status {}", head.status);
+        let mut reply = Vec::new();
+        while let Some(chunk) = body.data().await.transpose()? {
+            body.flow_control().release_capacity(chunk.len())?;
+            reply.extend_from_slice(&chunk);
+        }
+        // An error may come without a body, and then has its status in the headers.
+        require_ok(&body.trailers().await?.unwrap_or(head.headers)).context(method)?;
+        let expected = prefix(reply.len().saturating_sub(PREFIX_LEN))?;
+        ensure!(reply.starts_with(&expected), "{method}: the reply is not one message");
+        Ok(Bytes::from(reply).slice(PREFIX_LEN..))
+    }
+}
+
+fn prefix(len: usize) -> Result<[u8; PREFIX_LEN]> {
+    let [a, b, c, d] = u32::try_from(len)?.to_be_bytes();
+    Ok([0, a, b, c, d])
+}
+
+fn require_ok(trailers: &HeaderMap) -> Result<()> {
+    let text = |name| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("none");
+    ensure!(text("grpc-status") == "0", "grpc-status {}: {}", text("grpc-status"), text("grpc-message"));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_status_of_zero_is_a_success() {
+        let mut trailers = HeaderMap::new();
+        assert!(require_ok(&trailers).is_err());
+        for (status, is_ok) in [("14", false), ("0", true)] {
+            trailers.insert("grpc-status", HeaderValue::from_static(status));
+            assert_eq!(require_ok(&trailers).is_ok(), is_ok);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! What a client asks of a system, and what it reports afterwards.
+
+use std::fmt;
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+
+/// The connections of redis-benchmark, by its default.
+pub(crate) const REDIS_CLIENTS: usize = 50;
+
+/// The keys that a system holds. Clients choose among them uniformly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Data {
+    pub(crate) keys: u32,
+    pub(crate) value_len: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Load {
+    pub(crate) op: Op,
+    pub(crate) client: Client,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Op {
+    Get,
+    Put,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Client {
+    /// Each system's own protocol. A put waits for two servers in all of them.
+    Native { in_flight: usize },
+    /// This program, with [`REDIS_CLIENTS`] connections to the Redis port of one server.
+    Resp { pipeline: usize },
+    /// redis-benchmark, connected in the same way.
+    RedisBenchmark { pipeline: usize },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Durability {
+    Memory,
+    Fsync,
+}
+
+/// A client's view of one phase.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Sample {
+    /// Successful operations. All other figures but `errors` cover only these.
+    pub(crate) ops: u64,
+    pub(crate) errors: u64,
+    pub(crate) ops_per_s: f64,
+    pub(crate) p50_us: f64,
+    pub(crate) p99_us: f64,
+}
+
+impl Data {
+    pub(crate) const SHORT: Self = Self { keys: 10_000, value_len: 100 };
+
+    /// 16 bytes, in the format of `redis-benchmark -r`.
+    pub(crate) fn key(number: u32) -> String {
+        format!("key:{number:012}")
+    }
+
+    /// Random bytes, so that no system gains by compression.
+    pub(crate) fn value(self) -> Vec<u8> {
+        let mut value = vec![0; self.value_len];
+        rand::fill(&mut value[..]);
+        value
+    }
+}
+
+impl Sample {
+    /// From latencies in nanoseconds.
+    pub(crate) fn new(latencies: &Histogram<u64>, time: Duration) -> Self {
+        let micros = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
+        let ops = latencies.len();
+        let ops_per_s = ops as f64 / time.as_secs_f64();
+        Self { ops, errors: 0, ops_per_s, p50_us: micros(0.5), p99_us: micros(0.99) }
+    }
+}
+
+impl Load {
+    /// The operation, in the words of its protocol.
+    pub(crate) fn verb(self) -> &'static str {
+        match (self.client, self.op) {
+            (Client::Native { .. }, Op::Get) => "get",
+            (Client::Native { .. }, Op::Put) => "put",
+            (Client::Resp { .. } | Client::RedisBenchmark { .. }, Op::Get) => "GET",
+            (Client::Resp { .. } | Client::RedisBenchmark { .. }, Op::Put) => "SET",
+        }
+    }
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.client {
+            Client::Native { in_flight } => write!(f, "{}, {in_flight} in flight", self.verb()),
+            Client::Resp { pipeline } | Client::RedisBenchmark { pipeline } => {
+                write!(f, "{}, pipeline {pipeline}", self.verb())
+            }
+        }
+    }
+}
