@@ -253,6 +253,13 @@ async fn a_server_that_falls_behind_stops_reading_a_link_and_refuses_nothing() {
 }
 
 #[tokio::test]
+async fn an_answer_that_exceeds_the_whole_budget_goes_on_a_link_alone() {
+    let linked = Linked::start(EndpointConfig { stream_bytes_max: 8, ..Default::default() }, patient()).await;
+    linked.service.permits.add_permits(1);
+    linked.ask(&get(100_000)).await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn a_call_for_short_answers_only_gets_no_long_one_on_a_link() {
     let linked = Linked::start(EndpointConfig::default(), patient()).await;
     linked.service.permits.add_permits(1);
@@ -285,6 +292,20 @@ async fn a_local_call_sends_no_packet_and_copies_no_value() {
         assert_eq!((answer.as_ptr(), answer.len()), (value.as_ptr(), len));
     }
     assert_eq!((caller.counters().sent.load(Ordering::Relaxed), server.level("streams").await.peak), (0, 0));
+}
+
+#[tokio::test]
+async fn short_local_calls_go_on_while_a_long_one_has_all_the_memory() {
+    let service = Counting::new(0);
+    let server = server(service.clone(), EndpointConfig { stream_bytes_max: 8, ..Default::default() }).await;
+    let caller = local_caller(&server).await;
+    let requests = [put(1, value_of(1, 5_000)), put(2, "short"), get(10)];
+    let calls = requests.map(|request| tokio::spawn(caller.ask(server.local_addr(), &request, options())));
+    timeout(PATIENCE, service.has_started(3)).await.expect("none is refused");
+    service.permits.add_permits(1);
+    for call in calls {
+        call.await.unwrap().unwrap();
+    }
 }
 
 #[tokio::test]

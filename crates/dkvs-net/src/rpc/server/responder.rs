@@ -183,7 +183,7 @@ impl<S: Socket> Serving<S> {
             return self.use_stream(id, caller);
         };
         let budget = &self.clients.stream_bytes;
-        match link.has_capacity(budget).then(|| budget.try_take(len)).flatten() {
+        match link.has_capacity(budget).then(|| budget.try_take(len.min(budget.limit()))).flatten() {
             Some(permit) => {
                 link.keep_answered(id);
                 self.push_on(&link, (id, len), Said::Answer(Box::new(answer.into_owned())), Some(permit));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 
@@ -43,6 +44,8 @@ async fn serve<S: Socket, V: Service>(caller: LocalCaller, serving: Rc<Serving<S
             let now = Instant::now();
             for LocalRequest { id, until, is_short_only, request, len } in arrived {
                 let (expires, request) = (serving.clock.expiry(until, now), Arc::unwrap_or_clone(request));
+                // Long values of other callers must not crowd out what would be a datagram on a network.
+                let len = if request.is_idempotent() || len <= DATAGRAM_LEN_DEFAULT { 0 } else { len };
                 let caller = Caller::Link(OnLink::new(&served.link, is_short_only));
                 serving.take(now, Taken { from, sender, id, expires, request, len }, caller, &service);
             }
