@@ -1,7 +1,7 @@
 //! The client: its shared state, and the routing of each request to a coordinator, with failover.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use dkvs_core::causal::record::OpId;
@@ -101,6 +101,8 @@ struct Inner<S: Socket> {
     waiting_gets: WaitingGets,
     /// The servers of this process.
     local: OnceLock<Vec<ServerName>>,
+    /// Whether some put has preferred one of them as its coordinator.
+    puts_locally: AtomicBool,
 }
 
 pub(crate) fn endpoint<S: Socket>(socket: S, config: &ClientConfig) -> Result<(Endpoint<S>, StdRng), Error> {
@@ -147,6 +149,7 @@ impl<S: Socket> Client<S> {
             batching: Batching::new(),
             waiting_gets: WaitingGets::default(),
             local: OnceLock::new(),
+            puts_locally: AtomicBool::new(false),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -244,6 +247,10 @@ impl<S: Socket> Client<S> {
 
     pub(crate) fn local(&self) -> &OnceLock<Vec<ServerName>> {
         &self.inner.local
+    }
+
+    pub(crate) fn puts_locally(&self) -> &AtomicBool {
+        &self.inner.puts_locally
     }
 
     pub(crate) fn batching(&self) -> &Batching {

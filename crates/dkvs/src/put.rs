@@ -1,6 +1,7 @@
 //! Puts and deletes. A builder collects the settings, and `await` sends the request.
 
 use std::future::IntoFuture;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -190,6 +191,7 @@ impl<S: Socket> Put<S> {
     /// become siblings more often.
     pub fn prefer_local(mut self) -> Self {
         self.prefers_local = true;
+        self.client.puts_locally().store(true, Ordering::Relaxed);
         self
     }
 

@@ -67,6 +67,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         !self.input.is_empty() || !self.is_flushed()
     }
 
+    pub(crate) fn has_sealed(&self) -> bool {
+        self.sealed > 0
+    }
+
     pub(crate) fn is_flushed(&self) -> bool {
         self.output.is_empty()
     }

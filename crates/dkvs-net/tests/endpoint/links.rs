@@ -225,6 +225,19 @@ async fn a_put_that_a_link_delivers_after_its_caller_gave_up_is_not_begun() {
 }
 
 #[tokio::test]
+async fn a_put_to_a_silent_server_may_fail_over_though_its_link_breaks() {
+    let linked = Linked::start(EndpointConfig::default(), patient()).await;
+    linked.path.drops_datagrams.store(true, Ordering::SeqCst);
+    let options = CallOptions { silence: Some(FAILOVER_SILENCE), ..options() };
+    let call =
+        tokio::spawn(linked.caller.ask(linked.server.local_addr(), &put(1, value_of(1, 5_000)), options));
+    linked.has_started(1).await;
+    linked.path.set(&linked.path.broken_below, usize::MAX);
+    let error = call.await.unwrap().unwrap_err();
+    assert!(matches!(error, CallError::Silent(_)), "{error:?}");
+}
+
+#[tokio::test]
 async fn a_put_whose_lease_ends_on_a_slow_link_is_sent_again_while_the_server_shows_signs_of_life() {
     let linked = Linked::start(EndpointConfig::default(), patient()).await;
     linked.service.permits.add_permits(1);
@@ -241,9 +254,14 @@ async fn a_put_whose_lease_ends_on_a_slow_link_is_sent_again_while_the_server_sh
 #[tokio::test]
 async fn a_server_that_falls_behind_stops_reading_a_link_and_refuses_nothing() {
     let small = EndpointConfig { stream_bytes_max: 16 << 20, ..EndpointConfig::default() };
-    let linked = Linked::start(small, patient()).await;
-    let calls: Vec<_> = (0..100).map(|number| linked.ask(&put(number, value_of(number, 100_000)))).collect();
+    let closes_links = EndpointConfig { retransmit_max: FAILOVER_SILENCE / 2, ..EndpointConfig::default() };
+    let linked = Linked::start(small, closes_links).await;
+    let connections = linked.path.connections.load(Ordering::SeqCst);
+    let mut calls: Vec<_> =
+        (0..100).map(|number| linked.ask(&put(number, value_of(number, 100_000)))).collect();
     linked.has_started(10).await;
+    assert!(timeout(3 * FAILOVER_SILENCE, &mut calls[0]).await.is_err(), "it has given up");
+    assert_eq!(linked.path.connections.load(Ordering::SeqCst), connections, "the link counts as lost");
     linked.service.permits.add_permits(1);
     for call in calls {
         call.await.unwrap().unwrap();

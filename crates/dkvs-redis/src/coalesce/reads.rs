@@ -9,6 +9,7 @@ use dkvs_metrics::{Budget, Permit};
 use tokio::sync::oneshot;
 
 use super::waiting::{Outcome, answered, tell};
+use crate::backpressure::len;
 use crate::failure::Failure;
 use crate::store::{Numbers, Store};
 
@@ -69,10 +70,14 @@ impl Reads {
     }
 
     async fn send(self: Arc<Self>, Batch { terms: numbers, keys, mut waiters, .. }: Batch<Numbers, Reader>) {
-        let mut found =
-            |index: usize, got| tell(waiters[index].drain(..), Ok::<_, Failure>(self.fetched(got)));
-        self.store.get_many(keys.clone(), numbers, &mut found).await;
         // Replies leave in the order of the keys, so later values must not take the budget that earlier ones wait for.
+        // Once it runs short, long values are left to the reads below, which keep that order.
+        let mut found = |index: usize, got| {
+            if len(&got) <= FREE_LEN_MAX || self.budget.taken() < self.budget.limit() / 2 {
+                tell(waiters[index].drain(..), Ok::<_, Failure>(self.fetched(got)));
+            }
+        };
+        self.store.get_many(keys.clone(), numbers, &mut found).await;
         for (key, readers) in keys.into_iter().zip(waiters).filter(|(_, readers)| !readers.is_empty()) {
             let (reads, getting) = (self.clone(), self.store.get(key, numbers));
             tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
@@ -80,7 +85,7 @@ impl Reads {
     }
 
     fn fetched(&self, got: Got) -> Fetched {
-        let len = crate::backpressure::len(&got);
+        let len = len(&got);
         Fetched { got, _charge: (len > FREE_LEN_MAX).then(|| self.budget.charge(len)) }
     }
 }

@@ -85,6 +85,7 @@ impl<S: Socket> Client<S> {
         let order = Order {
             local: self.local_servers(snapshot),
             turn: self.reads().fetch_add(1, Ordering::Relaxed),
+            puts_locally: self.puts_locally().load(Ordering::Relaxed),
             overdue,
         };
         let mut packer = Packer::new(keys, self.batching(), &order.local);

@@ -14,6 +14,8 @@ pub(super) type Owners = SmallVec<[ServerIndex; 8]>;
 pub(super) struct Order {
     /// The servers of this process. One of them sends the values, which then need no copy.
     pub(super) local: Owners,
+    /// Whether one of them coordinates the puts of this client.
+    pub(super) puts_locally: bool,
     /// Counts the client's reads, so that the owners take turns.
     pub(super) turn: usize,
     pub(super) overdue: Vec<SocketAddr>,
@@ -33,7 +35,7 @@ impl Order {
         }
         let quorum = snapshot.quorum(chosen)?;
         let mut owners = Owners::from_slice(snapshot.ring.owners_of_key(key, quorum.n()));
-        // With R = 1 nothing shows that a copy is stale, so the first owner keeps its place: it coordinates most puts.
+        // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
         let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());
         let servers = snapshot.ring.servers().len();
         let (_, rest) = owners.split_at_mut(kept);
@@ -44,7 +46,9 @@ impl Order {
         } else if !rest.is_empty() {
             rest.rotate_left(self.turn % rest.len());
         }
-        if let Some(at) = owners.iter().position(|owner| self.local.contains(owner)) {
+        if (quorum.r() > 1 || self.puts_locally)
+            && let Some(at) = owners.iter().position(|owner| self.local.contains(owner))
+        {
             owners[..=at].rotate_right(1);
         }
         snapshot.slow_last(&mut owners, &self.overdue);

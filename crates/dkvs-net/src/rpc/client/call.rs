@@ -68,8 +68,7 @@ pub(crate) struct Call {
     pub(super) lane: Lane,
     /// Encoded, in the lane of datagrams.
     pub(super) body: Body,
-    /// Whether this is a client's read, and so may get a long answer on the link.
-    pub(super) takes_long_answer: bool,
+    pub(super) is_idempotent: bool,
     pub(super) is_short_only: bool,
     pub(super) began: Instant,
     /// When the caller gives up.
@@ -86,6 +85,8 @@ pub(crate) struct Call {
     pub(super) times_sent: u32,
     /// Whether its lease expired on the link, so that it has to be sent again.
     pub(super) has_expired: bool,
+    /// Whether the link that carried it has ended.
+    pub(super) has_lost_link: bool,
     /// Whether the server has acknowledged the request.
     pub(super) sign_of_life: bool,
     /// Whether some transmission was answered with `Busy`.
@@ -127,8 +128,9 @@ impl Call {
         }
         let expires = expires(way?.clock, self.until(self.sign_of_life), now);
         self.times_sent += u32::from(self.lane != Lane::Link);
+        let takes_long_answer = self.kind == Kind::ClientRequest && self.is_idempotent && !self.is_short_only;
         let (kind, body) = match (self.lane, &self.body) {
-            (Lane::Datagram, Body::Encoded(body)) if has_link && self.takes_long_answer => {
+            (Lane::Datagram, Body::Encoded(body)) if has_link && takes_long_answer => {
                 (Kind::LinkedRequest, body)
             }
             (Lane::Datagram, Body::Encoded(body)) => (self.kind, body),
@@ -140,6 +142,9 @@ impl Call {
     /// Applies an answer or a notice. A notice about a probe says nothing about the request on the link.
     pub(super) fn heard(&mut self, said: Said, is_by_link: bool, woken: &mut Woken) {
         self.sign_of_life = true;
+        if self.has_lost_link {
+            return self.end(End::LinkBroken, woken);
+        }
         let is_about_request = is_by_link || self.lane != Lane::Link;
         let heard = match &said {
             Said::Encoded(Kind::Busy, _) => return self.is_busy = true,
@@ -156,6 +161,15 @@ impl Call {
             Said::Encoded(..) | Said::Answer(_) => Heard::Answer(said),
         };
         self.end(End::Heard(heard), woken);
+    }
+
+    /// The link has ended. A put that was sent on it stays until the server shows a sign of life. Sending it again would
+    /// give it a lease until the deadline, and so rule out a failover from a silent server.
+    pub(super) fn link_ended(&mut self, woken: &mut Woken) {
+        self.has_lost_link = true;
+        if self.is_idempotent || self.times_sent == 0 || self.sign_of_life {
+            self.end(End::LinkBroken, woken);
+        }
     }
 
     pub(super) fn end(&mut self, end: End, woken: &mut Woken) {

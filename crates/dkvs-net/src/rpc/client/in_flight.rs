@@ -136,9 +136,7 @@ impl Peers {
             } else {
                 question.body.clone()
             },
-            takes_long_answer: question.kind == Kind::ClientRequest
-                && question.is_idempotent
-                && !is_short_only,
+            is_idempotent: question.is_idempotent,
             is_short_only,
             began: now,
             deadline,
@@ -149,6 +147,7 @@ impl Peers {
             pause,
             times_sent: 0,
             has_expired: false,
+            has_lost_link: false,
             sign_of_life: false,
             is_busy: false,
             state: State::Waiting(waker.cloned()),
@@ -395,7 +394,7 @@ impl Peer {
     pub(super) fn close_link(&mut self, now: Instant, woken: &mut Woken) {
         self.link.close(now, woken);
         let on_link = self.calls.values_mut().filter(|call| call.lane == Lane::Link);
-        on_link.for_each(|call| call.end(End::LinkBroken, woken));
+        on_link.for_each(|call| call.link_ended(woken));
     }
 
     fn is_busy(&self, now: Instant) -> bool {

@@ -333,6 +333,7 @@ impl<S: Socket> Serving<S> {
                 Admission::Working => return self.notice(id, Kind::Working, Bytes::new(), caller),
                 Admission::Answered(kind, body) => return self.notice(id, kind, body, caller),
                 Admission::Over => return,
+                Admission::Full if matches!(caller, Caller::Link(_)) => return self.overloaded(id, caller),
                 // Stay silent: `Overloaded` promises that a put will never start. The server cannot remember this one,
                 // so a duplicate still in flight may start once there is capacity.
                 Admission::Full => return Counters::count(&self.shared.counters.overloaded),

@@ -210,7 +210,14 @@ impl<S: Socket> Answering for Serving<S> {
                 if len > if on.is_short_only { COPIES_LEN_MAX } else { LINK_BODY_LEN_MAX } {
                     return self.use_stream(id, Caller::Link(on));
                 }
-                self.push_on(&on.link, (id, len), Said::Answer(Box::new(answer.into_owned())), None);
+                let (budget, is_long) = (&self.clients.stream_bytes, len > COPIES_LEN_MAX);
+                let charged =
+                    if is_long && answer.kind() == Kind::ClientAnswer { len.min(budget.limit()) } else { 0 };
+                let Some(permit) = budget.try_take(charged) else {
+                    self.streams.close_stalled();
+                    return self.overloaded(id, Caller::Link(on));
+                };
+                self.push_on(&on.link, (id, len), Said::Answer(Box::new(answer.into_owned())), Some(permit));
             }
             Caller::Stream(_) => {
                 let mut body = Vec::with_capacity(answer.encoded_len());

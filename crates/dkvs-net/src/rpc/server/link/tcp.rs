@@ -3,11 +3,13 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use dkvs_proto::frame::{Frame, Kind, end_frame, write_head};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::{OnLink, Served};
 use crate::event_loop::others_first;
@@ -20,6 +22,9 @@ use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPlace};
 use crate::tcp::framing::malformed;
 
+/// A link that is not read cannot answer pings, so it sends an empty record this often.
+const HEARTBEAT: Duration = Duration::from_millis(100);
+
 struct Task<'a, S: Socket, V> {
     serving: &'a Rc<Serving<S>>,
     service: &'a Rc<V>,
@@ -31,6 +36,7 @@ struct Task<'a, S: Socket, V> {
     kind: Kind,
     /// Whether a ping waits for its answer. Any record will do.
     is_pinged: bool,
+    heartbeat: Pin<Box<Sleep>>,
 }
 
 impl<S: Socket> Serving<S> {
@@ -52,6 +58,7 @@ impl<S: Socket> Serving<S> {
             is_registered: false,
             kind: Kind::ClientRequest,
             is_pinged: false,
+            heartbeat: Box::pin(sleep(HEARTBEAT)),
         };
         loop {
             let awaited = if task.wire.is_within_record() { Awaited::Rest } else { Awaited::Request };
@@ -68,7 +75,8 @@ impl<S: Socket, V: Service> Task<'_, S, V> {
         let was_flushed = self.wire.is_flushed();
         let mut has_moved = self.wire.poll_flush(cx)?.is_ready() && !was_flushed;
         if self.wire.is_flushed() {
-            let replies = self.served.take_record(cx);
+            // The first record is the answer to a ping, and empty.
+            let replies = if self.wire.has_sealed() { self.served.take_record(cx) } else { Vec::new() };
             if std::mem::take(&mut self.is_pinged) || !replies.is_empty() {
                 self.wire.seal(0, |into| replies.into_iter().for_each(|reply| write(reply, into)));
                 let _is_flushed = self.wire.poll_flush(cx)?;
@@ -76,7 +84,12 @@ impl<S: Socket, V: Service> Task<'_, S, V> {
             }
         }
         // The task is woken when a record is flushed, or a request has ended.
-        has_moved |= self.has_capacity() && self.poll_receive(cx)?.is_ready();
+        if self.has_capacity() {
+            has_moved |= self.poll_receive(cx)?.is_ready();
+        } else if self.wire.is_flushed() && self.heartbeat.as_mut().poll(cx).is_ready() {
+            self.heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
+            (self.is_pinged, has_moved) = (true, true);
+        }
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
@@ -89,7 +102,7 @@ impl<S: Socket, V: Service> Task<'_, S, V> {
     }
 
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { serving, service, served, from, wire, is_registered, kind, is_pinged } = self;
+        let Self { serving, service, served, from, wire, is_registered, kind, is_pinged, .. } = self;
         let sender = served.link.sender;
         let received = wire.poll_receive(cx, |oldest, frames| {
             if !std::mem::replace(is_registered, true) {
