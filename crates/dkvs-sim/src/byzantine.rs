@@ -11,6 +11,8 @@
 //!
 //! It also exhausts the sessions of a server that has few. It does not exhaust TCP connections.
 
+mod registers;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -115,7 +117,7 @@ impl Byzantine {
             let view = View::try_from(&report.view).expect("servers tell a view");
             self.ring = Ring::of(&view).expect("a view has a ring").id();
         }
-        match self.random.random_range(0..11) {
+        match self.random.random_range(0..15) {
             0..=3 => {
                 let merge = self.bogus_merge(to);
                 self.ask(to, merge).await;
@@ -127,7 +129,15 @@ impl Byzantine {
             6 => self.learn(to).await,
             7 => self.another_ring(to).await,
             8 => self.crowd(to).await,
-            _ => self.damaged(to).await,
+            9 | 10 => self.damaged(to).await,
+            11 | 12 => {
+                let vote = self.bogus_vote(to);
+                self.ask(to, vote).await;
+            }
+            _ => {
+                let order = self.bogus_order(to);
+                self.ask(to, order).await;
+            }
         }
     }
 
@@ -346,7 +356,11 @@ impl Byzantine {
 
     /// Sends a truncated, extended or bit-flipped body in a valid datagram.
     async fn damaged(&mut self, to: SocketAddr) {
-        let request = if self.random.random_bool(0.5) { self.bogus_merge(to) } else { self.bogus_request() };
+        let request = match self.random.random_range(0..5) {
+            0 | 1 => self.bogus_merge(to),
+            2 | 3 => self.bogus_request(),
+            _ => self.bogus_order(to),
+        };
         let (kind, mut body) = request.encode();
         body.truncate(60_000);
         match self.random.random_range(0..3) {

@@ -3,7 +3,8 @@
 //! A checker reasons about a finished run, and knows nothing about servers. [`evidence`] collects the facts
 //! that the history proves about each key. Each other checker answers one question:
 //!
-//! - [`linearizability`]: does some order of a register's operations explain all reads?
+//! - [`linearizability`]: does some order of the operations on a key with one writer explain all reads?
+//! - [`registers`]: does some order of the operations on a register explain all answers?
 //! - [`causality`]: do the siblings fit the contexts?
 //! - [`convergence`]: do the disks agree?
 //! - [`clocks`]: which times can a server's clock have shown?
@@ -22,3 +23,4 @@ pub mod clocks;
 pub mod convergence;
 pub mod linearizability;
 pub mod memory;
+pub mod registers;

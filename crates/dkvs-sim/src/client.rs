@@ -11,6 +11,7 @@ use dkvs_core::causal::version::VersionVector;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
 
+use crate::clock::wall_clock;
 use crate::history::{Action, Counted, Operation, Outcome, ValueId};
 use crate::host::Host;
 use crate::plan::{KeyPlan, QuorumPlan};
@@ -59,14 +60,24 @@ impl Recorded {
         let ring = shared.known();
         let addresses = shared.addresses_on(&ring);
         let client = Client::with_socket(socket, ring.as_ref().clone(), addresses, None, config)?;
+        // It shares the wall clock of some server, as a front end does.
+        client.set_wall_clock(wall_clock(&shared.servers[host % shared.servers.len()].clock));
         Ok(Arc::new(Self { client, host, writes: AtomicU64::new(0), shared }))
     }
 }
 
 impl Recorded {
-    /// The client itself, for requests that are not about keys.
+    /// The client itself, for requests that are not about quorum keys.
     pub(crate) fn client(&self) -> &Client<SimSocket> {
         &self.client
+    }
+
+    pub(crate) fn host(&self) -> Host {
+        self.host
+    }
+
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.shared
     }
 }
 
@@ -120,6 +131,11 @@ impl Worker {
     pub(crate) fn new(recorded: Arc<Recorded>) -> Self {
         let number = recorded.shared.recorder.new_client();
         Self { recorded, number, seen: BTreeMap::new() }
+    }
+
+    /// The client in use.
+    pub(crate) fn client(&self) -> &Recorded {
+        &self.recorded
     }
 
     /// Changes to this client.
@@ -263,7 +279,7 @@ pub(crate) fn value(write: ValueId, len: usize) -> Bytes {
 }
 
 /// Returns the number in a value, or 0 if there is none. No write has number 0.
-fn value_id(value: &Bytes) -> ValueId {
+pub(crate) fn value_id(value: &Bytes) -> ValueId {
     let filling_is_whole = value.iter().skip(8).all(|&byte| byte == b'.');
     match value.first_chunk() {
         Some(number) if filling_is_whole => u64::from_be_bytes(*number),

@@ -12,11 +12,13 @@
 //! does nothing any more.
 //!
 //! Faults: slow commits, passing read errors, commits that fail (the store then takes no more writes, like a
-//! real one), a full disk, flipped bits in a record, an emptied directory, an older copy put back.
+//! real one), a full disk, flipped bits in a record, an unreadable entry, an emptied directory, an older copy put back.
 //!
 //! The files of the engine are not simulated. The real engine checks its journal and drops a torn batch as a
 //! whole. So a server sees only flipped bits in values, errors, and missing last batches.
 
+mod contents;
+mod registers;
 pub mod store;
 
 use std::collections::BTreeMap;
@@ -98,6 +100,8 @@ struct Platter {
     life: u64,
     used: bool,
     clean: bool,
+    /// Whether it was put back from a copy, and no server has started on it since.
+    is_copy: bool,
     poison: Option<Arc<str>>,
     poisoned_at: Option<Micros>,
     conditions: DiskConditions,
@@ -131,6 +135,7 @@ impl Disk {
             life: 0,
             used: false,
             clean: false,
+            is_copy: false,
             poison: None,
             poisoned_at: None,
             conditions: DiskConditions::healthy(),
@@ -210,7 +215,7 @@ impl Disk {
     pub fn wipe(&self) {
         let mut platter = self.lock();
         platter.replace(Tree::new());
-        platter.used = false;
+        (platter.used, platter.is_copy) = (false, false);
     }
 
     /// Copies the disk, as a backup would.
@@ -223,7 +228,18 @@ impl Disk {
     pub fn restore(&self, copy: &Copy) {
         let mut platter = self.lock();
         platter.replace(copy.tree.clone());
-        (platter.used, platter.clean) = (true, false);
+        (platter.used, platter.clean, platter.is_copy) = (true, false, true);
+    }
+
+    /// Whether a starting server could prove that its directory is no copy.
+    #[must_use]
+    pub fn is_original(&self) -> bool {
+        !self.lock().is_copy
+    }
+
+    /// Notes that a server has started. From now on its directory is the original.
+    pub fn mark_running(&self) {
+        self.lock().is_copy = false;
     }
 
     /// Flips bits in a record of a client's key, or of the key `only`. Returns the key; `None` if there is no
@@ -248,26 +264,8 @@ impl Disk {
             return None;
         }
         let place = keys[platter.random.random_range(0..keys.len())].clone();
-        let mut value = platter.visible.get(&place)?.to_vec();
-        flip(&mut value, &mut platter.random);
-        let value = Bytes::from(value);
-        // The medium itself has changed. Finished commits of this record in the journal are hit as well, but
-        // not the commit under way.
-        let batch = {
-            let mut batch = Batch::new();
-            batch.put(place.0, place.1.clone(), value.clone());
-            batch
-        };
-        if platter.journal.is_empty() {
-            platter.synced.insert(place.clone(), value.clone());
-        } else {
-            let pending = platter.journal.iter().position(|pending| pending.answered.is_none());
-            let place = pending.unwrap_or(platter.journal.len());
-            platter.journal.insert(place, Pending { batch, answered: Some(0) });
-        }
-        platter.visible.insert(place.clone(), value);
-        let key = place.1.slice(2..);
-        Some(key)
+        platter.flip(&place);
+        Some(place.1.slice(2..))
     }
 
     /// Returns all readable records, and the keys of corrupt ones.
@@ -334,6 +332,26 @@ impl Platter {
             pending.answered.get_or_insert(0);
             apply(visible, &pending.batch);
         }
+    }
+
+    fn flip(&mut self, place: &(Keyspace, Bytes)) {
+        let mut value = self.visible.get(place).map(|value| value.to_vec()).unwrap_or_default();
+        flip(&mut value, &mut self.random);
+        self.spoil(place, value.into());
+    }
+
+    /// Changes the medium itself. Finished commits of this entry in the journal are hit as well, but not the commit
+    /// under way.
+    fn spoil(&mut self, place: &(Keyspace, Bytes), value: Bytes) {
+        if self.journal.is_empty() {
+            self.synced.insert(place.clone(), value.clone());
+        } else {
+            let mut batch = Batch::new();
+            batch.put(place.0, place.1.clone(), value.clone());
+            let pending = self.journal.iter().position(|pending| pending.answered.is_none());
+            self.journal.insert(pending.unwrap_or(self.journal.len()), Pending { batch, answered: Some(0) });
+        }
+        self.visible.insert(place.clone(), value);
     }
 
     fn replace(&mut self, tree: Tree) {

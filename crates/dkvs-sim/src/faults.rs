@@ -70,6 +70,8 @@ pub enum DiskFault {
     Restore(Host),
     /// Bits flip in a stored record.
     Flip(Host),
+    /// A copy of a register is damaged.
+    SpoilRegister(Host, Spoil),
     /// Commits take up to this long.
     Slow(Host, Duration),
     /// A read fails with the first probability, and succeeds when repeated. A commit fails with the second
@@ -78,6 +80,15 @@ pub enum DiskFault {
     /// Only this many bytes are free. At the end there is space again. If the store takes no more writes, the
     /// server is then restarted.
     Full(Host, u64),
+}
+
+/// The ways in which a copy is damaged.
+#[derive(Clone, Copy, Debug)]
+pub enum Spoil {
+    /// Bits flip.
+    Flipped,
+    /// The engine cannot read the entry, nor tell its key, until it is written again. Scans that reach it fail.
+    Unreadable,
 }
 
 /// Faults of wall clocks.

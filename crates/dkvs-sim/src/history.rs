@@ -4,7 +4,11 @@
 //! and the version vectors inside the contexts. So it knows exactly which writes a context covers. It also
 //! sees the records on all disks after the faults.
 
+pub mod register_operation;
+pub mod registers;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::{OpId, Record};
@@ -12,6 +16,12 @@ use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
 use dkvs_replica::Target;
+
+use self::registers::Registers;
+
+/// Pause after the faults. It starts when the last operation from the time of the faults has ended, and after
+/// it every operation must succeed. Clients pass over silent servers for 5 s; no other effect lasts longer.
+pub const SETTLE: Duration = Duration::from_secs(5);
 
 /// Simulated time since the run began, in microseconds.
 pub type Micros = u64;
@@ -202,6 +212,8 @@ pub type DiskCensus = BTreeMap<String, Record>;
 pub struct History {
     /// All operations, in the order of their calls.
     pub operations: Vec<Operation>,
+    /// All that happened to registers.
+    pub registers: Registers,
     /// The initial values.
     pub given: Vec<Given>,
     /// Whether the run had a byzantine peer. Its keys are not in any operation, and nothing is promised for them.

@@ -21,8 +21,17 @@ mod replaced_values_never_return;
 mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
 
+mod expired_registers_are_hidden;
+mod only_owners_keep_registers;
+mod register_calls_end_in_time;
+mod register_calls_succeed_after_healing;
+mod register_owners_agree;
+mod register_tombstones_are_collected;
+mod registers_are_linearizable;
+
 use crate::checkers::evidence::Evidence;
 use crate::checkers::memory::remembered;
+use crate::history::registers::{Census, Copies};
 use crate::history::{History, Violation};
 
 /// The number of violations that one invariant reports for a run. More would not help.
@@ -31,7 +40,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 15] = [
+const ALL: [Invariant; 22] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -47,6 +56,13 @@ const ALL: [Invariant; 15] = [
     ("owners_agree_after_healing", owners_agree_after_healing::check),
     ("operations_end_in_time", operations_end_in_time::check),
     ("queues_stay_under_their_limits", queues_stay_under_their_limits::check),
+    ("registers_are_linearizable", registers_are_linearizable::check),
+    ("expired_registers_are_hidden", expired_registers_are_hidden::check),
+    ("register_calls_end_in_time", register_calls_end_in_time::check),
+    ("register_calls_succeed_after_healing", register_calls_succeed_after_healing::check),
+    ("register_owners_agree", register_owners_agree::check),
+    ("only_owners_keep_registers", only_owners_keep_registers::check),
+    ("register_tombstones_are_collected", register_tombstones_are_collected::check),
 ];
 
 /// The result of one invariant in one run.
@@ -70,6 +86,25 @@ impl Findings {
             self.violations.push(Violation { invariant: self.invariant, what: what() });
         }
     }
+
+    /// Checks a claim about the copies of each register, in each census.
+    fn claim_of_registers(&mut self, evidence: &Evidence<'_>, holds: fn(&Census, &Copies) -> bool) {
+        for census in &evidence.history.registers.censuses {
+            for (name, copies) in &census.registers {
+                self.claim(holds(census, copies), || format!("register {name:?} stays so: {copies:?}"));
+            }
+        }
+    }
+}
+
+/// Whether the invariants accept these disks, so that a run need not wait for the servers any longer.
+pub(crate) fn are_registers_at_rest(census: &Census) -> bool {
+    let claims = [
+        register_owners_agree::holds,
+        only_owners_keep_registers::holds,
+        register_tombstones_are_collected::holds,
+    ];
+    census.registers.values().all(|copies| claims.iter().all(|holds| holds(census, copies)))
 }
 
 /// Returns all broken promises of a run.

@@ -12,9 +12,10 @@
 //!                     └──> census: records on each disk                     ┴──> invariants
 //! ```
 //!
-//! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`] and `client` (the requests); `byzantine`,
-//! [`faults`], [`nemesis`] and [`world`] (the faults); [`socket`], [`network_faults`], [`disk`] and [`clock`] (the
-//! simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/testing.md for usage.
+//! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`], `client` and `registers` (the
+//! requests); `byzantine`, [`faults`], [`nemesis`] and [`world`] (the faults); [`socket`], [`network_faults`],
+//! [`disk`] and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/testing.md
+//! for usage.
 //!
 //! The simulator has no threads, real sockets or real files. One task runs at a time, and time passes in
 //! steps of 1 to 10 ms. Races between threads and the behaviour of kernels and file systems need tests on
@@ -27,6 +28,8 @@ pub mod plan;
 pub mod workload;
 
 mod client;
+
+mod registers;
 
 mod server;
 

@@ -27,7 +27,7 @@ struct Arguments {
     /// Runs this many seeds, counting up from --seed, or from a random one.
     #[arg(long)]
     seeds: Option<u64>,
-    /// Runs the seeds listed in a file. After a seed may stand --changes. Text after # is a comment.
+    /// Runs the seeds listed in a file. After a seed may stand --changes and --registers. Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -48,18 +48,21 @@ struct Arguments {
     /// Lets servers come and go.
     #[arg(long)]
     changes: bool,
+    /// Uses registers only, and more often.
+    #[arg(long)]
+    registers: bool,
     /// Prints every event. RUST_LOG selects the logs of servers and clients.
     #[arg(long)]
     trace: bool,
 }
 
 impl Arguments {
-    fn wishes(&self, changes: bool) -> Wishes {
-        Wishes { steps: self.steps, servers: self.servers, changes }
+    fn wishes(&self) -> Wishes {
+        Wishes { steps: self.steps, servers: self.servers, changes: self.changes, registers: self.registers }
     }
 
     /// Returns the command that repeats a seed.
-    fn again(&self, seed: u64, changes: bool) -> String {
+    fn again(&self, seed: u64, wishes: Wishes) -> String {
         let mut command = format!("cargo run --release -p dkvs-sim -- --seed {seed}");
         if let Some(steps) = self.steps {
             command += &format!(" --steps {steps}");
@@ -67,34 +70,37 @@ impl Arguments {
         if let Some(servers) = self.servers {
             command += &format!(" --servers {servers}");
         }
-        if changes {
+        if wishes.changes {
             command += " --changes";
+        }
+        if wishes.registers {
+            command += " --registers";
         }
         command
     }
 
     fn seeds(&self) -> Result<Seeds> {
         if let Some(path) = &self.regressions {
-            return Ok(Seeds::Listed(read_seeds(path)?));
+            return Ok(Seeds::Listed(read_seeds(path, self.wishes())?));
         }
         let first = self.seed.unwrap_or_else(|| rand::random::<u64>() >> 16);
         let default = if self.minutes.is_none() { 1 } else { u64::MAX >> 16 };
-        Ok(Seeds::Counted { first, count: self.seeds.unwrap_or(default), changes: self.changes })
+        Ok(Seeds::Counted { first, count: self.seeds.unwrap_or(default), wishes: self.wishes() })
     }
 }
 
-/// The seeds to run, and whether servers come and go meanwhile.
+/// The seeds to run, with their settings.
 enum Seeds {
-    Listed(Vec<(u64, bool)>),
-    Counted { first: u64, count: u64, changes: bool },
+    Listed(Vec<(u64, Wishes)>),
+    Counted { first: u64, count: u64, wishes: Wishes },
 }
 
 impl Seeds {
-    fn get(&self, index: u64) -> Option<(u64, bool)> {
+    fn get(&self, index: u64) -> Option<(u64, Wishes)> {
         match self {
             Self::Listed(seeds) => seeds.get(usize::try_from(index).ok()?).copied(),
-            Self::Counted { first, count, changes } => {
-                (index < *count).then(|| (first.wrapping_add(index), *changes))
+            Self::Counted { first, count, wishes } => {
+                (index < *count).then(|| (first.wrapping_add(index), *wishes))
             }
         }
     }
@@ -113,12 +119,14 @@ impl Seeds {
     }
 }
 
-fn read_seeds(path: &Path) -> Result<Vec<(u64, bool)>> {
+fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let seeds = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seed = |line: &str| {
-        let (seed, changes) = line.strip_suffix("--changes").map_or((line, false), |seed| (seed, true));
-        Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, changes))
+        let wishes =
+            Wishes { changes: line.contains("--changes"), registers: line.contains("--registers"), ..wishes };
+        let seed = line.replace("--changes", "").replace("--registers", "");
+        Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };
     seeds.filter(|line| !line.is_empty()).map(seed).collect()
 }
@@ -147,7 +155,7 @@ fn sweep(arguments: &Arguments, seeds: &Seeds) -> Result<u64> {
     let limit = arguments.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
     let next = AtomicU64::new(0);
     let over = AtomicBool::new(false);
-    let (sender, reports) = mpsc::channel::<(Report, bool)>();
+    let (sender, reports) = mpsc::channel::<(Report, Wishes)>();
     let mut failed = 0;
     let mut done = 0_u32;
     let mut simulated = Duration::ZERO;
@@ -157,20 +165,20 @@ fn sweep(arguments: &Arguments, seeds: &Seeds) -> Result<u64> {
             scope.spawn(move || {
                 while !over.load(Ordering::Relaxed) && limit.is_none_or(|limit| start.elapsed() < limit) {
                     let next = seeds.get(next.fetch_add(1, Ordering::Relaxed));
-                    let Some((seed, changes)) = next else { return };
-                    let report = run(seed, arguments.wishes(changes), arguments.trace);
-                    if sender.send((report, changes)).is_err() {
+                    let Some((seed, wishes)) = next else { return };
+                    let report = run(seed, wishes, arguments.trace);
+                    if sender.send((report, wishes)).is_err() {
                         return;
                     }
                 }
             });
         }
         drop(sender);
-        for (report, changes) in reports {
+        for (report, wishes) in reports {
             done += 1;
             simulated += report.simulated;
             failed += u64::from(!report.violations.is_empty());
-            let again = arguments.again(report.seed, changes);
+            let again = arguments.again(report.seed, wishes);
             let shown = show(&report, &again, seeds.is_one()).and_then(|()| {
                 let first = report.violations.first().filter(|_| arguments.until_failure && failed == 1);
                 let Some(violation) = first else { return Ok(()) };
@@ -198,15 +206,18 @@ fn show(report: &Report, again: &str, is_only: bool) -> std::io::Result<()> {
     let mut out = stdout().lock();
     if is_only || !report.violations.is_empty() {
         let [written, read, failed, unknown, unavailable] = tally(&report.history);
+        let calls = &report.history.registers.calls;
         writeln!(
             out,
             "seed {}: trace {:016x}, {} events, {:.1} s simulated; {written} written, {read} read, {failed} failed, \
-             {unknown} unknown, {unavailable} unavailable; {} damages",
+             {unknown} unknown, {unavailable} unavailable; {} damages; {} calls on registers, {} unanswered",
             report.seed,
             report.hash,
             report.events,
             report.simulated.as_secs_f64(),
             report.history.damage.len(),
+            calls.len(),
+            calls.iter().filter(|call| call.error.is_some()).count(),
         )?;
     }
     for violation in &report.violations {

@@ -25,6 +25,8 @@ mod owners;
 
 mod process;
 
+mod registers;
+
 use std::time::Duration;
 
 use rand::RngExt;
@@ -46,6 +48,7 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
     let mut strikes = mixed(plan, &mut seed::random(plan.seed, "nemesis", 0));
     strikes.extend(late::plan(plan, &mut seed::random(plan.seed, "late", 0)));
     strikes.extend(owners::plan(plan));
+    strikes.extend(registers::plan(plan));
     if plan.reap_interval.is_some() {
         strikes.retain(|strike| !matches!(strike.fault, Fault::Disk(DiskFault::Restore(_))));
     }

@@ -29,6 +29,7 @@ use tokio::time::sleep;
 use crate::client::Recorded;
 use crate::host::Host;
 use crate::plan::{COPIES, NODES};
+use crate::registers::losses;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::now;
@@ -90,6 +91,7 @@ impl News {
         } else {
             members = vec![*pick(&members, random)];
         }
+        losses::note_lost_disks(shared, &members.iter().map(|(server, _)| *server).collect::<Vec<_>>());
         shared.is_disk_lost.store(true, Ordering::Relaxed);
         members
             .iter()

@@ -5,6 +5,7 @@
 //! alone finds bugs that a run with all faults at once hides.
 
 mod keys;
+mod registers;
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::keys::KEY_PREFIX;
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
+pub use self::registers::{RegisterPlan, Work};
 use crate::faults::Strike;
 use crate::history::ValueId;
 use crate::seed::{self, pick};
@@ -78,6 +80,8 @@ pub struct Wishes {
     pub servers: Option<u16>,
     /// Whether servers come and go.
     pub changes: bool,
+    /// Whether clients use registers only.
+    pub registers: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -150,6 +154,8 @@ pub struct Plan {
     pub workers_per_host: u16,
     /// The keys.
     pub keys: Vec<KeyPlan>,
+    /// The registers.
+    pub registers: RegisterPlan,
     /// Initial pairs of servers.
     pub given: Vec<GivenPlan>,
     /// The operations of clients.
@@ -281,6 +287,7 @@ impl Plan {
             workers_per_host,
             given: given(keys.len(), servers, &mut seed::random(seed, "given", 0)),
             keys,
+            registers: RegisterPlan::default(),
             mix: mix(random),
             expiry: expiry(chaos, &mut seed::random(seed, "expiry", 0)),
             steps,
@@ -350,7 +357,17 @@ impl Plan {
         if wishes.changes {
             plan.let_servers_change(&mut seed::random(seed, "members", 0));
         }
+        plan.add_registers(wishes.registers);
         plan
+    }
+
+    fn add_registers(&mut self, is_alone: bool) {
+        let names: Vec<_> = self.keys.iter().map(|key| key.name.as_str()).collect();
+        let pause = self.think / u32::from(self.client_hosts * self.workers_per_host);
+        self.registers = RegisterPlan::of(self.seed, &names, self.client_hosts, pause, is_alone);
+        if is_alone {
+            self.keys.iter_mut().for_each(|key| key.retires = Some(Duration::ZERO));
+        }
     }
 
     /// Makes a run in which servers come and go. Disks are not damaged, since the checkers know damage by the owners of
@@ -459,6 +476,12 @@ impl Plan {
     #[must_use]
     pub fn workers(&self) -> usize {
         usize::from(self.client_hosts * self.workers_per_host)
+    }
+
+    /// Workers on registers, on all hosts.
+    #[must_use]
+    pub fn register_workers(&self) -> usize {
+        usize::from(self.client_hosts * self.registers.workers_per_host)
     }
 }
 

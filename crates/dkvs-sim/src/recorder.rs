@@ -7,6 +7,7 @@ use dkvs_core::causal::record::{OpId, Record};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
 
+use crate::history::registers::Call;
 use crate::history::{Counted, Damage, History, Life, Micros, Operation, Outcome, Reaped, Stored, ValueId};
 use crate::plan::KEY_PREFIX;
 
@@ -21,6 +22,9 @@ struct State {
     history: History,
     clients: u32,
     writes: ValueId,
+    register_writes: u64,
+    /// The history at the time when the quorum keys were done with.
+    closed: Option<History>,
 }
 
 impl Recorder {
@@ -40,6 +44,20 @@ impl Recorder {
         let mut state = self.state();
         state.writes += 1;
         state.writes
+    }
+
+    /// Returns an unused number for a change of a register.
+    pub(crate) fn new_register_write(&self) -> u64 {
+        let mut state = self.state();
+        state.register_writes += 1;
+        state.register_writes
+    }
+
+    /// Notes a call on a register, and returns its place.
+    pub(crate) fn register_called(&self, call: Call) -> usize {
+        let calls = &mut self.state().history.registers.calls;
+        calls.push(call);
+        calls.len() - 1
     }
 
     /// Notes the call of an operation. Sets its `id` and returns it.
@@ -119,8 +137,26 @@ impl Recorder {
         look(&mut self.state().history)
     }
 
+    /// From now on, only registers and gauges go into the history.
+    pub(crate) fn close_quorum_keys(&self) {
+        let mut state = self.state();
+        let registers = std::mem::take(&mut state.history.registers);
+        let lives = std::mem::take(&mut state.history.lives);
+        let open = History { registers, lives, ..History::default() };
+        state.closed = Some(std::mem::replace(&mut state.history, open));
+    }
+
+    /// Whether the quorum keys are done with.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state().closed.is_some()
+    }
+
     /// Returns the history so far, and starts a new one.
     pub(crate) fn take(&self) -> History {
-        std::mem::take(&mut self.state().history)
+        let State { history, closed, .. } = std::mem::take(&mut *self.state());
+        match closed {
+            Some(closed) => History { registers: history.registers, lives: history.lives, ..closed },
+            None => history,
+        }
     }
 }

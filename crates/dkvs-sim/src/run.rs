@@ -6,8 +6,12 @@
 //!   settled   SETTLE later: from here on every operation must succeed
 //!   calm      clients finish (in quiet runs at once); all hints are delivered; the disks are read
 //!             the auditor reads every key with R = N
-//!   end       the disks are read; the invariants are asked
+//!   end       the disks are read
+//!   registers servers that do not vote are cured; the auditor reads and changes every register
+//!             the invariants are asked
 //! ```
+
+mod registers;
 
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
@@ -27,6 +31,7 @@ use turmoil::Sim;
 
 use crate::clock::SkewedClock;
 use crate::disk::Disk;
+pub use crate::history::SETTLE;
 use crate::history::{Action, History, Outcome, Violation};
 use crate::host::PORT;
 use crate::invariants;
@@ -40,10 +45,6 @@ use crate::swaps::Swaps;
 use crate::trace::{Trace, micros};
 use crate::world::World;
 use crate::{server, workload};
-
-/// Pause after the faults. It starts when the last operation from the time of the faults has ended, and after
-/// it every operation must succeed. Clients pass over silent servers for 5 s; no other effect lasts longer.
-pub const SETTLE: Duration = Duration::from_secs(5);
 
 /// Time for normal operations after the faults. Then clients must finish.
 const CALM: Duration = Duration::from_secs(2);
@@ -166,6 +167,7 @@ impl Run {
         let is_quiet = self.chaos() && self.calm() && self.damage_goes();
         if is_quiet {
             self.census();
+            self.audit_registers();
         }
         (self.world.sim.elapsed(), self.violations)
     }
@@ -222,7 +224,7 @@ impl Run {
             return false;
         }
         self.shared.stopping.store(true, Ordering::Relaxed);
-        let workers = self.shared.plan.workers();
+        let workers = self.shared.plan.workers() + self.shared.plan.register_workers();
         let all_finished = |shared: &Shared| shared.finished.load(Ordering::Relaxed) >= workers;
         let asked = self.shared.plan.patience(WIND_UP);
         let is_settled = |shared: &Shared| shared.is_settled.load(Ordering::Relaxed);
@@ -282,10 +284,14 @@ impl Run {
 
     /// Waits until servers have forgotten all tombstones, in runs where they do.
     fn tombstones_go(&mut self) -> bool {
-        let Some(interval) = self.shared.plan.reap_interval else { return true };
-        let round = interval + 2 * self.shared.plan.timeout.max(Duration::from_secs(1));
-        let longest = self.shared.plan.patience(WIND_UP) + 4 * round;
-        self.until_none("tombstones_are_forgotten", longest, left)
+        let longest = self.shared.plan.patience(WIND_UP) + self.collection_takes();
+        self.shared.plan.reap_interval.is_none() || self.until_none("tombstones_are_forgotten", longest, left)
+    }
+
+    /// Returns the time that tombstone GC needs for a few rounds.
+    fn collection_takes(&self) -> Duration {
+        let waits = 2 * self.shared.plan.timeout.max(Duration::from_secs(1));
+        self.shared.plan.reap_interval.map_or(Duration::ZERO, |interval| 4 * (interval + waits))
     }
 
     /// Looks again and again until there is no problem.
@@ -448,6 +454,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
     let named = |index: ServerIndex| (Target::of(&ring.servers()[index].name), index);
     recorder.with(|history| history.targets = ring.servers().indices().map(named).collect());
     recorder.with(|history| history.servers_change = plan.members.is_some());
+    recorder.with(|history| history.registers.is_scarce = plan.scarcity.is_some());
     let members = usize::from(plan.members.unwrap_or(plan.servers));
     let first: Vec<_> = ring.servers().iter().take(members).cloned().collect();
     let first = Arc::new(Ring::new(ServerList::new(first).expect("distinct servers")));
@@ -467,6 +474,8 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         must_empty: Default::default(),
         must_lose: Default::default(),
         standing: Default::default(),
+        put_back: Default::default(),
+        disk_id: Default::default(),
     };
     let shared = Shared {
         servers: (0..servers).map(part).collect(),
@@ -488,6 +497,8 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         finished: Default::default(),
         sweeps_wanted: Default::default(),
         sweeps_done: Default::default(),
+        register_task: Default::default(),
+        register_rests: Default::default(),
     };
     if shared.plan.members.is_none() {
         tell_owners(&shared);

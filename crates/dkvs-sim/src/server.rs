@@ -35,6 +35,10 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// Returns the initial pairs of a server.
 fn given(shared: &Shared, me: ServerIndex) -> Vec<(Bytes, Bytes)> {
+    // A server that the cure has emptied must stay empty, or the others would not replace its disk.
+    if shared.recorder.is_closed() {
+        return Vec::new();
+    }
     let to_me = shared.plan.given.iter().filter(|given| given.servers.contains(&me.as_usize()));
     to_me
         .map(|given| (shared.plan.keys[given.key].name.clone().into(), value(given.value, given.len)))
@@ -76,6 +80,9 @@ struct Life {
 impl Drop for Life {
     fn drop(&mut self) {
         self.shared.recorder.lived(format!("server {}", self.me), self.server.levels());
+        if let Some(disk) = self.server.standing().0.disks.get(&self.shared.ring.servers()[self.me].name) {
+            *self.shared.servers[self.me.as_usize()].disk_id() = Some(*disk);
+        }
     }
 }
 
@@ -101,6 +108,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             // Tombstones stay for longer than that.
             config.timeout_max = shared.plan.timeout;
         }
+        config.is_original = parts.disk.is_original();
         config.ping_interval = shared.plan.ping_interval;
         if let Some(expiry) = &shared.plan.expiry {
             config.clock_skew_ms_max = expiry.clock_skew_ms_max;
@@ -123,6 +131,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
                 continue;
             }
         };
+        parts.disk.mark_running();
         while !parts.stop.load(Ordering::Relaxed) {
             if shared.plan.swaps_disks {
                 *parts.standing() = Some(server.server.standing());

@@ -1,22 +1,25 @@
 //! State that all hosts of a run share with each other and with the world.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use dkvs_core::membership::view::View;
+use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex};
 use tokio::sync::Notify;
 
 use crate::clock::SkewedClock;
 use crate::disk::Disk;
+use crate::history::Micros;
+use crate::history::registers::{Census, Copies, Name};
 use crate::host::Host;
 use crate::network_faults::NetworkFaults;
-use crate::plan::Plan;
+use crate::plan::{COPIES, Plan};
 use crate::recorder::Recorder;
-use crate::trace::Trace;
+use crate::trace::{Trace, micros, now};
 
 /// The parts of a server that outlive its process.
 #[derive(Debug)]
@@ -39,12 +42,33 @@ pub struct ServerParts {
     pub must_lose: AtomicBool,
     /// Its view, and whether it serves in it, as last seen in a run that swaps disks.
     pub standing: Mutex<Option<(View, bool)>>,
+    /// The vote counter of the last copy that was put back on its disk and lacked votes.
+    pub put_back: Mutex<Option<u64>>,
+    /// The id of its disk, by its view at its last end.
+    pub disk_id: Mutex<Option<DiskId>>,
 }
 
 impl ServerParts {
     pub(crate) fn standing(&self) -> MutexGuard<'_, Option<(View, bool)>> {
         self.standing.lock().expect("nobody panics with the lock")
     }
+
+    pub(crate) fn disk_id(&self) -> MutexGuard<'_, Option<DiskId>> {
+        self.disk_id.lock().expect("nobody panics with the lock")
+    }
+
+    pub(crate) fn votes_put_back(&self) -> MutexGuard<'_, Option<u64>> {
+        self.put_back.lock().expect("nobody panics with the lock")
+    }
+}
+
+/// The auditor's task on registers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    /// Ends when all members vote.
+    Cure,
+    /// Ends when each register was read and changed.
+    Sweep,
 }
 
 /// The shared state of a run.
@@ -88,6 +112,10 @@ pub struct Shared {
     pub sweeps_wanted: AtomicU64,
     /// Number of the last sweep that was requested, begun after that, and successful.
     pub sweeps_done: AtomicU64,
+    /// The auditor's task on registers, until it is done.
+    pub(crate) register_task: Mutex<Option<Task>>,
+    /// The times until which workers leave registers alone.
+    pub(crate) register_rests: Mutex<BTreeMap<Name, Micros>>,
 }
 
 impl Shared {
@@ -114,6 +142,36 @@ impl Shared {
         let (known, ring) = (self.known(), &self.ring);
         let all = ring.servers().indices().zip(&self.servers);
         all.filter(move |(server, _)| known.servers().position(&ring.servers()[*server].name).is_some())
+    }
+
+    /// The copies of all registers on the disks of the members.
+    pub(crate) fn register_census(&self) -> Census {
+        let disks: Vec<_> = self.members().map(|(server, parts)| (server, parts.disk.registers())).collect();
+        let copies = |name: &Name| Copies {
+            owners: self.register_owners(name),
+            held: disks.iter().filter_map(|(server, disk)| Some((*server, *disk.get(name)?))).collect(),
+        };
+        let registers = self.plan.registers.names().map(|name| (name.clone(), copies(name))).collect();
+        Census { registers, ..Census::default() }
+    }
+
+    /// The owners of a register on the known ring.
+    pub(crate) fn register_owners(&self, name: &Name) -> Vec<ServerIndex> {
+        self.owners(&name.key, usize::from(COPIES.min(self.plan.servers)))
+    }
+
+    pub(crate) fn register_task(&self) -> MutexGuard<'_, Option<Task>> {
+        self.register_task.lock().expect("nobody panics with the lock")
+    }
+
+    pub(crate) fn register_rests(&self, name: &Name) -> bool {
+        let rests = self.register_rests.lock().expect("nobody panics with the lock");
+        rests.get(name).is_some_and(|until| now() < *until)
+    }
+
+    pub(crate) fn let_register_rest(&self, name: &Name, lasts: Duration) {
+        let mut rests = self.register_rests.lock().expect("nobody panics with the lock");
+        rests.insert(name.clone(), now() + micros(lasts));
     }
 
     /// Whether faults may still begin at this time.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::{try_join, try_join_all};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
@@ -13,6 +14,7 @@ use crate::client::{Machine, NewValue, Recorded, Worker};
 use crate::host::Host;
 use crate::operator;
 use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan};
+use crate::registers;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
@@ -29,10 +31,13 @@ const AUDITOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs all workers of one machine.
 pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     let machine = Machine::start(shared.clone(), host).await?;
-    let first = (host - usize::from(shared.plan.servers)) * usize::from(shared.plan.workers_per_host);
-    let workers = (first..first + usize::from(shared.plan.workers_per_host))
-        .map(|index| work(shared.clone(), machine.clone(), index));
-    futures::future::try_join_all(workers).await?;
+    let place = host - usize::from(shared.plan.servers);
+    let indices = |each: u16| place * usize::from(each)..(place + 1) * usize::from(each);
+    let workers =
+        indices(shared.plan.workers_per_host).map(|index| work(shared.clone(), machine.clone(), index));
+    let on_registers = indices(shared.plan.registers.workers_per_host)
+        .map(|index| registers::workload::work(shared.clone(), machine.clone(), index));
+    try_join(try_join_all(workers), try_join_all(on_registers)).await?;
     Ok(())
 }
 
@@ -134,6 +139,7 @@ pub(crate) async fn audit(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     }
     loop {
         sleep(AUDITOR_PAUSE).await;
+        registers::audit::tend(worker.client()).await;
         let wanted = shared.sweeps_wanted.load(Ordering::Relaxed);
         if wanted > shared.sweeps_done.load(Ordering::Relaxed) {
             if shared.plan.members.is_some() {

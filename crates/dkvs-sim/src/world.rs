@@ -17,6 +17,7 @@ use crate::clock::SkewedClock;
 use crate::disk::{Copy, DiskConditions};
 use crate::history::{Damage, Micros};
 use crate::host::Host;
+use crate::registers::losses;
 use crate::shared::Shared;
 use crate::trace::micros;
 
@@ -455,7 +456,7 @@ impl World {
         }
         self.kill(server);
         let copy = self.copies[server].clone();
-        self.shared.servers[server].disk.restore(&copy);
+        losses::restore(&self.shared, server, &copy, self.now());
         self.damage(server, Damage::Restored { server: index(server), at: self.now(), back_to: copy.at });
         true
     }

@@ -1,6 +1,5 @@
 //! The store of a server, on a simulated disk.
 
-use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Stor
 use rand::RngExt;
 use tokio::time::sleep;
 
-use super::{Disk, Pending, Platter, apply};
+use super::contents::Entries;
+use super::{Disk, Pending, Platter, apply, registers};
 use crate::history::{Micros, Reaped, Stored};
 use crate::trace::now;
 
@@ -93,7 +93,11 @@ impl SimStore {
                     Some(Kept { target, key, record: Some(record), own }) => (Some(target), key, record, own),
                     Some(Kept { record: None, .. }) | None => continue,
                 },
-                Keyspace::Meta | Keyspace::Tombstones | Keyspace::Expiries => continue,
+                Keyspace::Meta
+                | Keyspace::Registers
+                | Keyspace::RegistersDue
+                | Keyspace::Tombstones
+                | Keyspace::Expiries => continue,
             };
             let Disk { recorder, server, .. } = &self.disk;
             recorder.seen(&key, &record);
@@ -161,6 +165,7 @@ impl SimStore {
                             record.siblings().iter().map(|sibling| (sibling.dot, sibling.write.op)).collect();
                         format!("{key:?} = {siblings:?} of {:?}", record.vv())
                     }
+                    None if keyspace == Keyspace::Registers => registers::in_words(store_key, value),
                     None => format!("{keyspace:?} {store_key:?}"),
                 };
                 format!("disk of server-{} ({durability:?}): {what}", self.disk.server.as_usize())
@@ -177,8 +182,7 @@ impl SimStore {
 
 impl Contents for SimStore {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let place = (keyspace, Bytes::copy_from_slice(key));
-        Ok(self.readable()?.visible.get(&place).cloned())
+        Entries(&self.readable()?.visible).get(keyspace, key)
     }
 
     fn scan(
@@ -187,23 +191,7 @@ impl Contents for SimStore {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let platter = self.readable()?;
-        let from = match after {
-            Some(key) => Bound::Excluded((keyspace, Bytes::copy_from_slice(key))),
-            None => Bound::Included((keyspace, Bytes::new())),
-        };
-        let (mut entries, mut len) = (Vec::new(), 0);
-        for ((space, key), value) in platter.visible.range((from, Bound::Unbounded)) {
-            let entry_len = key.len() + value.len();
-            let fits = entries.len() < limit.entries_max
-                && (entries.is_empty() || len + entry_len <= limit.bytes_max);
-            if *space != keyspace || !fits {
-                break;
-            }
-            len += entry_len;
-            entries.push((key.clone(), value.clone()));
-        }
-        Ok(entries)
+        Entries(&self.readable()?.visible).scan(keyspace, after, limit)
     }
 }
 

@@ -12,7 +12,7 @@ use crate::checkers::evidence::{Evidence, in_words};
 use crate::history::{Micros, Operation};
 
 /// The time that a client needs to notice its deadline and return.
-const BOUND: Duration = Duration::from_millis(50);
+pub(super) const BOUND: Duration = Duration::from_millis(50);
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let operations = &evidence.history.operations;

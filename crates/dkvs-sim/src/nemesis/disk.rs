@@ -9,6 +9,7 @@ use super::server;
 use crate::disk::DiskConditions;
 use crate::faults::{DiskFault, Fault};
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
+use crate::registers::losses;
 use crate::seed::pick;
 use crate::world::World;
 
@@ -51,6 +52,12 @@ impl DiskFault {
             }
             Self::Restore(server) => world.restore(server),
             Self::Flip(server) => world.flip(server, None),
+            Self::SpoilRegister(server, spoil) => {
+                if let Some(name) = losses::spoil(&world.shared, server, spoil) {
+                    world.note(format_args!("damage: register {name:?} on server {server}"));
+                }
+                false
+            }
             Self::Slow(server, longest) => world.set_disk(server, |disk| {
                 (disk.write_max, disk.flush_max) = (longest, longest);
             }),
@@ -64,7 +71,7 @@ impl DiskFault {
     pub(super) fn end(&self, world: &mut World) {
         let healthy = DiskConditions::healthy();
         match *self {
-            Self::Copy => {}
+            Self::Copy | Self::SpoilRegister(..) => {}
             Self::Restore(server) | Self::Flip(server) => world.start(server),
             Self::Slow(server, _) => {
                 world.set_disk(server, |disk| {

@@ -19,3 +19,5 @@ mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
 
 mod linearizability;
+mod register_invariants;
+mod registers;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::run;
 
-const FEW: Wishes = Wishes { steps: Some(60), servers: None, changes: false };
+const FEW: Wishes = Wishes { steps: Some(60), servers: None, changes: false, registers: false };
 const SEEDS: u64 = 15;
 
 /// Before a seed runs again, the process has run all other seeds. They must not change the second run.
@@ -17,6 +17,7 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
         let report = run(seed, FEW, false);
         assert_eq!(report.violations, [], "seed {seed}");
         assert!(report.events > 100, "seed {seed}: {} events", report.events);
+        assert!(!report.history.registers.censuses.is_empty(), "seed {seed} has not audited its registers");
         let other = seeds.insert(report.hash, seed);
         assert_eq!(other, None, "seed {seed} gives the run of another");
         first.push((report.hash, report.history.operations));

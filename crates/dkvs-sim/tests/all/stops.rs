@@ -26,7 +26,7 @@ const STOPPED_FOR: Duration = Duration::from_millis(150);
 
 /// The budget for hints has room for a few or for all.
 fn plan(hint_bytes_max: u64) -> Plan {
-    let wishes = Wishes { steps: Some(60), servers: u16::try_from(SERVERS).ok(), changes: false };
+    let wishes = Wishes { steps: Some(60), servers: u16::try_from(SERVERS).ok(), ..Wishes::default() };
     // Take any seed whose run does not test something else.
     let mut plan = (0..)
         .map(|seed| Plan::of(seed, wishes))

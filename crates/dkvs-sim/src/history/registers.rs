@@ -1,0 +1,90 @@
+//! The part of the history that is about registers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use dkvs::register::Ballot;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::ring::servers::ServerIndex;
+
+use super::register_operation::{Operation, Time};
+
+/// The name of a register.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    /// The database.
+    pub db: u8,
+    /// The key.
+    pub key: String,
+}
+
+impl fmt::Debug for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.db, self.key)
+    }
+}
+
+/// One call of a client. Times are in microseconds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// The register.
+    pub name: Name,
+    /// The request and its answer. Until the call returns, the outcome is unknown. The expiry of a set is left open.
+    pub operation: Operation,
+    /// Whether the call has returned.
+    pub has_returned: bool,
+    /// The time by which the call must return.
+    pub deadline: Time,
+    /// The time to live of a set, in milliseconds.
+    pub ttl_ms: Option<u64>,
+    /// The expiry of the value that a get has found.
+    pub expires: Option<WallMs>,
+    /// The error, unless it is about the register's value or version.
+    pub error: Option<String>,
+}
+
+/// A server's copy of a register.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Held {
+    /// A value, accepted under this ballot.
+    Value(Ballot),
+    /// A deletion, accepted under this ballot, and the time of its last change.
+    Tombstone(Ballot, WallMs),
+    /// The copy cannot be read.
+    Damaged,
+}
+
+/// The copies of one register on the disks of all members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Copies {
+    /// The owners.
+    pub owners: Vec<ServerIndex>,
+    /// The copy of each member that has one.
+    pub held: BTreeMap<ServerIndex, Held>,
+}
+
+/// The registers on all disks, when the servers have had time for their background work.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Census {
+    /// The copies of each register.
+    pub registers: BTreeMap<Name, Copies>,
+    /// Whether something has made the owners equal: anti-entropy, or a change that reached them all.
+    pub is_repaired: bool,
+    /// Tombstone GC has had its time for all deletions before this one; 0 if it is off.
+    pub collected_until: WallMs,
+}
+
+/// All that happened to registers.
+#[derive(Clone, Debug, Default)]
+pub struct Registers {
+    /// All calls, in order of time.
+    pub calls: Vec<Call>,
+    /// The registers that may have gone back, each from this time on, because a majority of its owners lost votes.
+    pub lost: BTreeMap<Name, Time>,
+    /// The registers that had no majority of sound voters when the faults had ended.
+    pub stuck: BTreeSet<Name>,
+    /// Whether limits are so small that calls may fail without any fault.
+    pub is_scarce: bool,
+    /// The disks before and after the audit.
+    pub censuses: Vec<Census>,
+}

@@ -1,0 +1,20 @@
+//! A get finds no value whose expiry all clocks had passed by more than [`GRACE_MS`] at its call.
+//!
+//! Not checked: what changes find, since their answers tell no expiry.
+
+use super::Findings;
+use crate::checkers::clocks;
+use crate::checkers::evidence::Evidence;
+
+/// After a failover, a value lasts this much longer.
+const GRACE_MS: u64 = 500;
+
+pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    for call in &evidence.history.registers.calls {
+        let Some(expires) = call.expires else { continue };
+        let earliest = clocks::earliest(evidence.history, call.operation.called, call.operation.returned);
+        findings.claim(earliest <= expires.saturating_add(GRACE_MS), || {
+            format!("no clock showed less than {earliest}, but the value was found: {call:?}")
+        });
+    }
+}

@@ -1,0 +1,102 @@
+//! Every register is linearizable, and its versions only grow (G6).
+//!
+//! A change with an unknown outcome takes effect once, at any time after its call, or never. A call that did nothing
+//! never does. Calls with one id count once. A value may expire as soon as some clock shows its expiry.
+//!
+//! Excused: a register of which a majority of the owners has lost votes. It is checked up to that moment. If the
+//! servers then gave up the lost disks, it is checked again from its next plain set on.
+
+use std::collections::BTreeMap;
+
+use super::Findings;
+use crate::checkers::clocks;
+use crate::checkers::evidence::Evidence;
+use crate::checkers::registers::{self, Condition, Operation, Outcome, Request};
+use crate::history::registers::{Call, Name};
+use crate::history::{History, Micros};
+
+/// No run lasts longer.
+const RUN_MAX: Micros = 1 << 40;
+
+pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    let history = evidence.history;
+    let mut by_name: BTreeMap<&Name, Vec<Operation>> = BTreeMap::new();
+    for call in &history.registers.calls {
+        by_name.entry(&call.name).or_default().push(with_expiry(history, call));
+    }
+    for (name, all) in by_name {
+        let parts = match history.registers.lost.get(name) {
+            None => vec![all],
+            Some(&lost) => {
+                let whole = history.repaired.iter().find(|&&at| history.servers_change && at > lost);
+                vec![before(&all, lost), whole.and_then(|&whole| after(&all, whole)).unwrap_or_default()]
+            }
+        };
+        for verdict in parts.iter().map(|part| registers::check(part)) {
+            findings.claim(verdict.is_ok(), || {
+                format!("register {name:?}: {}", verdict.err().unwrap_or_default())
+            });
+        }
+    }
+}
+
+/// Gives a set the first moment at which any clock can have shown its expiry.
+fn with_expiry(history: &History, call: &Call) -> Operation {
+    let mut operation = call.operation;
+    if let (Request::Set { expires_from, .. }, Some(ttl_ms)) = (&mut operation.request, call.ttl_ms) {
+        let made_by = if operation.outcome == Outcome::Unknown { RUN_MAX } else { operation.returned };
+        let expires = clocks::earliest(history, operation.called, made_by) + ttl_ms;
+        let (mut early, mut late) = (operation.called, RUN_MAX);
+        while early < late {
+            let middle = early.midpoint(late);
+            if clocks::latest(history, operation.called, middle) < expires {
+                early = middle + 1;
+            } else {
+                late = middle;
+            }
+        }
+        *expires_from = Some(early);
+    }
+    operation
+}
+
+/// Returns the history as it was at a moment.
+fn before(all: &[Operation], end: Micros) -> Vec<Operation> {
+    let called = all.iter().filter(|operation| operation.called < end);
+    called
+        .map(|operation| if operation.returned < end { *operation } else { unanswered(operation) })
+        .collect()
+}
+
+/// Returns the history from the first plain set after a moment. Changes that began before its end may still come later.
+fn after(all: &[Operation], start: Micros) -> Option<Vec<Operation>> {
+    let first = all.iter().find(|operation| {
+        matches!(operation.request, Request::Set { when: Condition::Always, .. })
+            && matches!(operation.outcome, Outcome::Changed(_))
+            && operation.called > start
+            && operation.id.is_none()
+    })?;
+    let is_early = |operation: &Operation| operation.called <= first.returned;
+    let early_ids: Vec<_> = all.iter().filter(|early| is_early(early)).filter_map(|early| early.id).collect();
+    let kept = all.iter().filter_map(|operation| {
+        let is_known = !is_early(operation) && operation.id.is_none_or(|id| !early_ids.contains(&id));
+        let is_over = operation.outcome != Outcome::Unknown && operation.returned < first.called;
+        if is_known || operation == first {
+            Some(*operation)
+        } else {
+            (!is_over).then(|| unanswered(operation))
+        }
+    });
+    Some(kept.collect())
+}
+
+/// Forgets an answer. The version in its condition may then be one that no answer tells, so that goes too.
+fn unanswered(operation: &Operation) -> Operation {
+    let mut request = operation.request;
+    if let Request::Set { when, .. } | Request::Delete(when) = &mut request
+        && matches!(when, Condition::Version(_))
+    {
+        *when = Condition::Always;
+    }
+    Operation { request, outcome: Outcome::Unknown, ..*operation }
+}
