@@ -1,0 +1,158 @@
+//! All commands in one enum, with their encoding.
+
+use bytes::Bytes;
+use dkvs_core::register::{VALUE_LEN_MAX, Value};
+use dkvs_proto::codec;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{CommandError, ParseError};
+use crate::keys::KeyCommand;
+use crate::reply::{Class, Reply};
+use crate::slot::{Slot, optional_value};
+use crate::strings::StringCommand;
+use crate::words::{integer, number};
+
+/// No command has a longer name.
+const NAME_LEN_MAX: usize = 24;
+
+/// A command for one register. It does not know the key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// Replies with the [whole](Reply::Whole) value.
+    Fetch,
+    /// Replaces a value of any kind, or deletes it. Replies 1 if there was a value, and otherwise 0.
+    Store {
+        /// The new value. `None` deletes.
+        #[serde(with = "optional_value")]
+        value: Option<Value>,
+        /// Overrides the value's expiry.
+        ttl_ms: Option<u64>,
+    },
+    /// `INCRBY`. Replies with the sum.
+    Add {
+        /// What to add.
+        by: i64,
+        /// Applies if the value has no expiry yet.
+        ttl_ms: Option<u64>,
+    },
+    /// A Redis command for values of any kind.
+    Key(KeyCommand),
+    /// A Redis command for strings.
+    String(StringCommand),
+    /// Like [`Fetch`](Self::Fetch) for a value of at most this many bytes. Of a longer one it replies with the length.
+    FetchShort(u32),
+    /// Stores a value of any kind, unless there is one. Replies 1 if it did, and otherwise 0.
+    Create(#[serde(with = "optional_value")] Option<Value>),
+}
+
+impl Command {
+    /// `DEL`.
+    pub const DELETE: Self = Self::Store { value: None, ttl_ms: None };
+
+    /// Reads a Redis command from its name, in any case, and the arguments after the key.
+    ///
+    /// # Errors
+    /// Those that Redis gives before it looks at the key.
+    pub fn parse(name: &[u8], arguments: &[Bytes]) -> Result<Self, ParseError> {
+        let mut lower = [0; NAME_LEN_MAX];
+        let lower = lower.get_mut(..name.len()).ok_or(ParseError::Unknown)?;
+        lower.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        let name = std::str::from_utf8(lower).map_err(|_| ParseError::Unknown)?;
+
+        let add = |by| Self::Add { by, ttl_ms: None };
+        let command = match (name, arguments) {
+            ("del" | "unlink", []) => Self::DELETE,
+            ("incr", []) => add(1),
+            ("decr", []) => add(-1),
+            ("incrby", [by]) => add(number(by)?),
+            ("decrby", [by]) => add(number(by)?.checked_neg().ok_or(ParseError::DecrementOverflow)?),
+            ("del" | "unlink" | "incr" | "decr" | "incrby" | "decrby", _) => {
+                return Err(ParseError::arity(name));
+            }
+            _ => match StringCommand::parse(name, arguments) {
+                Err(ParseError::Unknown) => Self::Key(KeyCommand::parse(name, arguments)?),
+                parsed => Self::String(parsed?),
+            },
+        };
+        Ok(command)
+    }
+
+    /// Where the command may run.
+    #[must_use]
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Fetch | Self::FetchShort(_) => Class::Read,
+            Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
+            Self::Key(command) => command.class(),
+            Self::String(command) => command.class(),
+        }
+    }
+
+    /// The length of the value that the command carries.
+    #[must_use]
+    pub fn carried_len(&self) -> usize {
+        match self {
+            Self::Store { value, .. } | Self::Create(value) => {
+                value.as_ref().map_or(0, |value| value.bytes.len())
+            }
+            Self::String(command) => command.carried_len(),
+            Self::Fetch | Self::FetchShort(_) | Self::Add { .. } | Self::Key(_) => 0,
+        }
+    }
+
+    /// Whether no register can hold that value, so that there is no use in sending the command.
+    #[must_use]
+    pub fn is_too_long(&self) -> bool {
+        self.carried_len() > VALUE_LEN_MAX
+    }
+
+    /// Runs the command on `slot`.
+    pub fn run(&self, slot: &mut Slot) -> Reply {
+        let reply = match self {
+            _ if self.is_too_long() => Err(CommandError::TooLong),
+            Self::Fetch => Ok(Reply::Whole(slot.value.clone())),
+            Self::FetchShort(len_max) => Ok(match &slot.value {
+                Some(value) if value.bytes.len() > *len_max as usize => Reply::length(value.bytes.len()),
+                value => Reply::Whole(value.clone()),
+            }),
+            Self::Create(_) if slot.value.is_some() => Ok(Reply::Integer(0)),
+            Self::Create(value) => {
+                slot.replace(value.clone());
+                Ok(Reply::Integer(1))
+            }
+            Self::Store { value, ttl_ms } => Ok(store(slot, value.clone(), *ttl_ms)),
+            Self::Add { by, ttl_ms } => add(slot, *by, *ttl_ms),
+            Self::Key(command) => command.run(slot),
+            Self::String(command) => command.run(slot),
+        };
+        reply.unwrap_or_else(Reply::Error)
+    }
+
+    /// The command's bytes, which are never empty.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        codec::to_vec(self).into()
+    }
+
+    /// Undoes [`encode`](Self::encode). `None` for any other bytes.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode(bytes).ok()
+    }
+}
+
+fn store(slot: &mut Slot, value: Option<Value>, ttl_ms: Option<u64>) -> Reply {
+    let existed = slot.value.is_some();
+    let expires = ttl_ms.map(|ttl_ms| slot.after(ttl_ms));
+    slot.replace(value.map(|value| Value { expires: expires.or(value.expires), ..value }));
+    Reply::Integer(existed.into())
+}
+
+fn add(slot: &mut Slot, by: i64, ttl_ms: Option<u64>) -> Result<Reply, CommandError> {
+    let before = slot.string()?.map_or(Some(0), |text| integer(text)).ok_or(CommandError::NotInteger)?;
+    let sum = before.checked_add(by).ok_or(CommandError::Overflow)?;
+    let expires = slot.expires().or(ttl_ms.map(|ttl_ms| slot.after(ttl_ms)));
+    slot.replace(Some(Value { expires, ..Value::string(Bytes::from(sum.to_string())) }));
+    Ok(Reply::Integer(sum))
+}

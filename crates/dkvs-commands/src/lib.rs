@@ -1,0 +1,38 @@
+//! What a command does to a register: pure functions `(state, command, now) -> (state, reply)`.
+//!
+//! The crate knows no key, no network and no clock. So a proposer, an acceptor that answers a read and a transaction in
+//! a client all run the same code. Replies, errors and the order of checks are those of Redis 7.
+//!
+//! ```text
+//! words ──Command::parse──> Command ──encode, decode──> Command ──run(Slot)──> Reply
+//! ```
+//!
+//! - A command that replies with an error has changed nothing.
+//! - [`Command::run`] never panics, whatever was decoded.
+//! - Commands and replies travel between programs of different versions, so new variants go to the end of their enums.
+//!
+//! Each kind of value has a file with its own enum of commands, which parses, classifies and runs them.
+
+mod command;
+mod slot;
+
+mod keys;
+mod strings;
+
+mod error;
+mod expiry;
+mod float;
+mod reply;
+mod words;
+
+#[cfg(test)]
+mod tests;
+
+pub use command::Command;
+pub use error::{CommandError, ParseError, TimedCommand};
+pub use expiry::{Conditions, Lifetime, Time, Unit};
+pub use keys::KeyCommand;
+pub use reply::{Class, Reply};
+pub use slot::Slot;
+pub use strings::{Presence, StringCommand};
+pub use words::{integer, is};

@@ -1,0 +1,98 @@
+//! The state that a command works on.
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::{Kind, Value};
+
+use crate::error::CommandError;
+
+/// A register's value while commands run on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Slot {
+    /// The value, which the proposer has found not to be expired. After a failover `now` may be up to 500 ms past its
+    /// expiry: it still counts as there.
+    pub value: Option<Value>,
+    /// Whether a command has written, if only the same value again.
+    pub is_changed: bool,
+    /// The proposer's time.
+    pub now: WallMs,
+}
+
+impl Slot {
+    /// An unchanged slot.
+    #[must_use]
+    pub fn new(value: Option<Value>, now: WallMs) -> Self {
+        Self { value, is_changed: false, now }
+    }
+
+    /// Sets or deletes the value. Deleting nothing is no change.
+    pub fn replace(&mut self, value: Option<Value>) {
+        self.is_changed |= self.value.is_some() || value.is_some();
+        self.value = value;
+    }
+
+    /// The value's bytes, if it is a string.
+    pub(crate) fn string(&self) -> Result<Option<&Bytes>, CommandError> {
+        match &self.value {
+            Some(value) if value.kind != Kind::STRING => Err(CommandError::WrongType),
+            value => Ok(value.as_ref().map(|value| &value.bytes)),
+        }
+    }
+
+    /// Writes a string that keeps the present expiry.
+    pub(crate) fn rewrite(&mut self, bytes: Bytes) {
+        self.replace(Some(Value { expires: self.expires(), ..Value::string(bytes) }));
+    }
+
+    pub(crate) fn expires(&self) -> Option<WallMs> {
+        self.value.as_ref()?.expires
+    }
+
+    /// Gives the value an expiry. A time that is not in the future deletes it.
+    pub(crate) fn expire_at(&mut self, time: i64) {
+        let expires = WallMs::try_from(time).ok().filter(|time| *time > self.now);
+        let value = self.value.clone().filter(|_| expires.is_some());
+        self.replace(value.map(|value| Value { expires, ..value }));
+    }
+
+    /// Removes the expiry. Returns whether there was one.
+    pub(crate) fn persist(&mut self) -> bool {
+        let had_expiry = self.value.as_mut().and_then(|value| value.expires.take()).is_some();
+        self.is_changed |= had_expiry;
+        had_expiry
+    }
+
+    /// The time `ttl_ms` from now, at most the latest that Redis can tell.
+    pub(crate) fn after(&self, ttl_ms: u64) -> WallMs {
+        signed(self.now.saturating_add(ttl_ms)).unsigned_abs()
+    }
+}
+
+/// A time as Redis counts it.
+pub(crate) fn signed(time: WallMs) -> i64 {
+    i64::try_from(time).unwrap_or(i64::MAX)
+}
+
+/// The encoding of an `Option<Value>`, for `#[serde(with)]`.
+pub(crate) mod optional_value {
+    use bytes::Bytes;
+    use dkvs_core::causal::hlc::WallMs;
+    use dkvs_core::register::{Kind, Value};
+    use dkvs_proto::wire;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    struct Encoded(Kind, #[serde(with = "wire::bytes")] Bytes, Option<WallMs>);
+
+    pub(crate) fn serialize<S: Serializer>(value: &Option<Value>, to: S) -> Result<S::Ok, S::Error> {
+        value.as_ref().map(|value| Encoded(value.kind, value.bytes.clone(), value.expires)).serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
+        match Option::deserialize(from)? {
+            Some(Encoded(Kind(0), ..)) => Err(D::Error::custom("0 is no kind of value")),
+            encoded => Ok(encoded.map(|Encoded(kind, bytes, expires)| Value { kind, bytes, expires })),
+        }
+    }
+}
