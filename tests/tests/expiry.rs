@@ -68,6 +68,8 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
         ClientAnswer::Put(_)
         | ClientAnswer::Copy(_)
         | ClientAnswer::Copies(_)
+        | ClientAnswer::Held(_)
+        | ClientAnswer::Proposed(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Failed(_) => {
             panic!("a get was answered otherwise")

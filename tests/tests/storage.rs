@@ -34,6 +34,8 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Put(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Copies(_)
+        | ClientAnswer::Held(_)
+        | ClientAnswer::Proposed(_)
         | ClientAnswer::Copy(_) => false,
     }
 }

@@ -10,6 +10,7 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -22,6 +23,7 @@ use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, Put, PutBody, Read, ReadMany,
 };
 use dkvs_proto::message::reap::ForgetStep;
+use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
@@ -277,7 +279,22 @@ fn requests() -> Vec<(Role, Request)> {
     let (from, last) = (Partition::new(0), Partition::new(1));
     let list = List { ring, owner, from, after: "".into(), last, records_max: 1 };
     let many = ReadMany { ring, owner, keys: vec![key.into()], with_values: true };
+    let registers = ReadRegisters { ring, owner, command: "".into(), names: vec![key.into()] };
+    // The order that needs most decides, even behind a read.
+    let propose = |action| {
+        let orders =
+            [Action::Read("".into()), action].map(|action| Order { name: key.into(), action }).into();
+        let propose = Propose { ring, owner, passed_over: Vec::new(), timeout_ms: 1_000, orders };
+        Request::Client(ClientRequest::Propose(propose))
+    };
+    let op = OpId { client: 1, sequence: 1 };
+    let stamp = Stamp { op, acknowledged: 0, sent_ms: 0, is_repeated: false };
+    let change = Action::Change { command: "".into(), condition: Condition::Always, stamp };
+    let changes = [change, Action::Reserve { op, hold_ms: 1 }, Action::Release(op)];
     let reads = [
+        propose(Action::Read("".into())),
+        Request::Client(ClientRequest::ReadRegisters(registers)),
+        Request::Client(ClientRequest::ListRegisters { list: list.clone(), db: 1 }),
         Request::Client(ClientRequest::Get(get)),
         Request::Client(ClientRequest::Read(read)),
         Request::Client(ClientRequest::List(list)),
@@ -291,6 +308,9 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Cluster,
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }),
         AdminRequest::Recover { epoch, lost: Vec::new() },
+        AdminRequest::Registers,
+        AdminRequest::ExplainRegister { ring, name: key.into() },
+        AdminRequest::RecoverRegisters { epoch },
     ];
     let (durability, cause, record) = (Durability::Memory, Cause::Put, "");
     let asks = [
@@ -310,9 +330,11 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Counts(Vec::new()),
         Ask::CountOf(disk),
         Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
+        Ask::Register(RegisterAsk::CountOf(disk)),
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
-    let mut requests = vec![(Role::Write, put(ring, 1))];
+    let mut requests = vec![(Role::Write, put(ring, 1)), (Role::Server, propose(Action::Settle))];
+    requests.extend(changes.map(|action| (Role::Write, propose(action))));
     requests.extend(reads.into_iter().map(|request| (Role::Read, request)));
     requests.extend(admin.into_iter().map(|request| (Role::Admin, Request::Admin(request))));
     requests.extend(asks.into_iter().map(|ask| (Role::Server, between_servers(ask))));
@@ -329,6 +351,15 @@ fn place(request: &Request) -> usize {
             ClientRequest::Read(_) => 2,
             ClientRequest::List(_) => 3,
             ClientRequest::ReadMany(_) => 4,
+            ClientRequest::ReadRegisters(_) => 28,
+            ClientRequest::ListRegisters { .. } => 29,
+            ClientRequest::Propose(propose) => match propose.orders[1].action {
+                Action::Read(_) => 30,
+                Action::Change { .. } => 31,
+                Action::Reserve { .. } => 32,
+                Action::Release(_) => 33,
+                Action::Settle => 34,
+            },
         },
         Request::Admin(request) => match request {
             AdminRequest::Ring => 5,
@@ -338,6 +369,9 @@ fn place(request: &Request) -> usize {
             AdminRequest::Cluster => 9,
             AdminRequest::Change(_) => 10,
             AdminRequest::Recover { .. } => 11,
+            AdminRequest::Registers => 35,
+            AdminRequest::ExplainRegister { .. } => 36,
+            AdminRequest::RecoverRegisters { .. } => 37,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -356,6 +390,7 @@ fn place(request: &Request) -> usize {
             Ask::Counts(_) => 25,
             Ask::CountOf(_) => 26,
             Ask::MergeExtra { .. } => 27,
+            Ask::Register(_) => 38,
         },
     }
 }
@@ -398,7 +433,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=27), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=38), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -109,6 +109,8 @@ impl Reader {
             | ClientAnswer::Copy(_)
             | ClientAnswer::List(_)
             | ClientAnswer::Copies(_)
+            | ClientAnswer::Held(_)
+            | ClientAnswer::Proposed(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -128,6 +130,8 @@ impl Reader {
             | ClientAnswer::Copy(_)
             | ClientAnswer::List(_)
             | ClientAnswer::Copies(_)
+            | ClientAnswer::Held(_)
+            | ClientAnswer::Proposed(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
