@@ -14,12 +14,13 @@ use dkvs_tests::{PATIENCE, free_ports};
 
 const README: &str = include_str!("../../README.md");
 /// Pages with commands between backquotes.
-const PAGES: [&str; 5] = [
+const PAGES: [&str; 6] = [
     README,
     include_str!("../../docs/cli.md"),
     include_str!("../../docs/consistency.md"),
     include_str!("../../docs/operations.md"),
     include_str!("../../docs/performance.md"),
+    include_str!("../../docs/registers.md"),
 ];
 const HTTP: &str = include_str!("../../docs/http.md");
 

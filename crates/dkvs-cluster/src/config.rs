@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
+use dkvs_core::membership::view::{Db0, Wish};
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};
 use dkvs_net::{Addresses, EndpointConfig};
@@ -64,6 +65,13 @@ pub struct ServerConfig {
     pub background_bytes_max: usize,
     /// The newest protocol version that this server speaks. Only tests set it to anything but [`PROTOCOL`].
     pub protocol: u16,
+    /// The mode of Redis database 0 that this server asks for; `None` follows the cluster.
+    pub redis_db0: Option<Db0>,
+    /// The commands that the process's Redis front end has refused in database 0, and how often.
+    pub refused_commands: Arc<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
+    /// Whether the store is provably the one of the last run. Otherwise, after a crash, the server votes on registers
+    /// only once all other servers have answered.
+    pub is_original: bool,
     /// The transport.
     pub endpoint: EndpointConfig,
     /// The data directory, as shown to operators; empty if the data is in memory.
@@ -113,12 +121,19 @@ impl ServerConfig {
             change_bytes_max: 256 << 20,
             background_bytes_max: 256 << 20,
             protocol: PROTOCOL,
+            redis_db0: None,
+            refused_commands: Arc::new(Vec::new),
+            is_original: false,
             endpoint: EndpointConfig::default(),
             data_dir: String::new(),
             certificate_expires: Arc::new(|| None),
             wall_clock,
             seed,
         })
+    }
+
+    pub(crate) fn wish(&self) -> Wish {
+        Wish { protocol: self.protocol, db0: self.redis_db0 }
     }
 }
 

@@ -19,10 +19,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::membership::view::Db0;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
 use dkvs_net::Socket;
 use dkvs_proto::message::health::{Health, HealthState};
+use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
 use dkvs_storage::Store;
 use tokio::time::{Instant, sleep, timeout};
@@ -85,6 +87,9 @@ struct Facts<'a> {
     certificate_expires: Option<WallMs>,
     now: WallMs,
     is_filling: bool,
+    has_lost_votes: bool,
+    /// The cluster's mode of Redis database 0, if this server is set to the other one.
+    other_db0: Option<Db0>,
 }
 
 /// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
@@ -114,6 +119,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
         // A joining server briefly knows no cluster after it starts. That is not a fault.
         let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
+        let features = peers.ring.features();
         let facts = Facts {
             exclusion: peers.exclusion.get().filter(|_| !is_joining),
             store_failure: replica.poisoned(),
@@ -124,6 +130,10 @@ impl<S: Socket, T: Store> Monitor<S, T> {
             tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
             certificate_expires: (self.config.certificate_expires)(),
             now: clock.now(),
+            has_lost_votes: replica.voting() == Voting::No,
+            other_db0: Some(features.db0()).filter(|db0| {
+                features.has_registers() && self.config.redis_db0.is_some_and(|own| own != *db0)
+            }),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };
         let health = facts.judge();
@@ -213,9 +223,18 @@ impl Facts<'_> {
             Health::disk_full(self.data_dir, free, self.disk_free_min)
         } else if certificate_left_ms == Some(0) {
             Health::new(HealthState::CertExpired, format!("it was valid until {}", expiry()))
+        } else if self.has_lost_votes {
+            Health::new(
+                HealthState::NoVote,
+                "its disk has lost votes, as an older copy has. It still serves quorum keys",
+            )
         } else if !self.tcp_blocked.is_empty() {
             let reason = format!("only UDP reaches {}, so long values do not", listed(&self.tcp_blocked));
             Health::new(HealthState::TcpBlocked, reason)
+        } else if let Some(db0) = self.other_db0 {
+            let reason =
+                format!("the cluster's mode is {}, until all servers are set to the other one", db0.name());
+            Health::new(HealthState::Db0Differs, reason)
         } else if certificate_left_ms.is_some_and(|left| left < CERTIFICATE_LEFT_MS_MIN) {
             Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
         } else if self.is_filling {

@@ -14,6 +14,7 @@
 //! | [`server`], `hosted` |        | starts, runs and stops a server on one thread                   |
 //! | `dispatch`           |        | validates and routes every request                              |
 //! | `coordinator`        | §4.5   | quorum puts and gets, read repair                               |
+//! | `register`           |        | linearizable keys: proposer and acceptor of CASPaxos            |
 //! | `hinted_handoff`     | §4.6   | delivers the writes that an owner missed                        |
 //! | `anti_entropy`       | §4.7   | finds and repairs all other differences with Merkle trees       |
 //! | `membership`         | §4.9   | adds, removes and replaces servers                              |
@@ -35,6 +36,8 @@ mod hosted;
 mod dispatch;
 
 mod coordinator;
+
+mod register;
 
 mod hinted_handoff;
 

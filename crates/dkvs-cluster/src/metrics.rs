@@ -16,6 +16,7 @@ use dkvs_storage::{Store, Usage};
 use tokio::time::Instant;
 
 use crate::health::Published;
+use crate::register::metrics::RegisterMetrics;
 
 /// The value of the `door` label for the native protocol.
 const FRONT_END: &str = "dkvs";
@@ -25,6 +26,7 @@ const FRONT_END: &str = "dkvs";
 pub struct Metrics {
     pub(crate) requests: Requests,
     pub(crate) health: Arc<Published>,
+    pub(crate) registers: Arc<RegisterMetrics>,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
@@ -41,6 +43,7 @@ impl Metrics {
         Self {
             requests: Requests::new(FRONT_END, &Operation::ALL),
             health: Arc::default(),
+            registers: Arc::new(RegisterMetrics::new()),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
             network,
@@ -56,6 +59,7 @@ impl Source for Metrics {
     fn metrics(&self) -> Vec<Metric> {
         let mut metrics = self.requests.metrics();
         self.commits.list(&mut metrics);
+        self.registers.list(&mut metrics);
         metrics.extend(self.disk.iter().flat_map(|usage| disk_metrics(usage)));
         let Counters { received, sent, junk, greeted, unsent, overloaded, expired, .. } = &*self.network;
         let datagrams = |direction: &str, count| {
@@ -147,7 +151,7 @@ fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage
 pub(crate) struct ClientReply {
     reply: Responder,
     metrics: Arc<Metrics>,
-    /// `None` for a forwarded request, which the forwarding server counts.
+    /// `None` for a forwarded request, which the forwarding server counts, and for registers, which have their own.
     operation: Option<Operation>,
     arrived: Instant,
 }
@@ -155,7 +159,9 @@ pub(crate) struct ClientReply {
 impl ClientReply {
     pub(crate) fn new(reply: Responder, request: &ClientRequest, metrics: &Arc<Metrics>) -> Self {
         let operation = match request {
-            ClientRequest::Put(Put { forwarded: true, .. }) => None,
+            ClientRequest::Put(Put { forwarded: true, .. })
+            | ClientRequest::ReadRegisters(_)
+            | ClientRequest::Propose(_) => None,
             ClientRequest::Put(Put { body: PutBody::Value(_), .. }) => Some(Operation::Put),
             ClientRequest::Put(Put { body: PutBody::Tombstone, .. }) => Some(Operation::Delete),
             ClientRequest::Get(_) => Some(Operation::Get),
@@ -163,13 +169,17 @@ impl ClientReply {
             | ClientRequest::ReadMany(ReadMany { with_values: true, .. }) => Some(Operation::Read),
             ClientRequest::Read(Read { with_values: false, .. })
             | ClientRequest::ReadMany(ReadMany { with_values: false, .. }) => Some(Operation::Check),
-            ClientRequest::List(_) => Some(Operation::List),
+            ClientRequest::List(_) | ClientRequest::ListRegisters { .. } => Some(Operation::List),
         };
         Self { reply, metrics: metrics.clone(), operation, arrived: Instant::now() }
     }
 
     pub(crate) fn reach(&self) -> dkvs_net::Reach {
         self.reply.reach()
+    }
+
+    pub(crate) fn may_be_repeated(&self) -> bool {
+        self.reply.may_be_repeated()
     }
 
     pub(crate) fn send(self, answer: ClientAnswer) {
@@ -200,7 +210,11 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
     match answer {
         ClientAnswer::Get(done) => found(&done.values),
         ClientAnswer::Copy(copy) => outcome_of(operation, copy),
-        ClientAnswer::Copies(_) | ClientAnswer::Put(_) | ClientAnswer::List(_) => Outcome::Ok,
+        ClientAnswer::Copies(_)
+        | ClientAnswer::Put(_)
+        | ClientAnswer::List(_)
+        | ClientAnswer::Held(_)
+        | ClientAnswer::Proposed(_) => Outcome::Ok,
         ClientAnswer::Failed(Failure::Refused(_)) => Outcome::Refused,
         ClientAnswer::Failed(Failure::Quorum(_)) => match operation {
             Operation::Put | Operation::Delete => Outcome::Unknown,

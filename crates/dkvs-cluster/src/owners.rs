@@ -134,6 +134,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
             | ReplicaAnswer::Reap(_)
             | ReplicaAnswer::View(_)
             | ReplicaAnswer::Vote(_)
+            | ReplicaAnswer::Voted { .. }
             | ReplicaAnswer::Count { .. } => Err(another_question()),
         }
     }

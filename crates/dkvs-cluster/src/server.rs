@@ -23,7 +23,7 @@ use dkvs_replica::membership::{Notes, Seat, Views};
 use dkvs_replica::{
     Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, cleanup, expiry, merkle_rebuild, scrub,
 };
-use dkvs_storage::{Start, Store, StoreError};
+use dkvs_storage::{Keyspace, Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, Notify};
@@ -39,6 +39,7 @@ use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::peers::Peers;
+use crate::register::Registers;
 use crate::status::Status;
 use crate::{
     anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
@@ -85,7 +86,9 @@ impl<T: Store> Parts<T> {
     ) -> Rc<Dispatcher<S, T>> {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
         let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
-        let anti_entropy = Rc::new(AntiEntropy::new(&peers.ring, peers.me, interval, pace));
+        let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
+            .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
+        replica.enter_view(&views.view());
         let metrics =
             self.metrics.get_or_init(|| Arc::new(Metrics::new(replica, peers.endpoint.counters().clone())));
         let peers = Rc::new(peers);
@@ -93,14 +96,28 @@ impl<T: Store> Parts<T> {
         let membership = Rc::new(Membership {
             owners: owners.clone(),
             anti_entropy: anti_entropy.clone(),
+            register_anti_entropy,
             views: views.clone(),
             metrics: metrics.clone(),
-            protocol: config.protocol,
+            wish: config.wish(),
             given: self.given,
             has_handed_over: Cell::new(false),
             greeted: Notify::new(),
         });
+        let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
+            let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
+            Coordinator::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
+        });
+        let tasks = (coordinator.tasks.clone(), coordinator.stopping.clone());
+        let registers = Rc::new(Registers::new(
+            owners.clone(),
+            views.clone(),
+            config.clone(),
+            metrics.registers.clone(),
+            tasks,
+        ));
         let status = Status {
+            registers: registers.clone(),
             owners: owners.clone(),
             anti_entropy: anti_entropy.clone(),
             membership: membership.clone(),
@@ -109,12 +126,8 @@ impl<T: Store> Parts<T> {
             start: *start,
             metrics: metrics.clone(),
         };
-        let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
-            let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
-            Coordinator::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
-        });
         let (coordinator, metrics) = (Rc::new(coordinator), metrics.clone());
-        Rc::new(Dispatcher { owners, coordinator, anti_entropy, membership, status, metrics })
+        Rc::new(Dispatcher { owners, coordinator, registers, anti_entropy, membership, status, metrics })
     }
 
     fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {
@@ -160,19 +173,31 @@ impl<T: Store> Parts<T> {
             }
             background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
         }
-        // Anti-entropy exchanges records with one peer at a time.
-        let outgoing = Rc::new(Mutex::new(()));
+        let mut compared = vec![(anti_entropy.clone(), None)];
+        if ring.features().has_registers() {
+            background.spawn_local(dispatcher.registers.clone().run());
+            compared.push((
+                dispatcher.membership.register_anti_entropy.clone(),
+                Some(dispatcher.registers.clone()),
+            ));
+        }
         for server in owners.peers.others() {
             background.spawn_local(owners.peers.clone().watch(server));
             background.spawn_local(hinted_handoff::run(owners.clone(), server));
-            let (anti_entropy, outgoing) = (anti_entropy.clone(), outgoing.clone());
-            background.spawn_local(anti_entropy::run(
-                owners.clone(),
-                anti_entropy,
-                outgoing,
-                server,
-                config.timeout_max,
-            ));
+        }
+        for compared in compared {
+            // Anti-entropy exchanges with one peer at a time.
+            let outgoing = Rc::new(Mutex::new(()));
+            for server in owners.peers.others() {
+                let (compared, outgoing) = (compared.clone(), outgoing.clone());
+                background.spawn_local(anti_entropy::run(
+                    owners.clone(),
+                    compared,
+                    outgoing,
+                    server,
+                    config.timeout_max,
+                ));
+            }
         }
         background
     }
@@ -270,7 +295,13 @@ impl<S: Socket, T: Store> Server<S, T> {
         let listed = config.ring.servers();
         let copies = config.quorum.n().min(listed.len());
         let name = listed[config.me].name.clone();
-        let first = || View::first(Layout { copies, servers: listed.clone() });
+        let first = || {
+            let view = View::first(Layout { copies, servers: listed.clone() });
+            // A lone server needs no vote. It stays in epoch 0, so that it is free to join a cluster.
+            let features =
+                if listed.len() == 1 { view.features().granted(config.wish()) } else { view.features() };
+            View { protocol: features.0, ..view }
+        };
         let view = kept.view.clone().unwrap_or_else(first);
         let servers =
             view.servers().map_err(|error| ReplicaError::Refused(Refusal::Invalid(error.to_string())))?;
@@ -287,6 +318,7 @@ impl<S: Socket, T: Store> Server<S, T> {
             keys: config.endpoint.keys.clone(),
             message_life: message_life(config.timeout_max),
             given: initial.iter().map(|(key, _)| key.clone()).collect(),
+            is_original: config.is_original,
         };
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
@@ -303,15 +335,15 @@ impl<S: Socket, T: Store> Server<S, T> {
         // A separate generator, so that views do not shift the random sequence of everything else.
         let views_random = StdRng::seed_from_u64(!config.seed);
         let is_first = view.epoch == 0;
-        if view.protocol > config.protocol {
-            let (theirs, ours) = (view.protocol, config.protocol);
+        let (theirs, ours) = (view.features().protocol(), config.protocol);
+        if theirs > ours {
             return Err(ReplicaError::Refused(Refusal::Invalid(format!(
                 "the cluster has been upgraded: its servers speak protocol {theirs}, and this release only {ours}. \
                  Install the release of the others"
             ))));
         }
         let ring = if is_first {
-            (*config.ring).clone().with_copies(copies)
+            (*config.ring).clone().with_copies(copies).with_features(view.features())
         } else {
             Ring::of(&view).expect("the servers were counted")
         };
@@ -419,6 +451,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         levels.push(coordinator.read_bytes.level("read_bytes"));
         levels.push(coordinator.background_bytes.level("background_bytes"));
         levels.push(self.parts.clock.level());
+        levels.extend(self.metrics().registers.levels());
         levels
     }
 

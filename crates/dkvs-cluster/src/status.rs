@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
@@ -16,6 +17,7 @@ use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, HintReport, KeyReport, PeerReport, RingReport, SiblingReport, StatusReport,
 };
 use dkvs_proto::message::health::HealthState;
+use dkvs_proto::message::register::RegisterReport;
 use dkvs_proto::message::view::ViewReport;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::{Hint, ReplicaError, Stored, Totals, merkle_rebuild};
@@ -29,11 +31,13 @@ use crate::health::Monitor;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::owners::Owners;
+use crate::register::{Registers, check_name};
 
 pub(crate) struct Status<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
     pub(crate) membership: Rc<Membership<S, T>>,
+    pub(crate) registers: Rc<Registers<S, T>>,
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) scrubs: Rc<Cell<u64>>,
     pub(crate) start: Instant,
@@ -55,7 +59,10 @@ impl<S: Socket, T: Store> Status<S, T> {
                 Ok(page) => AdminAnswer::Page(page),
                 Err(error) => AdminAnswer::Refused(Refusal::Storage(error.to_string())),
             },
-            AdminRequest::Cluster | AdminRequest::Change(_) | AdminRequest::Recover { .. }
+            AdminRequest::Cluster
+            | AdminRequest::Change(_)
+            | AdminRequest::Recover { .. }
+            | AdminRequest::RecoverRegisters { .. }
                 if self.owners.peers.check().is_err() =>
             {
                 // This server has left or is excluded. The client should ask another one.
@@ -64,6 +71,12 @@ impl<S: Socket, T: Store> Status<S, T> {
             AdminRequest::Cluster => AdminAnswer::Cluster(self.membership.report().await),
             AdminRequest::Change(change) => self.membership.command(change).await,
             AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
+            AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
+            AdminRequest::Registers => AdminAnswer::Registers(self.registers.report()),
+            AdminRequest::ExplainRegister { ring, name } => self
+                .explain_register(ring, &name)
+                .await
+                .map_or_else(AdminAnswer::Refused, AdminAnswer::Register),
             AdminRequest::Explain { key, .. } if key.is_empty() => {
                 AdminAnswer::Health(self.monitor().check())
             }
@@ -131,8 +144,10 @@ impl<S: Socket, T: Store> Status<S, T> {
     /// Worst-case time to convergence once all faults have ended: this server was empty, or all others were.
     fn converges_in(&self, totals: &Totals) -> Option<Duration> {
         let noticed = self.config.ping_interval * 2;
-        let entries = totals.keys + totals.tombstones;
-        let compared = anti_entropy::takes_at_most(&self.anti_entropy, entries, totals.bytes)?;
+        let registers = self.owners.replica.register_totals();
+        let entries = totals.keys + totals.tombstones + registers.keys + registers.tombstones;
+        let compared =
+            anti_entropy::takes_at_most(&self.anti_entropy, entries, totals.bytes + registers.bytes)?;
         Some(compared.saturating_add(noticed + merkle_rebuild::takes(entries)))
     }
 
@@ -152,6 +167,13 @@ impl<S: Socket, T: Store> Status<S, T> {
             differing_partitions: pair.differing.get() as u64,
             records_moved: pair.moved.get(),
         }
+    }
+
+    async fn explain_register(&self, ring: RingId, name: &Bytes) -> Result<RegisterReport, Refusal> {
+        let Owners { peers, replica, .. } = &*self.owners;
+        peers.check_ring(ring).and_then(|()| check_name(name))?;
+        replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+        Ok(replica.explain_register(self.registers.group(name).id, name))
     }
 
     /// This server's record of a key, and its hints for the key. The server need not own the key.

@@ -18,10 +18,11 @@
 //!   get ──Read──> fetch, read repair, answer
 //!   RPC outcomes ──FailureDetector──> up, suspect, down
 //!   tombstones ──Watches──> which are safe to remove
+//!   commands ──Proposal──> the next state of a register
 //! ```
 //!
-//! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`]. The helpers are
-//! [`limits`], [`text`] and [`utc`]. The wire and disk formats are in `dkvs-proto`.
+//! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`], [`register`].
+//! The helpers are [`limits`], [`text`] and [`utc`]. The wire and disk formats are in `dkvs-proto`.
 
 pub mod ring;
 
@@ -32,6 +33,8 @@ pub mod quorum;
 pub mod membership;
 
 pub mod merkle;
+
+pub mod register;
 
 pub mod tombstone_gc;
 

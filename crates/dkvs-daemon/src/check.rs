@@ -78,6 +78,13 @@ fn print(summary: &Summary, began: Instant, out: &mut impl Write) -> io::Result<
         "  records    {records}: {keys} with a value ({keys_with_siblings} with several), {tombstones} deleted"
     )?;
     writeln!(out, "  bytes      {bytes} in {partitions} partitions")?;
+    if summary.registers + summary.register_tombstones > 0 {
+        writeln!(
+            out,
+            "  registers  {} with a value, {} deleted",
+            summary.registers, summary.register_tombstones
+        )?;
+    }
     writeln!(out, "  hints      {hints} for other servers")?;
     match identity {
         Some((incarnation, epoch)) => {

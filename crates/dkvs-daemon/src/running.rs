@@ -119,8 +119,9 @@ impl Running {
         port: Bound,
         data: Data,
         initial: Vec<(Bytes, Bytes)>,
-        config: ServerConfig,
+        mut config: ServerConfig,
     ) -> anyhow::Result<Self> {
+        config.is_original = matches!(&data, Data::Disk { dir, .. } if dir.is_original());
         let failed = |error| {
             let advice = match &error {
                 HostError::Replica(ReplicaError::Storage(error)) => store_advice(error),
@@ -134,7 +135,11 @@ impl Running {
             Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
         };
         let started = Hosted::start(|| port.open(), store, start, initial, config.clone()).await;
-        Ok(Self { server: started.map_err(failed)?, dir })
+        let server = started.map_err(failed)?;
+        if let Some(Err(error)) = dir.as_ref().map(DataDir::mark_running) {
+            tracing::warn!(%error, "after a crash this server will not vote on registers until all others answer");
+        }
+        Ok(Self { server, dir })
     }
 
     pub(crate) fn local_addr(&self) -> SocketAddr {

@@ -7,6 +7,7 @@ pub mod admin;
 pub mod client;
 pub mod health;
 pub mod reap;
+pub mod register;
 pub mod repair;
 pub mod replica;
 pub mod view;
@@ -105,8 +106,16 @@ impl Request {
     #[must_use]
     pub fn takes_time(&self) -> bool {
         match self {
-            Self::Client(ClientRequest::Read(_) | ClientRequest::ReadMany(_)) => false,
-            Self::Client(ClientRequest::Put(_) | ClientRequest::Get(_) | ClientRequest::List(_)) => true,
+            Self::Client(
+                ClientRequest::Read(_) | ClientRequest::ReadMany(_) | ClientRequest::ReadRegisters(_),
+            ) => false,
+            Self::Client(
+                ClientRequest::Put(_)
+                | ClientRequest::Get(_)
+                | ClientRequest::List(_)
+                | ClientRequest::Propose(_)
+                | ClientRequest::ListRegisters { .. },
+            ) => true,
             Self::Replica(request) => match request.ask {
                 Ask::Merge { .. } | Ask::Fetch { .. } | Ask::Ping => false,
                 Ask::View { .. } | Ask::Join(_) | Ask::Vote { .. } => true,
@@ -118,15 +127,18 @@ impl Request {
                 | Ask::Reap { .. }
                 | Ask::MergeMany { .. }
                 | Ask::MergeExtra { .. }
-                | Ask::FetchMany(_) => true,
+                | Ask::FetchMany(_)
+                | Ask::Register(_) => true,
             },
-            Self::Admin(AdminRequest::Ring | AdminRequest::Status) => false,
+            Self::Admin(AdminRequest::Ring | AdminRequest::Status | AdminRequest::Registers) => false,
             Self::Admin(
                 AdminRequest::Scan { .. }
                 | AdminRequest::Explain { .. }
                 | AdminRequest::Cluster
                 | AdminRequest::Change(_)
-                | AdminRequest::Recover { .. },
+                | AdminRequest::Recover { .. }
+                | AdminRequest::ExplainRegister { .. }
+                | AdminRequest::RecoverRegisters { .. },
             ) => true,
         }
     }
@@ -136,11 +148,16 @@ impl Request {
     pub fn is_idempotent(&self) -> bool {
         match self {
             Self::Client(ClientRequest::Put(_)) => false,
+            Self::Client(ClientRequest::Propose(propose)) => {
+                !propose.orders.iter().any(|order| order.action.is_first_copy())
+            }
             Self::Client(
                 ClientRequest::Get(_)
                 | ClientRequest::Read(_)
                 | ClientRequest::List(_)
-                | ClientRequest::ReadMany(_),
+                | ClientRequest::ReadMany(_)
+                | ClientRequest::ReadRegisters(_)
+                | ClientRequest::ListRegisters { .. },
             )
             | Self::Replica(_)
             | Self::Admin(_) => true,
@@ -267,6 +284,8 @@ pub enum Refusal {
     },
     /// The request was meant for another server, and this one has taken over its address.
     AnotherServer,
+    /// The server does not vote on registers: it has just started, or its disk has lost votes. Ask the other owners.
+    NoVote,
 }
 
 /// The minimum durability of a write before it is acknowledged. The server's own level applies if it is stronger.

@@ -3,18 +3,21 @@
 //! serde reserves up to 1 MiB for a `Vec` of any claimed length, and the whole length for a byte string. Use
 //! these modules with `#[serde(with = "...")]`.
 
-pub(crate) mod bytes {
+/// Byte strings.
+pub mod bytes {
     use std::fmt;
 
     use bytes::Bytes;
     use serde::de::{Error, Visitor};
     use serde::{Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+    /// Writes the field.
+    pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(bytes)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
         from.deserialize_bytes(BytesVisitor)
     }
 
@@ -33,17 +36,20 @@ pub(crate) mod bytes {
     }
 }
 
-pub(crate) mod text {
+/// Text.
+pub mod text {
     use std::fmt;
 
     use serde::de::{Error, Visitor};
     use serde::{Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
+    /// Writes the field.
+    pub fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(text)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
         from.deserialize_str(TextVisitor)
     }
 
@@ -63,7 +69,7 @@ pub(crate) mod text {
 }
 
 /// Lists of at most [`LIST_LEN_MAX`](crate::limits::LIST_LEN_MAX) elements. Each must take at least one byte.
-pub(crate) mod list {
+pub mod list {
     use std::fmt;
     use std::marker::PhantomData;
 
@@ -75,11 +81,13 @@ pub(crate) mod list {
     /// Caps preallocation for untrusted lengths.
     const TRUSTED_LEN_MAX: usize = 8;
 
-    pub(crate) fn serialize<S: Serializer, T: Serialize>(list: &[T], to: S) -> Result<S::Ok, S::Error> {
+    /// Writes the field.
+    pub fn serialize<S: Serializer, T: Serialize>(list: &[T], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(list)
     }
 
-    pub(crate) fn deserialize<'de, D, T>(from: D) -> Result<Vec<T>, D::Error>
+    /// Reads the field.
+    pub fn deserialize<'de, D, T>(from: D) -> Result<Vec<T>, D::Error>
     where
         D: Deserializer<'de>,
         T: Deserialize<'de>,
@@ -110,18 +118,20 @@ pub(crate) mod list {
 }
 
 /// Lists of byte strings.
-pub(crate) mod keys {
+pub mod keys {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
     struct Key(#[serde(with = "super::bytes")] Bytes);
 
-    pub(crate) fn serialize<S: Serializer>(keys: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
+    /// Writes the field.
+    pub fn serialize<S: Serializer>(keys: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(keys.iter().cloned().map(Key))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
         let keys: Vec<Key> = super::list::deserialize(from)?;
         Ok(keys.into_iter().map(|Key(key)| key).collect())
     }

@@ -19,7 +19,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_storage::Store;
+use dkvs_storage::{Keyspace, Store};
 use tokio::time::Instant;
 
 use crate::throttle::Pace;
@@ -70,6 +70,8 @@ struct Visitor {
 
 /// One server's anti-entropy state.
 pub struct AntiEntropy {
+    /// What it compares: records or registers.
+    pub keyspace: Keyspace,
     /// In ring order. This server's own pair shares nothing.
     pairs: Vec<Pair>,
     /// Time between rounds with one peer; zero disables them.
@@ -81,7 +83,13 @@ pub struct AntiEntropy {
 
 impl AntiEntropy {
     /// Creates the state for server `me`.
-    pub fn new(ring: &Ring, me: ServerIndex, interval: Duration, bytes_per_s_max: u64) -> Self {
+    pub fn new(
+        keyspace: Keyspace,
+        ring: &Ring,
+        me: ServerIndex,
+        interval: Duration,
+        bytes_per_s_max: u64,
+    ) -> Self {
         let pair = |shared| Pair {
             shared,
             agreed: Cell::default(),
@@ -90,6 +98,7 @@ impl AntiEntropy {
             is_settled: Cell::default(),
         };
         Self {
+            keyspace,
             pairs: placement::shared_partitions(ring, me).into_iter().map(pair).collect(),
             interval,
             visitor: Cell::new(None),
@@ -141,7 +150,7 @@ impl AntiEntropy {
                     let Some(node) = Node::new(level, digits) else {
                         return invalid("there is no such node in a hash tree");
                     };
-                    match replica.tree_sum(node, &pair.shared) {
+                    match replica.tree_sum(self.keyspace, node, &pair.shared) {
                         None => return Ok(RepairAnswer::NotBuilt),
                         Some(ours) if ours == theirs => {}
                         Some(_) => differing.push(digits),
@@ -157,7 +166,7 @@ impl AntiEntropy {
             }
             Compare::Keys { .. } if !self.admit(from) => Ok(RepairAnswer::Busy),
             Compare::Keys { after, until, last, entries } => {
-                let HashPage { hashes: ours, end, .. } = replica.hashes(after, until).await?;
+                let HashPage { hashes: ours, end, .. } = replica.hashes(self.keyspace, after, until).await?;
                 let last = match end {
                     Some(end) if last.is_empty() || end < last => end,
                     _ => last,
@@ -202,7 +211,7 @@ mod tests {
     /// The first of three servers that own all keys.
     fn anti_entropy() -> AntiEntropy {
         let ring = Ring::new(servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap());
-        AntiEntropy::new(&ring, ServerIndex::new(0), Duration::from_secs(10), 0)
+        AntiEntropy::new(Keyspace::Records, &ring, ServerIndex::new(0), Duration::from_secs(10), 0)
     }
 
     #[tokio::test(start_paused = true)]

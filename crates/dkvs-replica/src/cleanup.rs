@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
-use dkvs_storage::Store;
+use dkvs_storage::{Keyspace, Store};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
@@ -25,24 +25,34 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Makes one pass over the partitions that `me` does not own. The ring must have a single layout.
 pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerIndex) {
     let others = placement::partitions_of_others(&ring, me);
-    let leave = async |key: &Bytes| {
+    let leave = async |keyspace, key: &Bytes| {
+        if keyspace == Keyspace::Registers {
+            replica.load_register(key).await?;
+            return replica.erase_register(key).map(drop);
+        }
         replica.load(key).await?;
         replica.leave(key, |copies| ring.owners_of_key(key, copies.into()).contains(&me))
     };
-    let one_page = async |after: &Bytes| {
-        let page = replica.keys_in(&others, after).await?;
-        try_join_all(page.keys.iter().map(|(key, _)| leave(key))).await?;
+    let one_page = async |keyspace, after: &Bytes| {
+        if after.is_empty() {
+            // The scan sees the previous ring's writes only once they are committed.
+            replica.all_done(false).await?;
+        }
+        let page = replica.keys_in(keyspace, &others, after).await?;
+        try_join_all(page.keys.iter().map(|(key, _)| leave(keyspace, key))).await?;
         Ok::<_, ReplicaError>(page.end)
     };
-    let mut next = Some(Bytes::new());
-    while let Some(after) = &next {
-        match one_page(after).await {
-            Ok(end) => next = end,
-            Err(error) => {
-                tracing::debug!(%error, "cannot remove copies of other owners now");
-                sleep(RETRY).await;
+    for keyspace in [Keyspace::Records, Keyspace::Registers] {
+        let mut next = Some(Bytes::new());
+        while let Some(after) = &next {
+            match one_page(keyspace, after).await {
+                Ok(end) => next = end,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot remove copies of other owners now");
+                    sleep(RETRY).await;
+                }
             }
+            sleep(PAGE_PAUSE).await;
         }
-        sleep(PAGE_PAUSE).await;
     }
 }

@@ -9,6 +9,7 @@
 //! - `replica`: the cache, group commit, hints, the Merkle tree and corruption handling.
 //! - `disk`: the on-disk formats. A record's storage key, its *place*, is its partition and then its key.
 //! - [`anti_entropy`] answers a peer's Merkle exchange; [`merkle_rebuild`] recomputes unknown leaves.
+//! - [`registers`] has the types of the acceptor, which keeps votes and states in the same cache and commits.
 //! - [`scrub`] scans all records for corruption.
 //! - [`expiry`] frees the space of expired values.
 //! - [`membership`] persists the view and this server's Paxos votes on the next one.
@@ -30,6 +31,13 @@ pub mod anti_entropy;
 pub mod merkle_rebuild;
 
 pub mod scrub;
+
+pub mod registers {
+    //! This server as an acceptor of registers; see [`dkvs_core::register`].
+
+    pub use crate::disk::register::{Due, Trust, VoteNote, place_of};
+    pub use crate::replica::registers::acceptor::Promised;
+}
 
 pub mod expiry;
 

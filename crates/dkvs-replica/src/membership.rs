@@ -144,6 +144,11 @@ impl<T: Store> Views<T> {
         Ok(disk)
     }
 
+    /// This server's disk ID, if it has been drawn.
+    pub fn known_disk(&self) -> Option<DiskId> {
+        self.state.borrow().disk.map(|(disk, _)| disk)
+    }
+
     // ---------------------------------------------------------------------------------- rollback detection
 
     /// This disk's ID and GC count: how often it has taken part in tombstone GC.

@@ -62,7 +62,7 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
     }
     if old.first.is_some() {
         // The stored Merkle leaves and identity do not cover the first layout's records.
-        copy.batch.delete(Keyspace::Meta, Bytes::from_static(merkle::KEY));
+        copy.batch.delete(Keyspace::Meta, merkle::key(Keyspace::Records));
         Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
     }
 

@@ -1,4 +1,4 @@
-//! The scrub: a slow, repeating scan of all records for corruption.
+//! The scrub: a slow, repeating scan of all records and registers for corruption.
 //!
 //! A copy that nobody reads can rot unnoticed until the other copies are gone too. The scrub bypasses the cache and
 //! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::sleep;
 
 use crate::clock::Clock;
 use crate::disk::entry::Stored;
 use crate::disk::pages::{self, Damaged, beyond, or_damaged};
-use crate::disk::{key_at, partition_at};
+use crate::disk::{key_at, partition_at, register};
 use crate::replica::Replica;
 use crate::throttle::Pace;
 
@@ -33,18 +34,28 @@ struct Looked {
     last: Option<Bytes>,
     bytes: usize,
     damage: Option<Damaged>,
+    /// Corrupt entries, and registers that are missing from their index.
     damaged: Vec<Bytes>,
     /// Records with expired bytes to drop, and tombstones that are missing from their index.
     reclaimable: Vec<Bytes>,
 }
 
 impl Looked {
-    fn at(contents: &dyn Contents, after: Option<&[u8]>, long_ago: WallMs) -> Result<Self, StoreError> {
-        let page = pages::page(contents, Keyspace::Records, after, PAGE)?;
+    fn at(
+        contents: &dyn Contents,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        long_ago: WallMs,
+    ) -> Result<Self, StoreError> {
+        let page = pages::page(contents, keyspace, after, PAGE)?;
         let bytes = page.byte_len();
         let (last, damage) = (page.last().cloned(), page.damage.clone());
         let mut looked = Self { last, bytes, damage, damaged: Vec::new(), reclaimable: Vec::new() };
         for (place, bytes) in page.entries {
+            if keyspace == Keyspace::Registers {
+                looked.damaged.extend((!is_sound_register(contents, &place, bytes)?).then_some(place));
+                continue;
+            }
             let Ok(stored) = Stored::read(bytes) else {
                 looked.damaged.push(place);
                 continue;
@@ -58,7 +69,13 @@ impl Looked {
     }
 }
 
-/// Scans all records at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
+fn is_sound_register(contents: &dyn Contents, place: &[u8], bytes: Bytes) -> Result<bool, StoreError> {
+    let Ok(accepted) = Accepted::read(bytes) else { return Ok(false) };
+    let Some(indexed) = register::indexed(place, Some(accepted.head())) else { return Ok(true) };
+    Ok(or_damaged(contents.get(Keyspace::RegistersDue, &indexed))? != Ok(None))
+}
+
+/// Scans all entries at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
 pub async fn run<T: Store>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,
@@ -71,39 +88,46 @@ pub async fn run<T: Store>(
     }
     let pace = Pace::new(bytes_per_s);
     loop {
-        let mut after: Option<Bytes> = None;
-        let mut is_told = false;
-        loop {
-            let (start, long_ago) = (after.clone(), clock.long_ago());
-            let looked = replica.read(move |contents| Looked::at(contents, start.as_deref(), long_ago)).await;
-            let (reason, pause) = match looked {
-                Ok(Looked { last: None, damage: None, .. }) => break,
-                Ok(Looked { last, bytes, damage, damaged, reclaimable }) => {
-                    is_told &= last.is_none();
-                    after = last.or(after);
-                    damaged.iter().for_each(|place| replica.look_for_damage(place));
-                    for key in reclaimable.iter().filter_map(key_at) {
-                        reclaim(&replica, &key).await;
-                    }
-                    pace.spend(bytes).await;
-                    let Some(Damaged(reason)) = damage else { continue };
-                    replica.doubt(partition_at(after.as_deref().unwrap_or_default()));
-                    (reason, DAMAGE_PAUSE)
-                }
-                Err(error) => (error.to_string(), ERROR_PAUSE),
-            };
-            if !std::mem::replace(&mut is_told, true) {
-                let partition = partition_at(after.as_deref().unwrap_or_default()).number();
-                tracing::error!(reason, partition, "the search for damage skips records that cannot be read");
-            }
-            sleep(pause).await;
-            match beyond(after.as_deref()) {
-                Some(next) => after = Some(next),
-                None => break,
-            }
+        for keyspace in [Keyspace::Records, Keyspace::Registers] {
+            pass(&replica, keyspace, &clock, &pace).await;
         }
         passes.set(passes.get() + 1);
         sleep(pause).await;
+    }
+}
+
+async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Clock, pace: &Pace) {
+    let mut after: Option<Bytes> = None;
+    let mut is_told = false;
+    loop {
+        let (start, long_ago) = (after.clone(), clock.long_ago());
+        let looked =
+            replica.read(move |contents| Looked::at(contents, keyspace, start.as_deref(), long_ago)).await;
+        let (reason, pause) = match looked {
+            Ok(Looked { last: None, damage: None, .. }) => break,
+            Ok(Looked { last, bytes, damage, damaged, reclaimable }) => {
+                is_told &= last.is_none();
+                after = last.or(after);
+                damaged.iter().for_each(|place| replica.look_for_damage_in(keyspace, place));
+                for key in reclaimable.iter().filter_map(key_at) {
+                    reclaim(replica, &key).await;
+                }
+                pace.spend(bytes).await;
+                let Some(Damaged(reason)) = damage else { continue };
+                replica.doubt(keyspace, partition_at(after.as_deref().unwrap_or_default()));
+                (reason, DAMAGE_PAUSE)
+            }
+            Err(error) => (error.to_string(), ERROR_PAUSE),
+        };
+        if !std::mem::replace(&mut is_told, true) {
+            let partition = partition_at(after.as_deref().unwrap_or_default()).number();
+            tracing::error!(reason, partition, "the search for damage skips records that cannot be read");
+        }
+        sleep(pause).await;
+        match beyond(after.as_deref()) {
+            Some(next) => after = Some(next),
+            None => break,
+        }
     }
 }
 

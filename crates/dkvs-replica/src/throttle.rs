@@ -46,7 +46,8 @@ impl Pieces {
         self.asked.set(Some(Instant::now()));
     }
 
-    pub(crate) fn has_clients(&self) -> bool {
+    /// Whether clients are active.
+    pub fn has_clients(&self) -> bool {
         self.asked.get().is_some_and(|asked| asked.elapsed() < CLIENTS_STAY)
     }
 

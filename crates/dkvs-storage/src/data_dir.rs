@@ -11,6 +11,7 @@
 //!   OWNER    one line: the name of the server that owns the data
 //!   FORMAT   one line: the version of the layout; written last, so a directory without it was never in use
 //!   CLEAN    from a clean stop to the next start: a census of LOCK and store/
+//!   RUN      the inode and ctime of store/RUN, an empty file that each start makes anew
 //!   store/   the files of the store
 //! ```
 //!
@@ -21,6 +22,10 @@
 //! **The census.** An empty marker file would be copied with the rest, but no tool can copy a file's ctime. So `CLEAN`
 //! lists the device, inode and ctime of `LOCK` and of every file in `store/`. Any difference, as after `cp -a`, rsync
 //! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
+//!
+//! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original).
+//!
+//! **Format 2** lacks only the keyspaces of registers, so `open` just raises its number.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -40,7 +45,7 @@ use std::{
 };
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
 
 /// The version that this program migrates.
 const FORMAT_LEGACY: u32 = 1;
@@ -49,6 +54,7 @@ const LOCK: &str = "LOCK";
 const OWNER: &str = "OWNER";
 const FORMAT: &str = "FORMAT";
 const CLEAN: &str = "CLEAN";
+const RUN: &str = "RUN";
 const STORE: &str = "store";
 const STAGING: &str = "store.new";
 
@@ -190,9 +196,14 @@ impl DataDir {
         let mut dir = Self { path: path.into(), is_legacy: false, _lock: lock(path)? };
         // Look again: another process may have created the directory before this one got the lock.
         let start = if exists(&path.join(FORMAT))? {
-            dir.is_legacy = dir.format()? == FORMAT_LEGACY;
+            let format = dir.format()?;
+            dir.is_legacy = format == FORMAT_LEGACY;
             dir.check_owner(owner)?;
-            dir.resume()?
+            let start = dir.resume()?;
+            if !dir.is_legacy && format < FORMAT_VERSION {
+                dir.write(FORMAT, &format!("{FORMAT_VERSION}\n"))?;
+            }
+            start
         } else {
             dir.write(OWNER, &format!("{owner}\n"))?;
             disk_store::create(&dir.begin_staging()?)?;
@@ -261,6 +272,21 @@ impl DataDir {
     #[must_use]
     pub fn store_path(&self) -> PathBuf {
         self.path.join(STORE)
+    }
+
+    /// Whether the store is provably the one that the last server ran on, and not a copy of it.
+    #[must_use]
+    pub fn is_original(&self) -> bool {
+        let noted = fs::read_to_string(self.path.join(RUN));
+        let found = fs::symlink_metadata(self.store_path().join(RUN));
+        noted.is_ok_and(|noted| found.is_ok_and(|found| noted.trim_end() == identity(&found)))
+    }
+
+    /// Makes this directory the original. Call it once the server has stored whether it was a copy.
+    pub fn mark_running(&self) -> Result<(), DataDirError> {
+        let path = self.store_path().join(RUN);
+        let made = files::replace(&path, b"").and_then(|()| fs::symlink_metadata(&path));
+        self.write(RUN, &format!("{}\n", identity(&made.map_err(io_error("write", &path))?)))
     }
 
     /// Marks the directory as clean, and releases it.

@@ -96,11 +96,23 @@ pub enum Keyspace {
     Tombstones,
     /// An index of the records with expiring values, by time.
     Expiries,
+    /// The states of registers.
+    Registers,
+    /// An index of the registers that need attention: damaged, expiring and deleted ones.
+    RegistersDue,
 }
 
 impl Keyspace {
     /// Every keyspace, in order. A store opens all of them.
-    pub const ALL: [Self; 5] = [Self::Records, Self::Meta, Self::Hints, Self::Tombstones, Self::Expiries];
+    pub const ALL: [Self; 7] = [
+        Self::Records,
+        Self::Meta,
+        Self::Hints,
+        Self::Tombstones,
+        Self::Expiries,
+        Self::Registers,
+        Self::RegistersDue,
+    ];
 
     /// The keyspace's name on disk. A new name would orphan the data under the old one.
     #[must_use]
@@ -111,6 +123,8 @@ impl Keyspace {
             Self::Hints => "hints",
             Self::Tombstones => "tombstones",
             Self::Expiries => "expiries",
+            Self::Registers => "registers",
+            Self::RegistersDue => "registers-due",
         }
     }
 
@@ -122,6 +136,8 @@ impl Keyspace {
             Self::Hints => 2,
             Self::Tombstones => 3,
             Self::Expiries => 4,
+            Self::Registers => 5,
+            Self::RegistersDue => 6,
         }
     }
 }

@@ -44,6 +44,8 @@ struct Member {
     starts: u64,
     /// The protocol that it speaks.
     protocol: u16,
+    /// Whether its store was put back from a backup since its last start.
+    is_copy: bool,
 }
 
 /// Servers in this process.
@@ -84,6 +86,7 @@ impl Cluster {
             skew_ms: Arc::default(),
             starts: 0,
             protocol: PROTOCOL,
+            is_copy: false,
         };
         let members = (0..ports.len()).map(member).collect();
         let silent = ports.split_off(ports.len() - plan.silent);
@@ -183,6 +186,7 @@ impl Cluster {
         let faults = self.plan.faults;
         let open = move || Ok(FaultySocket::new(port.open()?, faults, unique));
         config.protocol = member.protocol;
+        config.is_original = !std::mem::take(&mut member.is_copy);
         (self.plan.configure)(&mut config);
         member.running = Some(Hosted::start(open, member.store.clone(), start, initial, config).await?);
         Ok(())
@@ -264,6 +268,7 @@ impl Cluster {
     /// Starts a killed server with an older copy of its store.
     pub async fn restart_with(&mut self, server: ServerIndex, backup: Vec<(Keyspace, Vec<(Bytes, Bytes)>)>) {
         self.members[server.as_usize()].store = Arc::default();
+        self.members[server.as_usize()].is_copy = true;
         for (keyspace, entries) in backup {
             self.put_back(server, keyspace, entries).await;
         }

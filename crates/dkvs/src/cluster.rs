@@ -199,7 +199,7 @@ impl<S: Socket> Client<S> {
     }
 
     /// Submits a command made for `epoch`. `is_done` tells from a later view whether the command took effect.
-    async fn command(
+    pub(crate) async fn command(
         &self,
         command: AdminRequest,
         epoch: u64,

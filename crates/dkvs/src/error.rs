@@ -322,6 +322,9 @@ pub(crate) fn in_words(refusal: &Refusal) -> String {
         Refusal::Overloaded => OVERLOADED.into(),
         Refusal::AnotherServer => "another server has taken over its address".into(),
         Refusal::WrongRing { ring } => format!("it is on another ring ({ring}): its servers.txt differs"),
+        Refusal::NoVote => {
+            "it does not vote on registers: it has just started, or its disk has lost votes".into()
+        }
         Refusal::NotOwner => "it does not own the key".into(),
         Refusal::BadContext => "the context is damaged, too old, or of another key: get the key again".into(),
         Refusal::TooLong { what, len, len_max } => {

@@ -216,7 +216,8 @@ impl<S: Socket> Client<S> {
         match report.view.epoch.cmp(&known.epoch) {
             Ordering::Less => Outcome::Behind,
             Ordering::Equal if ring.id() == known.ring.id() => {
-                if known.lacks_defaults() {
+                // A lone server has its features in epoch 0, where the ring id does not cover them.
+                if known.lacks_defaults() || ring.features() != known.ring.features() {
                     self.replace_snapshot(known.next(ring, report));
                 }
                 Outcome::Same

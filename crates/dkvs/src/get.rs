@@ -228,6 +228,8 @@ impl<S: Socket> Get<S> {
             | ClientAnswer::Copy(_)
             | ClientAnswer::List(_)
             | ClientAnswer::Copies(_)
+            | ClientAnswer::Held(_)
+            | ClientAnswer::Proposed(_)
             | ClientAnswer::Failed(_) => None,
         };
         let task = Task {

@@ -215,6 +215,8 @@ impl<S: Socket> Client<S> {
             | AdminAnswer::Cluster(_)
             | AdminAnswer::Changed { .. }
             | AdminAnswer::Health(_)
+            | AdminAnswer::Registers(_)
+            | AdminAnswer::Register(_)
             | AdminAnswer::Undecided { .. } => Err(nonsense(snapshot, server)),
         }
     }
@@ -236,6 +238,8 @@ impl<S: Socket> Client<S> {
             | AdminAnswer::Cluster(_)
             | AdminAnswer::Changed { .. }
             | AdminAnswer::Health(_)
+            | AdminAnswer::Registers(_)
+            | AdminAnswer::Register(_)
             | AdminAnswer::Undecided { .. } => Err(nonsense(&snapshot, server)),
         }
     }
@@ -266,6 +270,8 @@ impl<S: Socket> Client<S> {
                     | AdminAnswer::Cluster(_)
                     | AdminAnswer::Changed { .. }
                     | AdminAnswer::Health(_)
+                    | AdminAnswer::Registers(_)
+                    | AdminAnswer::Register(_)
                     | AdminAnswer::Undecided { .. },
                 ) => return Err(nonsense(&snapshot, server)),
                 Err(error) => self.follow(&snapshot, error, deadline).await?,
@@ -275,7 +281,7 @@ impl<S: Socket> Client<S> {
     }
 
     /// Looks up a server's index in the latest ring.
-    async fn find(&self, server: ServerRef) -> Result<(Arc<Snapshot>, ServerIndex), Error> {
+    pub(crate) async fn find(&self, server: ServerRef) -> Result<(Arc<Snapshot>, ServerIndex), Error> {
         let name = match server {
             ServerRef::Index(server) => return Ok((self.snapshot(), server)),
             ServerRef::Name(name) => name,
@@ -294,7 +300,7 @@ impl<S: Socket> Client<S> {
     }
 }
 
-fn nonsense(snapshot: &Snapshot, server: ServerIndex) -> Error {
+pub(crate) fn nonsense(snapshot: &Snapshot, server: ServerIndex) -> Error {
     Error::Connect {
         server: snapshot.name(server).to_string(),
         reason: "it answered another question".into(),

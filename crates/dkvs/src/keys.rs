@@ -3,6 +3,8 @@
 //! The client asks R owners to list the same partitions. A key is listed if all of them have it with the same digest.
 //! For any other key a quorum get decides. So a listing has every key that a get would find.
 //!
+//! Registers are listed likewise: by a majority of their owners, with digests of their ballots.
+//!
 //! During a membership change the client asks the owners in the old layout, because they have all keys.
 //!
 //! A key's partition depends only on the key, so any client can resume a listing at any time.
@@ -10,7 +12,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use dkvs_commands::{Command, Reply};
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::Quorum;
+use dkvs_core::register::partition_of;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -23,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport};
-use crate::got::Got;
+use crate::register::check_db;
 use crate::snapshot::Snapshot;
 
 /// The maximum of concurrent gets for keys on which the owners differ.
@@ -41,6 +46,17 @@ pub struct KeyPage {
     pub next: Option<Partition>,
 }
 
+/// What is listed.
+#[derive(Clone, Copy)]
+enum Listing {
+    /// Quorum keys with any value.
+    Keys,
+    /// Quorum keys whose last write is a value.
+    LastWrites,
+    /// The registers of a database. Servers list their names.
+    Registers(u8),
+}
+
 type ListCursor = (Partition, Bytes);
 
 /// The owners' lists of a range of partitions, merged.
@@ -55,9 +71,18 @@ impl<S: Socket> Client<S> {
     /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once. The
     /// stream ends after its first error; use [`Client::keys`] for a listing that can be resumed.
     pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
-        let next_page = async |(client, from): (Self, Option<Partition>)| {
+        self.stream(Listing::Keys)
+    }
+
+    /// [`Client::key_stream`] for the registers of a database.
+    pub fn register_key_stream(&self, db: u8) -> BoxStream<'static, Result<Bytes, Error>> {
+        self.stream(Listing::Registers(db))
+    }
+
+    fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
+        let next_page = move |(client, from): (Self, Option<Partition>)| async move {
             let Some(from) = from else { return Ok::<_, Error>(None) };
-            let KeyPage { keys, next } = client.keys(from, PAGE_RECORDS).await?;
+            let KeyPage { keys, next } = client.key_page(from, PAGE_RECORDS, listing).await?;
             Ok(Some((stream::iter(keys).map(Ok), (client, next))))
         };
         stream::try_unfold((self.clone(), Some(Partition::new(0))), next_page).try_flatten().boxed()
@@ -72,7 +97,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if too few owners answer.
     pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, records, |got| got.siblings().iter().any(Option::is_some)).await
+        self.key_page(from, records, Listing::Keys).await
     }
 
     /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
@@ -81,21 +106,27 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// As [`Client::keys`].
     pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, records, |got| got.versions().first().is_some_and(|last| last.value.is_some()))
-            .await
+        self.key_page(from, records, Listing::LastWrites).await
     }
 
-    /// Lists one page. `exists` decides about the keys that need a get.
-    async fn key_page(
-        &self,
-        from: Partition,
-        records: usize,
-        exists: impl Fn(&Got) -> bool,
-    ) -> Result<KeyPage, Error> {
+    /// [`Client::keys`] for the registers of a database.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] without a majority of the owners.
+    pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
+        self.key_page(from, records, Listing::Registers(db)).await
+    }
+
+    /// Lists one page.
+    async fn key_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
         let deadline = Instant::now() + self.config().timeout;
+        if let Listing::Registers(db) = listing {
+            check_db(db)?;
+            self.with_registers(deadline).await?;
+        }
         loop {
             let snapshot = self.snapshot();
-            match self.keys_in(&snapshot, from, records, &exists, deadline).await {
+            match self.keys_in(&snapshot, from, records, listing, deadline).await {
                 Ok(page) => return Ok(page),
                 Err(error) => self.follow(&snapshot, error, deadline).await?,
             }
@@ -107,20 +138,25 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         from: Partition,
         records: usize,
-        exists: &impl Fn(&Got) -> bool,
+        listing: Listing,
         deadline: Instant,
     ) -> Result<KeyPage, Error> {
         let chosen = self.chosen(None, None, None);
-        let quorum = if snapshot.ring.is_changing() {
-            snapshot.read_quorums(chosen)?[0]
-        } else {
-            snapshot.quorum(chosen)?
+        let numbers = |quorum: Quorum| (quorum.n(), quorum.r());
+        let (n, r) = match listing {
+            Listing::Registers(_) => {
+                let acceptors = snapshot.ring.group(from).settled();
+                (acceptors.copies, acceptors.needed())
+            }
+            Listing::Keys | Listing::LastWrites if snapshot.ring.is_changing() => {
+                numbers(snapshot.read_quorums(chosen)?[0])
+            }
+            Listing::Keys | Listing::LastWrites => numbers(snapshot.quorum(chosen)?),
         };
-        let (n, r) = (quorum.n(), quorum.r());
         let last = last_with_owners_of(&snapshot.ring, from, n);
         let (mut keys, mut after) = (Vec::new(), Bytes::new());
         loop {
-            let request = |owner| wire::List {
+            let list = |owner| wire::List {
                 ring: snapshot.ring.id(),
                 owner,
                 from,
@@ -128,7 +164,11 @@ impl<S: Socket> Client<S> {
                 last,
                 records_max: u32::try_from(records).unwrap_or(u32::MAX),
             };
-            let merged = self.merged(snapshot, from, (n, r), request, deadline).await?;
+            let request = |owner| match listing {
+                Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
+                Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
+            };
+            let merged = self.merged(snapshot, from, (n, r), listing, request, deadline).await?;
             let Merged { keys: mut found, reached } = merged;
             let next = match &reached {
                 None => last.number().checked_add(1).map(Partition::new),
@@ -139,7 +179,7 @@ impl<S: Socket> Client<S> {
                 // The next page lists this partition from its start.
                 found.split_off(&(*partition, Bytes::new()));
             }
-            keys.extend(self.existing(found, r, exists).await?);
+            keys.extend(self.existing(found, r, listing).await?);
             match reached {
                 Some((_, key)) if !is_whole => after = key,
                 _ => return Ok(KeyPage { keys, next }),
@@ -153,7 +193,8 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         partition: Partition,
         (n, r): (usize, usize),
-        request: impl Fn(ServerIndex) -> wire::List,
+        listing: Listing,
+        request: impl Fn(ServerIndex) -> ClientRequest,
         deadline: Instant,
     ) -> Result<Merged, Error> {
         let start = Instant::now();
@@ -168,7 +209,7 @@ impl<S: Socket> Client<S> {
         let (mut merged, mut in_vain) = (Merged { keys: BTreeMap::new(), reached: None }, Vec::new());
         while let Some((owner, answer)) = under_way.next().await {
             match answer? {
-                Ok(listed) => merged.add(listed),
+                Ok(listed) => merged.add(listed, listing),
                 Err(report) => {
                     in_vain.push((snapshot.name(owner), report));
                     let Some(next) = owners.next().filter(|_| Instant::now() < deadline) else {
@@ -193,14 +234,14 @@ impl<S: Socket> Client<S> {
         &self,
         snapshot: &Snapshot,
         owner: ServerIndex,
-        request: wire::List,
+        request: ClientRequest,
         deadline: Instant,
         has_alternative: bool,
     ) -> (ServerIndex, Result<Result<Listed, OwnerReport>, Error>) {
         let share = deadline.saturating_duration_since(Instant::now()) / SILENCE_SHARE;
         let silence = Some(share.min(self.config().silence_max));
         let options = CallOptions { silence, ..CallOptions::until(deadline) };
-        let request = Request::Client(ClientRequest::List(request));
+        let request = Request::Client(request);
         let answered = match snapshot.address_of(owner) {
             Ok(to) => self.endpoint().ask(to, &request, options).with_failover(has_alternative).await,
             Err(error) => Err(CallError::NoAddress(error)),
@@ -228,19 +269,29 @@ impl<S: Socket> Client<S> {
         &self,
         found: BTreeMap<ListCursor, Vec<EntryHash>>,
         r: usize,
-        exists: impl Fn(&Got) -> bool,
+        listing: Listing,
     ) -> Result<Vec<Bytes>, Error> {
-        let exists = &exists;
         let key_if_exists = |((_, key), fingerprints): (ListCursor, Vec<EntryHash>)| async move {
             let is_settled = fingerprints.len() == r
                 && fingerprints.iter().all(|hash| *hash == fingerprints[0] && *hash != EntryHash::ZERO);
-            if is_settled || exists(&self.get(key.clone()).await?) {
-                return Ok(Some(key));
-            }
-            Ok(None)
+            let key =
+                if matches!(listing, Listing::Registers(_)) { key.slice(key.len().min(1)..) } else { key };
+            Ok((is_settled || self.exists(&key, listing).await?).then_some(key))
         };
         let existing = stream::iter(found).map(key_if_exists).buffered(GETS_MAX);
         existing.try_filter_map(|key| async move { Ok(key) }).try_collect().await
+    }
+
+    async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
+        Ok(match listing {
+            Listing::Keys => self.get(key.clone()).await?.siblings().iter().any(Option::is_some),
+            Listing::LastWrites => {
+                self.get(key.clone()).await?.versions().first().is_some_and(|last| last.value.is_some())
+            }
+            Listing::Registers(db) => {
+                self.register(db, key.clone()).run(&Command::FetchShort(0)).await? != Reply::Whole(None)
+            }
+        })
     }
 }
 
@@ -260,13 +311,15 @@ fn last_with_owners_of(ring: &Ring, from: Partition, n: usize) -> Partition {
 }
 
 impl Merged {
-    fn add(&mut self, Listed { keys, reached }: Listed) {
+    fn add(&mut self, Listed { keys, reached }: Listed, listing: Listing) {
+        let partition =
+            if matches!(listing, Listing::Registers(_)) { partition_of } else { Partition::of_key };
         for listed in keys {
-            let place = (Partition::of_key(&listed.key), listed.key);
+            let place = (partition(&listed.key), listed.key);
             self.keys.entry(place).or_default().push(listed.fingerprint);
         }
         if let Some(Token(key)) = reached {
-            let place = (Partition::of_key(&key), key);
+            let place = (partition(&key), key);
             self.reached = Some(self.reached.take().map_or(place.clone(), |reached| reached.min(place)));
         }
     }

@@ -19,8 +19,18 @@
 //! # }
 //! ```
 //!
+//! # Counters and locks
+//! [Registers](register) are a second kind of key. They are linearizable, and need a majority of their owners:
+//!
+//! ```no_run
+//! # async fn example(client: dkvs::Client) -> Result<(), dkvs::register::RegisterError> {
+//! let visits = client.register(1, "visits").add(1).await?.result;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Read-modify-write
-//! There are no locks. If two clients read a key, change the value and write it back concurrently, the key keeps both
+//! Quorum keys have no locks. If two clients read a key, change the value and write it back concurrently, the key keeps both
 //! values as *siblings*, and the next get returns both. Merge them, apply your change, and put the result with the
 //! *context* of that get. The put replaces only the values that the get returned, so no update is lost. For a set, the
 //! merge is the union:
@@ -78,6 +88,7 @@ mod keys;
 mod local;
 mod put;
 mod read;
+pub mod register;
 mod snapshot;
 pub mod types;
 
@@ -98,6 +109,7 @@ pub use inspect::{
 pub use into_bytes::IntoBytes;
 pub use keys::KeyPage;
 pub use put::{Put, TTL_MAX, Written};
+pub use register::{Register, RegisterError};
 // For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use read::coalesce::{Batch, Coalescer};

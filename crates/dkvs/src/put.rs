@@ -240,6 +240,8 @@ impl<S: Socket> Put<S> {
             | ClientAnswer::Copy(_)
             | ClientAnswer::List(_)
             | ClientAnswer::Copies(_)
+            | ClientAnswer::Held(_)
+            | ClientAnswer::Proposed(_)
             | ClientAnswer::Failed(_) => None,
         };
         let task = Task {

@@ -339,6 +339,7 @@ impl Snapshot {
             | Refusal::AnotherServer
             | Refusal::Storage(_)
             | Refusal::DiskFull { .. }
+            | Refusal::NoVote
             | Refusal::Damaged => (RouteReply::Unable, refused(&refusal)),
             Refusal::BadContext | Refusal::TooLong { .. } | Refusal::Invalid(_) => {
                 (RouteReply::Refused, refused(&refusal))

@@ -3,10 +3,11 @@
 pub use dkvs_auth::{Changes, CredentialError, KeyFileError, LineProblem, Secrets};
 pub use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
 pub use dkvs_core::causal::version::{Actor, VersionVector};
-pub use dkvs_core::membership::view::DiskId;
+pub use dkvs_core::membership::view::{DiskId, Wish};
 pub use dkvs_core::merkle::EntryHash;
 pub use dkvs_core::quorum::QuorumError;
 pub use dkvs_core::ring::Placed;
+pub use dkvs_core::ring::groups::{Acceptors, Group};
 pub use dkvs_net::addresses::{Addresses, Resolver};
 pub use dkvs_net::config::ConfigError;
 pub use dkvs_net::{Bound, LocalServer, Port};

@@ -98,7 +98,10 @@ impl World {
             ClientRequest::Put(_) => {
                 ClientAnswer::Put(PutDone { acked: Vec::new(), context: Token(Bytes::new()), stand_ins })
             }
-            ClientRequest::List(_) => panic!("{request:?}"),
+            ClientRequest::List(_)
+            | ClientRequest::ReadRegisters(_)
+            | ClientRequest::Propose(_)
+            | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }
     }
 

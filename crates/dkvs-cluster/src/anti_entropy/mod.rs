@@ -21,6 +21,9 @@
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
 //! So a round may stop at any point, or run twice.
 //!
+//! Registers have a Merkle tree and rounds of their own. They are never merged: a register that differs is settled by
+//! its proposer, which writes it to all owners.
+//!
 //! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 
 mod exchanges;
@@ -38,6 +41,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::{RegisterAsk, Voting};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
@@ -51,6 +55,7 @@ use self::transfer::{CAPACITY_PAUSE, RECORD_LEN};
 use crate::anti_entropy::exchanges::{Halt, Records};
 use crate::owners::Owners;
 use crate::peers::another_question;
+use crate::register::Registers;
 
 /// Merkle node hashes per message.
 const NODES_MAX: usize = 1_024;
@@ -96,9 +101,10 @@ pub(crate) fn takes_at_most(anti_entropy: &AntiEntropy, entries: u64, bytes: u64
 }
 
 /// Runs rounds with one peer until dropped. All peers share `outgoing`. `message_max` caps a message's lifetime.
+/// `registers` is there if `anti_entropy` compares registers.
 pub(crate) async fn run<S: Socket, T: Store>(
     owners: Rc<Owners<S, T>>,
-    anti_entropy: Rc<AntiEntropy>,
+    (anti_entropy, registers): (Rc<AntiEntropy>, Option<Rc<Registers<S, T>>>),
     outgoing: Rc<Mutex<()>>,
     server: ServerIndex,
     message_max: Duration,
@@ -115,14 +121,19 @@ pub(crate) async fn run<S: Socket, T: Store>(
         sleep(RETRY).await;
     }
     let is_first = peers.me < server;
+    let news =
+        if registers.is_some() { &peers.work(server).compare_registers } else { &peers.work(server).compare };
     let unwanted = RefCell::new(Unwanted::default());
     let (mut has_reason, mut has_failed) = (true, false);
     loop {
         let mut pause = anti_entropy.interval.max(RETRY / 10);
-        if (has_reason || is_first) && peers.is_up(server) {
+        if registers.is_some() && owners.replica.voting() != Voting::Yes {
+            pause = RETRY;
+        } else if (has_reason || is_first) && peers.is_up(server) {
             let round = Round {
                 owners: &owners,
                 anti_entropy: &anti_entropy,
+                registers: registers.as_ref(),
                 outgoing: &outgoing,
                 server,
                 pair,
@@ -152,7 +163,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
         if is_changing && !pair.is_settled.get() {
             (has_reason, pause) = (true, pause.min(RETRY));
         }
-        has_reason |= timeout(pause, peers.work(server).compare.notified()).await.is_ok();
+        has_reason |= timeout(pause, news.notified()).await.is_ok();
     }
 }
 
@@ -176,6 +187,7 @@ impl Unwanted {
 struct Round<'a, S: Socket, T> {
     owners: &'a Rc<Owners<S, T>>,
     anti_entropy: &'a AntiEntropy,
+    registers: Option<&'a Rc<Registers<S, T>>>,
     outgoing: &'a Mutex<()>,
     server: ServerIndex,
     pair: &'a Pair,
@@ -243,8 +255,9 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         let replica = &self.owners.replica;
         let mut found = Vec::new();
         for nodes in nodes.chunks(NODES_MAX) {
-            let ours =
-                nodes.iter().map(|&node| Some((node.digits(), replica.tree_sum(node, &self.pair.shared)?)));
+            let ours = nodes.iter().map(|&node| {
+                Some((node.digits(), replica.tree_sum(self.anti_entropy.keyspace, node, &self.pair.shared)?))
+            });
             let Some(nodes) = ours.collect::<Option<Vec<_>>>() else { return Err(Halt::NotBuilt) };
             let answer = self.ask(Compare::Hashes { level, nodes }).await?;
             let RepairAnswer::Differing(digits) = answer else { return Err(unexpected(&answer)) };
@@ -260,7 +273,8 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             if self.records.places.is_closed() {
                 return Err(Halt::Over);
             }
-            let HashPage { hashes: ours, end } = self.owners.replica.hashes(after.clone(), until).await?;
+            let HashPage { hashes: ours, end } =
+                self.owners.replica.hashes(self.anti_entropy.keyspace, after.clone(), until).await?;
             let entries = ours.iter().map(|(_, hash)| *hash).collect();
             let compare =
                 Compare::Keys { after: after.clone(), until, last: end.unwrap_or_default(), entries };
@@ -272,10 +286,14 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             let yours = yours.filter(|(place, _)| is_compared(place)).filter_map(|(place, _)| key_at(place));
             let (yours, theirs): (BTreeSet<Bytes>, BTreeSet<Bytes>) =
                 (yours.collect(), theirs.into_iter().collect());
-            let (both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
-            self.send_all(yours.difference(&theirs).cloned().collect()).await?;
-            self.bring_all(only_theirs).await?;
-            self.exchange_each(&both).await?;
+            if let Some(registers) = self.registers {
+                self.settle_all(registers, &Vec::from_iter(yours.union(&theirs).cloned())).await?;
+            } else {
+                let (both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
+                self.send_all(yours.difference(&theirs).cloned().collect()).await?;
+                self.bring_all(only_theirs).await?;
+                self.exchange_each(&both).await?;
+            }
             if last.is_empty() {
                 return Ok(());
             }
@@ -291,7 +309,11 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
         let asked = || async {
             let deadline = Instant::now() + COMPARE_MAX;
-            let answer = self.owners.peers.ask(self.server, Ask::Repair(compare.clone()), deadline).await?;
+            let ask = match self.registers {
+                Some(_) => Ask::Register(RegisterAsk::Compare(compare.clone())),
+                None => Ask::Repair(compare.clone()),
+            };
+            let answer = self.owners.peers.ask(self.server, ask, deadline).await?;
             let ReplicaAnswer::Repair(answer) = answer else { return Err(another_question()) };
             Ok(answer)
         };

@@ -1,5 +1,7 @@
 //! Transfers differing records: in batches if only one side has the key, and one by one if both do.
+//! Registers are settled instead.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::{Halt, Round};
 use crate::owners::{Copy, Owners};
 use crate::peers::another_question;
+use crate::register::Registers;
 
 /// Backoff while the peer is overloaded.
 pub(super) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
@@ -78,6 +81,28 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
                 Err(error) => return Err(error.into()),
             }
             rest_of_keys = &rest_of_keys[len.clamp(1, asked.len())..];
+        }
+        Ok(())
+    }
+
+    /// Has registers written to all their owners. Halts if none of them reaches the peer.
+    pub(super) async fn settle_all(
+        &self,
+        registers: &Rc<Registers<S, T>>,
+        names: &[Bytes],
+    ) -> Result<(), Halt> {
+        let began = Instant::now();
+        let settled = registers.settle(names).await;
+        let len = settled.iter().flatten().map(|settled| RECORD_LEN + settled.len as usize).sum();
+        let moved = settled.iter().flatten().filter(|settled| settled.holders.contains(&self.server)).count();
+        self.pair.moved.set(self.pair.moved.get() + moved as u64);
+        self.has_left_out.set(self.has_left_out.get() || moved < names.len());
+        if moved == 0 && settled.iter().any(Option::is_some) {
+            return Err(Halt::NotAnswered(OwnerAnswer::TimedOut));
+        }
+        self.anti_entropy.pace.spend(len).await;
+        if self.owners.replica.pieces.has_clients() {
+            rest(began).await;
         }
         Ok(())
     }

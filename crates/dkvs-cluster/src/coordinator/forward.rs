@@ -73,7 +73,9 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                         ClientAnswer::Get(_)
                         | ClientAnswer::Copy(_)
                         | ClientAnswer::List(_)
-                        | ClientAnswer::Copies(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
+                        | ClientAnswer::Copies(_)
+                        | ClientAnswer::Held(_)
+                        | ClientAnswer::Proposed(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
                     };
                     if route.heard(reply, maybe_done_before) {
                         return Ok(answer);

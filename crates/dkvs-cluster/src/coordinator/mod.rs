@@ -135,8 +135,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
 
     fn times(&self, timeout_ms: u32) -> Times {
         let start = Instant::now();
-        let timeout = Duration::from_millis(timeout_ms.into()).min(self.timeout_max);
-        let left = timeout - (timeout / REPORT_SHARE).min(REPORT_MAX);
+        let left = time_left(timeout_ms, self.timeout_max);
         Times { start, impatient: start + (left / SILENCE_SHARE).min(SILENCE_MAX), deadline: start + left }
     }
 
@@ -177,6 +176,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let peers = &self.owners.peers;
         Slots::on(&peers.ring, Partition::of_key(key), quorums, is_sloppy.then_some(peers.me))
     }
+}
+
+/// The time for a request with this timeout, less the time for its answer.
+pub(crate) fn time_left(timeout_ms: u32, timeout_max: Duration) -> Duration {
+    let timeout = Duration::from_millis(timeout_ms.into()).min(timeout_max);
+    timeout - (timeout / REPORT_SHARE).min(REPORT_MAX)
 }
 
 /// Retries while the peer is on another ring. Gossip brings the stale side up to date within milliseconds.

@@ -7,6 +7,7 @@
 //!   read, merge, fetch ──cached?──┬─yes─> handled inline
 //!                                 └─no──> a task loads the key from disk
 //!   put, get ───────────────────────────> the coordinator
+//!   propose, vote ──────────────────────> the registers
 //!   list, anti-entropy, GC, membership ─> a task
 //! ```
 //! Invariants:
@@ -16,6 +17,7 @@
 
 pub(crate) mod current;
 mod merge;
+mod register;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -33,6 +35,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
 };
+use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
@@ -45,12 +48,14 @@ use crate::coordinator::Coordinator;
 use crate::membership::Membership;
 use crate::metrics::{ClientReply, Metrics};
 use crate::owners::{Merging, Owners};
+use crate::register::Registers;
 use crate::status::Status;
 use crate::tombstone_gc::take_step;
 
 pub(crate) struct Dispatcher<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) coordinator: Rc<Coordinator<S, T>>,
+    pub(crate) registers: Rc<Registers<S, T>>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
     pub(crate) membership: Rc<Membership<S, T>>,
     pub(crate) status: Status<S, T>,
@@ -88,16 +93,29 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             ClientRequest::Get(_)
             | ClientRequest::Read(_)
             | ClientRequest::List(_)
-            | ClientRequest::ReadMany(_),
+            | ClientRequest::ReadMany(_)
+            | ClientRequest::ReadRegisters(_)
+            | ClientRequest::ListRegisters { .. },
         )
         | Request::Admin(AdminRequest::Ring | AdminRequest::Scan { .. }) => Role::Read,
         Request::Client(ClientRequest::Put(_)) => Role::Write,
+        Request::Client(ClientRequest::Propose(propose)) => {
+            let needed = |order: &Order| match order.action {
+                Action::Read(_) => Role::Read,
+                Action::Change { .. } | Action::Reserve { .. } | Action::Release(_) => Role::Write,
+                Action::Settle => Role::Server,
+            };
+            propose.orders.iter().map(needed).max().unwrap_or(Role::Read)
+        }
         Request::Admin(
             AdminRequest::Status
             | AdminRequest::Explain { .. }
             | AdminRequest::Cluster
             | AdminRequest::Change(_)
-            | AdminRequest::Recover { .. },
+            | AdminRequest::Recover { .. }
+            | AdminRequest::Registers
+            | AdminRequest::ExplainRegister { .. }
+            | AdminRequest::RecoverRegisters { .. },
         ) => Role::Admin,
         Request::Replica(_) => Role::Server,
     };
@@ -145,6 +163,11 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             ClientRequest::Get(get) => self.check(get.ring, &get.key),
             ClientRequest::Read(read) => self.check(read.ring, &read.key),
             ClientRequest::List(list) => self.check_ring(list.ring),
+            ClientRequest::ListRegisters { list, .. } => {
+                self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
+            }
+            ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
+            | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),
         };
         if let Err(refusal) = checked {
@@ -162,6 +185,9 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             ClientRequest::Read(Read { owner, .. })
             | ClientRequest::List(List { owner, .. })
             | ClientRequest::ReadMany(ReadMany { owner, .. })
+            | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
+            | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
+            | ClientRequest::Propose(Propose { owner, .. })
                 if owner != self.owners.peers.me =>
             {
                 refuse(reply, Refusal::AnotherServer);
@@ -186,17 +212,30 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 let copies = self.copies(&read, reply.reach());
                 reply.send(ClientAnswer::Copies(copies));
             }
-            ClientRequest::List(request) => {
-                let dispatcher = self.clone();
-                self.spawn(async move {
-                    let answer = match dispatcher.owners.replica.list(request).await {
-                        Ok(listed) => ClientAnswer::List(listed),
-                        Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
-                    };
-                    reply.send(answer);
+            ClientRequest::List(list) => self.list(list, None, reply),
+            ClientRequest::ListRegisters { list, db } => self.list(list, Some(db), reply),
+            ClientRequest::ReadRegisters(read) => {
+                self.registers.read_all(read, reply.reach(), move |held| match held {
+                    Ok(held) => reply.send(ClientAnswer::Held(held)),
+                    Err(refusal) => refuse(reply, refusal),
                 });
             }
+            ClientRequest::Propose(propose) => {
+                let terms = (lease, reply.may_be_repeated());
+                self.registers
+                    .propose(propose, terms, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
+            }
         }
+    }
+
+    fn list(&self, list: List, db: Option<u8>, reply: ClientReply) {
+        let replica = self.owners.replica.clone();
+        self.spawn(async move {
+            reply.send(match replica.list(list, db).await {
+                Ok(listed) => ClientAnswer::List(listed),
+                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
+            });
+        });
     }
 
     fn read(&self, Read { key, with_values, .. }: &Read, stored: &Stored) -> ClientAnswer {
@@ -326,6 +365,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             Ask::CountOf(disk) => {
                 answer(reply, Ok(ReplicaAnswer::Count { disk, count: self.membership.views.count_of(disk) }));
             }
+            Ask::Register(ask) => self.register(from, ask, reply),
             Ask::Reap { round, step, keys } => self.later(reply, async move |dispatcher| {
                 keys.iter().try_for_each(|asked| check_key(&asked.key))?;
                 let passed = take_step(&dispatcher.owners, from, round, step, &keys, &lease).await;

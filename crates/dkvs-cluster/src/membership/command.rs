@@ -38,7 +38,6 @@ impl<S: Socket, T: Store> Membership<S, T> {
 
     /// Starts or redirects a membership change. A command without a goal aborts it.
     pub(crate) async fn command(&self, Change { epoch, goal, lost }: Change) -> AdminAnswer {
-        let refused = |reason| AdminAnswer::Refused(Refusal::Invalid(reason));
         let view = match self.seen(epoch) {
             Ok(view) => view,
             Err(refusal) => return AdminAnswer::Refused(refusal),
@@ -53,6 +52,24 @@ impl<S: Socket, T: Store> Membership<S, T> {
                 Err(reason) => Err(reason),
             },
         };
+        self.propose(&view, next).await
+    }
+
+    /// Decides the view in which all servers vote with the registers that they hold.
+    pub(crate) async fn recover_registers(&self, epoch: u64) -> AdminAnswer {
+        let view = match self.seen(epoch) {
+            Ok(view) => view,
+            Err(refusal) => return AdminAnswer::Refused(refusal),
+        };
+        let next = match view.with_registers_recovered() {
+            Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
+            None => Err("the cluster has no registers, or they were recovered 63 times already".into()),
+        };
+        self.propose(&view, next).await
+    }
+
+    async fn propose(&self, view: &View, next: Result<View, String>) -> AdminAnswer {
+        let refused = |reason| AdminAnswer::Refused(Refusal::Invalid(reason));
         let decided = match next {
             Ok(next) if next == *view => Ok((true, view.epoch)),
             Ok(next) => self.decide(next.clone()).await.map(|decided| (decided == next, decided.epoch)),

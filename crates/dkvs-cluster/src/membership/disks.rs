@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::membership::view::{DiskId, View, Wish};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{CallOptions, Socket};
@@ -132,11 +132,14 @@ fn disk_of(
     let is_filling = !is_settled && view.goal().has(name);
     let has_known_disk = standing.is_none_or(|standing| known == Some(&standing.disk));
     let stays = if is_lost { is_filling && has_known_disk } else { is_settled || is_filling };
+    let (used, spoken) =
+        (view.features().protocol(), standing.map(|standing| Wish::from_bits(standing.protocol)));
+    if let Some(Wish { protocol, .. }) = spoken.filter(|spoken| spoken.protocol < used) {
+        return Err(format!(
+            "{name} speaks only protocol {protocol}, and the cluster uses {used}: install the release of the others there"
+        ));
+    }
     match (standing, known) {
-        (Some(Standing { protocol, .. }), _) if *protocol < view.protocol => Err(format!(
-            "{name} speaks only protocol {protocol}, and the cluster uses {}: install the release of the others there",
-            view.protocol
-        )),
         // A member may be down or on the wrong disk. Neither blocks the command.
         (_, Some(disk)) if stays => Ok(*disk),
         (Some(Standing { disk, .. }), None) if stays => Ok(*disk),

@@ -91,17 +91,22 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let disk = self.views.disk().await?;
         let (is_done, left) = self.progress();
         let (view, replica) = (ViewReport::from(&*self.views.view()), &self.owners.replica);
-        let (bytes, free) = (replica.totals().bytes, replica.usable_bytes());
-        let (entries, protocol) = (self.entries(), self.protocol);
+        let (bytes, free) =
+            (replica.totals().bytes + replica.register_totals().bytes, replica.usable_bytes());
+        let (entries, protocol) = (self.entries(), self.wish.bits());
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 
-    /// Counts records and hints. Initial keys do not count: GC never collects them, so they resurrect nothing.
+    /// Counts records, hints and registers. Initial keys do not count: GC never collects them, so they resurrect nothing.
     fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
         let (totals, targets) = (replica.totals(), replica.hint_targets());
         let hints: u64 = targets.into_iter().map(|target| replica.hints_for(target).hints).sum();
-        (totals.keys + totals.tombstones).saturating_sub(self.given) + hints
+        let registers = replica.register_totals();
+        (totals.keys + totals.tombstones).saturating_sub(self.given)
+            + hints
+            + registers.keys
+            + registers.tombstones
     }
 
     /// Accepts a view pushed by a member, provided that this server loses no data by it.

@@ -1,19 +1,22 @@
-//! Before an old server confirms a membership change, it transfers two things that anti-entropy does not cover.
+//! Before an old server confirms a membership change, it transfers three things that anti-entropy does not cover.
 //!
 //! - **GC counts**, which a new server needs for [`crate::rollback_detection`].
+//! - **The promise and the floor** of its registers, so that the new owners go on above them.
 //! - **Extra copies.** If a put's N exceeds the cluster's, its W copies may all be extra ones. So each extra copy goes
 //!   to as many servers of the new layout as the put asked for.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::register::acceptor::Highest;
 use dkvs_core::ring::placement;
 use dkvs_net::Socket;
 use dkvs_proto::message::Durability;
+use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::Ask;
 use dkvs_replica::Terms;
 use dkvs_replica::membership::Views;
-use dkvs_storage::Store;
+use dkvs_storage::{Keyspace, Store};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
@@ -34,6 +37,14 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
     for server in peers.others().filter(|&server| !ring.layouts()[0].has(server)) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;
     }
+    if ring.features().has_registers() {
+        // No tombstone is collected in this view, and its proposals need the new layout too.
+        let Highest { promise, floor, .. } = replica.highest_promises();
+        let inherit = Ask::Register(RegisterAsk::Inherit { promise, floor });
+        for server in peers.others().filter(|&server| ring.layouts()[1].has(server)) {
+            until_done(|| peers.ask(server, inherit.clone(), deadline())).await;
+        }
+    }
     let send = async |key: &Bytes, server, copies| {
         let _in_use = replica.in_use().begin(key);
         let record = replica.fetch(key).await.map_err(told)?.record_bytes();
@@ -49,7 +60,7 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
     until_done(|| replica.all_done(false)).await;
     let (others, mut next) = (placement::partitions_of_others(ring, peers.me), Some(Bytes::new()));
     while let Some(after) = next {
-        let page = until_done(|| replica.keys_in(&others, &after)).await;
+        let page = until_done(|| replica.keys_in(Keyspace::Records, &others, &after)).await;
         stream::iter(page.keys).for_each_concurrent(KEYS_AT_ONCE, &spread).await;
         next = page.end;
     }

@@ -33,11 +33,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dkvs_core::membership::paxos::{Ballot, chosen};
-use dkvs_core::membership::view::View;
+use dkvs_core::membership::view::{View, Wish};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{ClusterReport, MemberState};
+use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
 use dkvs_replica::ReplicaError;
@@ -87,10 +88,11 @@ struct Undecided {
 pub(crate) struct Membership<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
+    pub(crate) register_anti_entropy: Rc<AntiEntropy>,
     pub(crate) views: Rc<Views<T>>,
     pub(crate) metrics: Arc<Metrics>,
-    /// The newest protocol that this server speaks.
-    pub(crate) protocol: u16,
+    /// The newest protocol that this server speaks, and its setting.
+    pub(crate) wish: Wish,
     /// The number of initial keys. A disk with nothing else counts as empty.
     pub(crate) given: u64,
     /// Notified when a peer asks for the view. It may be the last server that the first view waits for.
@@ -123,7 +125,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
                 self.try_finish().await;
             }
             self.metrics.to_compare.store(0, Ordering::Relaxed);
-            while self.views.view().upgraded(self.protocol).is_some() {
+            while self.views.view().granted(self.wish).is_some() {
                 self.try_upgrade().await;
                 // Two servers that both think they are first must not wake each other in a busy loop.
                 sleep(GREETING_PAUSE).await;
@@ -160,10 +162,14 @@ impl<S: Socket, T: Store> Membership<S, T> {
         if !old.has(peers.me) {
             return (true, 0);
         }
-        let pairs =
-            peers.others().filter(|&server| new.has(server)).map(|server| self.anti_entropy.with(server));
-        let open = pairs.filter(|pair| !pair.is_settled.get());
-        let left: usize = open.map(|pair| pair.shared.len()).sum();
+        // A disk that has lost votes counts in no quorum, so the other old owners have all its decided registers.
+        let has_registers = peers.ring.features().has_registers() && replica.voting() != Voting::No;
+        let is_open = |&server: &ServerIndex| {
+            let is_settled = |anti_entropy: &AntiEntropy| anti_entropy.with(server).is_settled.get();
+            !is_settled(&self.anti_entropy) || has_registers && !is_settled(&self.register_anti_entropy)
+        };
+        let open = peers.others().filter(|&server| new.has(server)).filter(is_open);
+        let left: usize = open.map(|server| self.anti_entropy.with(server).shared.len()).sum();
         // A server that leaves must not take a hint with it.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
         let is_done = left == 0 && !has_hints && self.has_handed_over.get();
@@ -196,7 +202,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         olds.find(|&server| server == peers.me || peers.is_up(server)) == Some(peers.me)
     }
 
-    /// Names the disks or upgrades the protocol, if it is this server's job and all servers reply.
+    /// Names the disks, upgrades the protocol or changes the mode of database 0, if it is this server's job and all servers reply.
     async fn try_upgrade(&self) {
         let view = self.views.view();
         if !self.is_first() {
@@ -209,8 +215,8 @@ impl<S: Socket, T: Store> Membership<S, T> {
         };
         let standings = standings.into_iter().map(|standing| standing.filter(is_on_ring));
         let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return };
-        let spoken = standings.iter().map(|standing| standing.protocol);
-        let Some(mut next) = view.upgraded(spoken.fold(self.protocol, u16::min)) else { return };
+        let wishes = standings.iter().map(|standing| Wish::from_bits(standing.protocol));
+        let Some(mut next) = view.granted(wishes.fold(self.wish, Wish::and)) else { return };
         // In epoch 0 each server takes N from its own settings, so they may disagree.
         let copies = standings.iter().map(|standing| standing.view.old.copies.into());
         next.old.copies = copies.fold(next.old.copies, usize::max).min(next.old.servers.len());

@@ -55,6 +55,7 @@ impl<S: Socket> Peers<S> {
             Some(News::Up { away }) => {
                 self.work(server).hinted_handoff.notify_one();
                 self.work(server).compare.notify_one();
+                self.work(server).compare_registers.notify_one();
                 if let Some(away) = away {
                     let (server, away_s) = (self.name(server), away.as_secs());
                     // Same level as "is down" below, so that a log has both messages or neither.

@@ -31,6 +31,8 @@ pub(crate) struct Work {
     pub(crate) hinted_handoff: Notify,
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
     pub(crate) compare: Notify,
+    /// The same for registers.
+    pub(crate) compare_registers: Notify,
 }
 
 pub(crate) struct Peers<S: Socket> {

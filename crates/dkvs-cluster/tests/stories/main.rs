@@ -8,6 +8,9 @@
 mod changes;
 
 mod health;
+mod register_disks;
+mod register_stage;
+mod registers;
 mod requests;
 mod tombstone_gc;
 

@@ -4,5 +4,6 @@
 //! it changes the order in which peers are asked, never the membership.
 
 pub mod failure_detector;
+pub mod features;
 pub mod paxos;
 pub mod view;

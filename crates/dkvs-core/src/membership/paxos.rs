@@ -1,4 +1,5 @@
 //! Single-decree Paxos (Lamport 2001, *Paxos Made Simple*). Membership runs it once per epoch, to decide the next view.
+//! [Registers](crate::register) share its ballots and its rules.
 //!
 //! The servers of the old layout are the acceptors. Any server may propose, in two phases:
 //!
@@ -11,6 +12,8 @@
 //! # Invariants
 //! - An acceptor's state is on disk before it answers.
 //! - Each attempt has a unique ballot. Its random part ensures that, even if a proposer has lost its earlier ballots.
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +33,26 @@ impl Ballot {
     /// A ballot after this one.
     #[must_use]
     pub fn next(self, random: u64) -> Self {
-        Self { number: self.number + 1, random }
+        Self { number: self.number.saturating_add(1), random }
+    }
+
+    /// The acceptor's rule: raises this promise to `ballot`.
+    ///
+    /// # Errors
+    /// When the promise is higher.
+    pub fn raise(&mut self, ballot: Self) -> Result<(), TooLate> {
+        if ballot < *self {
+            return Err(TooLate(*self));
+        }
+        *self = ballot;
+        Ok(())
+    }
+}
+
+/// The number, and the first digits of the random part.
+impl fmt::Display for Ballot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{:04x}", self.number, self.random >> 48)
     }
 }
 
@@ -59,10 +81,7 @@ impl<V> Votes<V> {
     /// # Errors
     /// When a higher ballot was promised.
     pub fn promise(&mut self, ballot: Ballot) -> Result<Option<&(Ballot, V)>, TooLate> {
-        if ballot < self.promised {
-            return Err(TooLate(self.promised));
-        }
-        self.promised = ballot;
+        self.promised.raise(ballot)?;
         Ok(self.accepted.as_ref())
     }
 
@@ -79,7 +98,7 @@ impl<V> Votes<V> {
 
 /// The value to propose once a majority has promised: that of the highest accepted ballot, or else `own`.
 #[must_use]
-pub fn chosen<V>(promises: impl IntoIterator<Item = Option<(Ballot, V)>>, own: V) -> V {
+pub fn chosen<B: Ord + Copy, V>(promises: impl IntoIterator<Item = Option<(B, V)>>, own: V) -> V {
     let latest = promises.into_iter().flatten().max_by_key(|(ballot, _)| *ballot);
     latest.map_or(own, |(_, value)| value)
 }

@@ -33,6 +33,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::membership::features::{Db0, FIRST_PROTOCOL, Features, Wish};
 use crate::quorum::N_DEFAULT;
 use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError};
 
@@ -97,12 +98,9 @@ pub struct View {
     pub disks: BTreeMap<ServerName, DiskId>,
     /// Old servers whose disks are lost.
     pub lost: BTreeSet<ServerName>,
-    /// The newest protocol that all servers speak.
+    /// The newest protocol that all servers speak, and flags: see [`View::features`].
     pub protocol: u16,
 }
-
-/// The protocol of the first release.
-pub const FIRST_PROTOCOL: u16 = 1;
 
 /// Epochs that a recovery skips, because the lost servers may have decided some of them.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
@@ -160,6 +158,12 @@ impl View {
         Self { epoch: 0, old: layout, new: None, disks, lost, protocol }
     }
 
+    /// The protocol, and the settings that all servers share.
+    #[must_use]
+    pub fn features(&self) -> Features {
+        Features(self.protocol)
+    }
+
     /// The layout that will be in force when a change has ended.
     #[must_use]
     pub fn goal(&self) -> &Layout {
@@ -185,7 +189,7 @@ impl View {
     /// Whether the servers are still those of the first `servers.txt`, with their first disks.
     #[must_use]
     pub fn is_first_layout(&self) -> bool {
-        self.epoch <= 1 && self.new.is_none()
+        (self.epoch <= 1 || self.features().is_first_layout()) && self.new.is_none()
     }
 
     /// Whether the next view must record the servers' disks. A single server does not, so it stays free to join a
@@ -242,7 +246,8 @@ impl View {
         if lost.len() == self.old.servers.len() {
             return Err(ChangeError::AllLost);
         }
-        let (epoch, old, protocol) = (self.epoch + 1, self.old.clone(), self.protocol);
+        let (epoch, old) = (self.epoch + 1, self.old.clone());
+        let Features(protocol) = self.features().with_first_layout(false);
         let next = Self { epoch, old, new: Some(goal), disks, lost, protocol };
         next.servers()?;
         Ok(next)
@@ -307,8 +312,24 @@ impl View {
     /// already has that protocol and the disks.
     #[must_use]
     pub fn upgraded(&self, protocol: u16) -> Option<Self> {
-        let is_due = protocol > self.protocol || protocol == self.protocol && self.lacks_disks();
+        self.granted(Wish { protocol, db0: None })
+    }
+
+    /// [`View::upgraded`] for all that the servers agree on.
+    #[must_use]
+    pub fn granted(&self, wish: Wish) -> Option<Self> {
+        let (before, next) = (self.features(), self.features().granted(wish));
+        let is_due = next != before || wish.protocol == before.protocol() && self.lacks_disks();
+        let Features(protocol) = next.with_first_layout(self.epoch > 0 && self.is_first_layout());
         (self.new.is_none() && is_due).then(|| Self { epoch: self.epoch + 1, protocol, ..self.clone() })
+    }
+
+    /// The view in which all servers vote with the registers that they hold, even after a rollback or corruption.
+    /// `None` without registers, or after 63 such views.
+    #[must_use]
+    pub fn with_registers_recovered(&self) -> Option<Self> {
+        let next = self.features().recovered().filter(|features| features.has_registers())?;
+        Some(Self { epoch: self.epoch + 1, protocol: next.with_first_layout(false).0, ..self.clone() })
     }
 
     fn alone(&self, layout: Layout) -> Self {

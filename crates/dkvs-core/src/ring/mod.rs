@@ -56,6 +56,7 @@
 //!   only limits granularity: beyond some tens of thousands of nodes, more do not improve the balance.
 //! - *Integrity.* SHA-1 places nodes and keys, no more (see [`crate::ring::position`]). The [`RingId`] is SHA-256.
 
+pub mod groups;
 pub mod placement;
 pub mod position;
 pub mod servers;
@@ -63,12 +64,14 @@ mod table;
 
 use std::fmt::{self, Write as _};
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use self::groups::{Acceptors, Group, Groups};
 use self::table::Table;
-use crate::membership::view::{Layout, View, is_enough};
+use crate::membership::view::{FIRST_PROTOCOL, Features, Layout, View, is_enough};
 pub use crate::ring::position::{PARTITIONS, Partition, Position};
 pub use crate::ring::servers::ServerIndex;
 use crate::ring::servers::{SERVERS_MAX, ServerEntry, ServerList, ServersError};
@@ -173,6 +176,9 @@ pub struct Ring {
     nodes: Box<[Node]>,
     /// One layout, or the old and the new one.
     layouts: Vec<Placed>,
+    features: Features,
+    /// Computed at the first use.
+    groups: OnceLock<Groups>,
 }
 
 /// The preference lists of one layout.
@@ -253,7 +259,8 @@ impl Ring {
                 view.lost.iter().filter(|_| is_old).filter_map(|name| servers.position(name)).collect();
             layouts.push(Placed { copies: layout.copies, table, lost });
         }
-        Ok(Self { id: RingId::of_view(view), epoch: view.epoch, servers, nodes: all_nodes.into(), layouts })
+        let (id, features, groups) = (RingId::of_view(view), view.features(), OnceLock::new());
+        Ok(Self { id, epoch: view.epoch, servers, nodes: all_nodes.into(), layouts, features, groups })
     }
 
     /// A ring with explicit tokens, in any order: for examples, tests and other placement rules. Its id covers them.
@@ -278,14 +285,39 @@ impl Ring {
 
     fn of_sorted(id: RingId, Layout { copies, servers }: Layout, nodes: Vec<Node>) -> Self {
         let placed = Placed { copies, table: Table::new(&nodes, &servers), lost: Vec::new() };
-        Self { id, epoch: 0, layouts: vec![placed], nodes: nodes.into(), servers }
+        let (features, groups) = (Features(FIRST_PROTOCOL), OnceLock::new());
+        Self { id, epoch: 0, layouts: vec![placed], nodes: nodes.into(), servers, features, groups }
     }
 
     /// The same ring, with another number of copies.
     #[must_use]
     pub fn with_copies(mut self, copies: usize) -> Self {
         self.layouts.iter_mut().for_each(|layout| layout.copies = copies);
-        self
+        Self { groups: OnceLock::new(), ..self }
+    }
+
+    /// The same ring, with other features. In epoch 0 they are not a part of its id.
+    #[must_use]
+    pub fn with_features(self, features: Features) -> Self {
+        Self { features, ..self }
+    }
+
+    /// The protocol and the settings of its view.
+    #[must_use]
+    pub fn features(&self) -> Features {
+        self.features
+    }
+
+    /// The acceptors of the registers in a partition.
+    #[must_use]
+    pub fn group(&self, partition: Partition) -> &Group {
+        let acceptors = |layout: &Placed, first| Acceptors {
+            owners: layout.owners(Partition::new(first), layout.copies).collect(),
+            copies: layout.copies.min(layout.servers()),
+        };
+        let in_layouts = |first| self.layouts.iter().map(|layout| acceptors(layout, first)).collect();
+        let groups = || Groups::new(self.runs().map(|(run, _)| (run.clone(), in_layouts(*run.start()))));
+        self.groups.get_or_init(groups).of(partition)
     }
 
     /// The ring's digest. Rings with equal ids have equal preference lists.
@@ -332,7 +364,7 @@ impl Ring {
     /// As [`View::is_first_layout`]: no key has had other owners yet.
     #[must_use]
     pub fn is_first_layout(&self) -> bool {
-        self.epoch <= 1 && !self.is_changing()
+        (self.epoch <= 1 || self.features.is_first_layout()) && !self.is_changing()
     }
 
     /// The id that this ring had in epoch 0, if it still has the first layout.

@@ -9,6 +9,7 @@ mod quorum_tables;
 mod read_stories;
 mod record_laws;
 mod record_model;
+mod register_tables;
 mod ring;
 mod route_stories;
 mod slots_tables;

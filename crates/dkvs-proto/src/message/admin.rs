@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Refusal;
 use super::client::Token;
 use super::health::Health;
+use super::register::{RegisterReport, RegistersReport};
 use super::view::{LayoutReport, NameReport, ViewReport};
 use crate::wire;
 
@@ -50,6 +51,21 @@ pub enum AdminRequest {
         /// The servers that will not return.
         #[serde(with = "wire::list")]
         lost: Vec<NameReport>,
+    },
+    /// The state of the server's registers.
+    Registers,
+    /// The server's own part of one register.
+    ExplainRegister {
+        /// The ring the client knows.
+        ring: RingId,
+        /// The register's database, then its key.
+        #[serde(with = "wire::bytes")]
+        name: Bytes,
+    },
+    /// Let all servers vote with the registers that they hold.
+    RecoverRegisters {
+        /// The epoch that the operator has seen.
+        epoch: u64,
     },
 }
 
@@ -93,6 +109,10 @@ pub enum AdminAnswer {
     },
     /// Its health.
     Health(Health),
+    /// The state of its registers.
+    Registers(RegistersReport),
+    /// Its part of one register.
+    Register(RegisterReport),
 }
 
 /// The servers, and the cluster's defaults.

@@ -9,6 +9,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
+use super::register::{Held, Outcome, Propose, ReadRegisters};
 use super::{Durability, Refusal};
 use crate::wire;
 
@@ -25,6 +26,17 @@ pub enum ClientRequest {
     List(List),
     /// Batch read of one owner's copies.
     ReadMany(ReadMany),
+    /// Read one owner's states of registers.
+    ReadRegisters(ReadRegisters),
+    /// Have an owner propose. Executed at most once if it has the first copy of a change.
+    Propose(Propose),
+    /// List the registers that one owner holds. The cursors are names.
+    ListRegisters {
+        /// The range.
+        list: List,
+        /// The database.
+        db: u8,
+    },
 }
 
 /// Lists one owner's keys in a range of partitions, ordered by partition and then by key.
@@ -163,6 +175,10 @@ pub enum ClientAnswer {
     /// One owner's copies of a prefix of the requested keys, as many as fit a datagram, or one long copy on a link.
     /// `None` marks a key that the owner cannot serve at once: read that key alone.
     Copies(#[serde(with = "wire::list")] Vec<Option<OwnCopy>>),
+    /// One owner's states of a prefix of the requested registers. `None` marks one that only the proposer can read.
+    Held(#[serde(with = "wire::list")] Vec<Option<Held>>),
+    /// The outcome of each order.
+    Proposed(#[serde(with = "wire::list")] Vec<Outcome>),
 }
 
 /// A value of a key, as a get finds it.

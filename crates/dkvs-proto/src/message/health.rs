@@ -79,6 +79,10 @@ pub enum HealthState {
     OtherRing,
     /// A state of a later release.
     Unknown,
+    /// Its setting `redis_db0` differs from the cluster's mode, so its front end refuses that database.
+    Db0Differs,
+    /// Its disk has lost votes on registers. It serves only quorum keys.
+    NoVote,
 }
 
 impl HealthState {
@@ -87,7 +91,9 @@ impl HealthState {
         Self::Ok,
         Self::Filling,
         Self::CertExpiring,
+        Self::Db0Differs,
         Self::TcpBlocked,
+        Self::NoVote,
         Self::CertExpired,
         Self::DiskFull,
         Self::OlderCopy,
@@ -105,6 +111,8 @@ impl HealthState {
             Self::Ok => "ok",
             Self::Filling => "filling",
             Self::CertExpiring => "cert_expiring",
+            Self::Db0Differs => "db0_differs",
+            Self::NoVote => "no_vote",
             Self::TcpBlocked => "tcp_blocked",
             Self::CertExpired => "cert_expired",
             Self::DiskFull => "disk_full",
@@ -126,6 +134,8 @@ impl HealthState {
             Self::Ok => "is healthy",
             Self::Filling => "is being filled",
             Self::CertExpiring => "has a certificate that expires soon",
+            Self::Db0Differs => "refuses Redis database 0",
+            Self::NoVote => "does not vote on registers",
             Self::TcpBlocked => "cannot reach all servers by TCP",
             Self::CertExpired => "has an expired certificate",
             Self::DiskFull => "has a full disk",
@@ -146,6 +156,11 @@ impl HealthState {
         Some(match self {
             Self::Ok | Self::Filling => return None,
             Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
+            Self::Db0Differs => "Give all servers the same redis_db0, or leave it out on this one",
+            Self::NoVote => {
+                "Start it on an empty data directory. If half or more of a key's owners are in this state, use \
+                 'dkvs-client cluster recover --registers' instead"
+            }
             Self::TcpBlocked => "Open the servers' ports for TCP as well as UDP",
             Self::DiskFull => "Make space on the disk",
             Self::OlderCopy | Self::OtherDisk => "Start it on the right data directory, or on an empty one",
@@ -169,7 +184,16 @@ impl HealthState {
     /// Whether the server accepts puts.
     #[must_use]
     pub fn takes_writes(self) -> bool {
-        matches!(self, Self::Ok | Self::Filling | Self::CertExpiring | Self::TcpBlocked | Self::CertExpired)
+        matches!(
+            self,
+            Self::Ok
+                | Self::Filling
+                | Self::CertExpiring
+                | Self::TcpBlocked
+                | Self::CertExpired
+                | Self::Db0Differs
+                | Self::NoVote
+        )
     }
 
     /// Whether a load balancer should send it clients. They would reject an expired certificate.

@@ -10,6 +10,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::reap::{ForgetStep, ReapKey};
+use super::register::{RegisterAsk, VoteCount, Voted};
 use super::repair::{Compare, RepairAnswer};
 use super::view::{Standing, ViewReport, VoteAnswer};
 use super::{Durability, Refusal};
@@ -135,13 +136,18 @@ pub enum Ask {
         /// The keys' N, to be stored with each record.
         copies: u16,
     },
+    /// A request about registers.
+    Register(RegisterAsk),
 }
 
 impl Ask {
     /// Whether a server on another ring answers it too. That is how a server with a stale view catches up.
     #[must_use]
     pub fn is_for_any_ring(&self) -> bool {
-        matches!(self, Self::View { .. } | Self::Join(_) | Self::CountOf(_))
+        matches!(
+            self,
+            Self::View { .. } | Self::Join(_) | Self::CountOf(_) | Self::Register(RegisterAsk::CountOf(_))
+        )
     }
 }
 
@@ -201,11 +207,19 @@ pub enum ReplicaAnswer {
     View(Box<Standing>),
     /// Its vote.
     Vote(VoteAnswer),
-    /// A disk's tombstone GC counter, for rollback detection.
+    /// A disk's tombstone GC counter or vote counter, for rollback detection.
     Count {
         /// The disk.
         disk: DiskId,
-        /// How often it has taken part in tombstone GC.
+        /// The counter.
         count: u64,
+    },
+    /// An acceptor's votes on registers.
+    Voted {
+        /// Its vote counter, which includes these votes.
+        count: VoteCount,
+        /// The answer to each question.
+        #[serde(with = "wire::list")]
+        votes: Vec<Voted>,
     },
 }

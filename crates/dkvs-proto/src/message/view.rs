@@ -22,7 +22,7 @@ pub struct ViewReport {
     /// Old servers whose disks are lost.
     #[serde(with = "wire::list")]
     pub lost: Vec<NameReport>,
-    /// The newest protocol that all servers speak.
+    /// The newest protocol that all servers speak, and flags: see [`View::features`].
     pub protocol: u16,
 }
 
@@ -78,7 +78,7 @@ pub struct Standing {
     pub is_done: bool,
     /// Partitions that anti-entropy has yet to sync with their new owners.
     pub left: u32,
-    /// The newest protocol that it speaks.
+    /// The newest protocol that it speaks, and its setting: see [`dkvs_core::membership::view::Wish`].
     pub protocol: u16,
     /// Bytes of its records.
     pub bytes: u64,

@@ -5,6 +5,7 @@
 //!   tombstones/  partition, key          empty: indexes records that hold only tombstones
 //!   expiries/    time, partition, key    the entry's length: indexes values that expire    [expiry]
 //!   hints/       target, partition, key  a record that another server has missed           [hint]
+//!   registers/   partition, name         an accepted state; `registers-due/` indexes them  [register]
 //!   meta/        a name                  server metadata                                   [note]
 //! ```
 //! The partition prefix keeps a partition's records contiguous. Entries, hints and notes have a version and checksums,
@@ -22,8 +23,15 @@ pub(crate) mod note;
 
 pub(crate) mod pages;
 
+pub(crate) mod register;
+
 use bytes::Bytes;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
+use dkvs_proto::register::Head;
+use dkvs_storage::Keyspace;
+
+use self::entry::Stored;
 
 pub(crate) const PARTITION_LEN: usize = 2;
 
@@ -45,4 +53,13 @@ pub fn partition_at(place: &[u8]) -> Partition {
 /// The scan position before a partition's first record.
 pub fn start_of(partition: Partition) -> Bytes {
     Bytes::copy_from_slice(&partition.number().to_be_bytes())
+}
+
+/// The digest of a record or a register, from the bytes of its [outline](pages::outlines), and whether the entry is
+/// incomplete. `None` if it is corrupt.
+pub(crate) fn digest_at(keyspace: Keyspace, place: &[u8], bytes: &Bytes) -> Option<(EntryHash, bool)> {
+    if keyspace == Keyspace::Registers {
+        return Head::read(bytes).ok().map(|head| (register::digest(place, Some(head)), head.is_damaged));
+    }
+    Stored::read(bytes.clone()).ok().map(|stored| (stored.fingerprint(), stored.is_incomplete()))
 }

@@ -65,9 +65,22 @@ pub(crate) fn page(
     }
 }
 
-/// A [`page`] of records that avoids reading long values where it can; see [`outline`].
-pub(crate) fn outlines(contents: &dyn Contents, after: &[u8], limit: ScanLimit) -> Result<Page, StoreError> {
-    from_heads(contents, Keyspace::Records, Some(after), limit, outline)
+/// A [`page`] of records or registers that avoids reading long values where it can. A record is shortened to its
+/// [`outline`], and a register to a prefix that has its head.
+pub(crate) fn outlines(
+    contents: &dyn Contents,
+    keyspace: Keyspace,
+    after: &[u8],
+    limit: ScanLimit,
+) -> Result<Page, StoreError> {
+    let prefix = |head: &[u8]| Some(Bytes::copy_from_slice(head));
+    from_heads(
+        contents,
+        keyspace,
+        Some(after),
+        limit,
+        if keyspace == Keyspace::Registers { prefix } else { outline },
+    )
 }
 
 /// Reads heads, and falls back to the full entry where `shorten` needs more.

@@ -10,9 +10,9 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Replica, ReplicaError};
-use crate::disk::entry::{Stored, copies_in};
+use crate::disk::entry::copies_in;
 use crate::disk::hint::{Hint, Target, place_of, read_place};
-use crate::disk::{key_at, pages, partition_at, start_of};
+use crate::disk::{digest_at, key_at, pages, partition_at, start_of};
 use crate::throttle::PIECE_LEN;
 
 /// Digests per page, and entries per scan. A short scan wastes little beyond the last partition.
@@ -52,25 +52,36 @@ pub struct KeyPage {
 }
 
 impl<T: Store> Replica<T> {
-    /// Reads a page of the keys in `partitions`. An empty `after` starts at the beginning.
-    pub async fn keys_in(&self, partitions: &PartitionSet, after: &Bytes) -> Result<KeyPage, StoreError> {
+    /// Reads a page of the keys, or the names of registers, in `partitions`. An empty `after` starts at the beginning.
+    pub async fn keys_in(
+        &self,
+        keyspace: Keyspace,
+        partitions: &PartitionSet,
+        after: &Bytes,
+    ) -> Result<KeyPage, StoreError> {
         let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
         let after = start_of(first).max(after.clone());
         let start = after.clone();
-        let page = self.read(move |contents| pages::outlines(contents, &start, KEYS));
+        let page = self.read(move |contents| pages::outlines(contents, keyspace, &start, KEYS));
         let page = self.pieces.next(page).await?;
         // The engine does not report where corruption ends.
         let end =
             page.last().cloned().or_else(|| page.damage.as_ref().and_then(|_| pages::beyond(Some(&after))));
         let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
-        let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies_in(bytes)))).collect();
+        let copies = |bytes| if keyspace == Keyspace::Records { copies_in(bytes) } else { 0 };
+        let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies(bytes)))).collect();
         Ok(KeyPage { keys, end })
     }
 
     /// Reads a page of digests, up to the end of partition `until`. Corrupt entries are omitted. If the engine cannot
     /// read an entry, the rest of its partition is omitted too.
-    pub async fn hashes(&self, after: Bytes, until: Partition) -> Result<HashPage, StoreError> {
-        self.pieces.next(self.read(move |contents| read_hashes(contents, &after, until))).await
+    pub async fn hashes(
+        &self,
+        keyspace: Keyspace,
+        after: Bytes,
+        until: Partition,
+    ) -> Result<HashPage, StoreError> {
+        self.pieces.next(self.read(move |contents| read_hashes(contents, keyspace, &after, until))).await
     }
 
     /// A page of the hints for `target`, after `key`. A corrupt hint is `None`.
@@ -118,7 +129,12 @@ impl<T: Store> Replica<T> {
     }
 }
 
-fn read_hashes(contents: &dyn Contents, after: &Bytes, until: Partition) -> Result<HashPage, StoreError> {
+fn read_hashes(
+    contents: &dyn Contents,
+    keyspace: Keyspace,
+    after: &Bytes,
+    until: Partition,
+) -> Result<HashPage, StoreError> {
     let is_wanted = |place: &Bytes| partition_at(place) <= until;
     let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };
     let mut len = 0;
@@ -126,7 +142,7 @@ fn read_hashes(contents: &dyn Contents, after: &Bytes, until: Partition) -> Resu
         && len < HASHED.bytes_max
         && let Some(after) = &read.end
     {
-        let page = pages::outlines(contents, after, HASHED)?;
+        let page = pages::outlines(contents, keyspace, after, HASHED)?;
         len += page.byte_len();
         let end = match &page.damage {
             Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
@@ -134,8 +150,8 @@ fn read_hashes(contents: &dyn Contents, after: &Bytes, until: Partition) -> Resu
         };
         let wanted = page.entries.into_iter().filter(|(place, _)| is_wanted(place));
         read.hashes.extend(wanted.filter_map(|(place, bytes)| {
-            let stored = Stored::read(bytes).ok().filter(|stored| !stored.is_incomplete())?;
-            Some((place, stored.fingerprint()))
+            let (digest, is_incomplete) = digest_at(keyspace, &place, &bytes)?;
+            (!is_incomplete).then_some((place, digest))
         }));
         read.end = end.filter(is_wanted);
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 use tokio::sync::oneshot;
 
@@ -10,9 +11,9 @@ use super::ReplicaError;
 use super::corruption::Remains;
 use crate::disk::entry::Stored;
 use crate::disk::pages::{Damaged, or_damaged};
-use crate::disk::place_of;
+use crate::disk::{place_of, register};
 
-/// A record by its key, or a hint by its storage key.
+/// A record by its key, a register by its name, or a hint by its storage key.
 pub(super) type LoadTarget = (Keyspace, Bytes);
 
 type Waiting = Vec<oneshot::Sender<Result<(), ReplicaError>>>;
@@ -29,13 +30,17 @@ pub(super) enum Found {
     Record(Stored),
     Damaged(Remains),
     Hint(Bytes),
+    Register(Result<Bytes, Damaged>),
 }
 
 impl Found {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Record(stored) => stored.len(),
-            Self::Damaged(Remains { bytes, .. }) | Self::Hint(bytes) => bytes.len(),
+            Self::Damaged(Remains { bytes, .. }) | Self::Hint(bytes) | Self::Register(Ok(bytes)) => {
+                bytes.len()
+            }
+            Self::Register(Err(_)) => 0,
         }
     }
 
@@ -44,6 +49,13 @@ impl Found {
             let read = or_damaged(contents.get(Keyspace::Hints, key))?;
             // A single byte is never a valid hint, so it marks the hint as corrupt.
             return Ok(Self::Hint(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)));
+        }
+        if *keyspace == Keyspace::Registers {
+            let verified = |bytes: Bytes| {
+                Accepted::read(bytes.clone()).map(|_| bytes).map_err(|error| Damaged(error.to_string()))
+            };
+            let read = or_damaged(contents.get(Keyspace::Registers, &register::place_of(key)))?;
+            return Ok(Self::Register(read.and_then(|found| found.map_or(Ok(Bytes::new()), verified))));
         }
         let place = place_of(key);
         let (bytes, damage) = match or_damaged(contents.get(Keyspace::Records, &place))? {

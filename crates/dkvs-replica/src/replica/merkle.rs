@@ -1,4 +1,4 @@
-//! The Merkle tree over this server's records, for anti-entropy (DeCandia et al. 2007, §4.7).
+//! A Merkle tree over this server's records or registers, for anti-entropy (DeCandia et al. 2007, §4.7).
 //!
 //! Each leaf is the XOR of the digests in one partition, updated after each commit. The leaves live in memory, and a
 //! clean shutdown saves them:
@@ -7,6 +7,8 @@
 //!   meta/"leaves"   u8 layout version, 3 | for each leaf that is not zero: u16 partition, 16 bytes |
 //!                   u32 CRC-32 of all before
 //! ```
+//! Those of the registers are in `meta/"register-leaves"`.
+//!
 //! After an unclean shutdown all leaves are unknown, and a background scan rebuilds them. Each page of the scan is a
 //! snapshot. Commits that finish during its read are applied after it.
 //!
@@ -20,13 +22,16 @@ use dkvs_core::merkle::{EntryHash, Leaves, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Batch, Keyspace, Start};
 
-use crate::disk::entry::Stored;
 use crate::disk::pages::Page;
-use crate::disk::{partition_at, start_of};
+use crate::disk::{digest_at, partition_at, start_of};
 
-pub(crate) const KEY: &[u8] = b"leaves";
 const LAYOUT_VERSION: u8 = 3;
 const LEAF_LEN: usize = 18;
+
+/// The name of the saved leaves.
+pub(crate) fn key(keyspace: Keyspace) -> Bytes {
+    Bytes::from_static(if keyspace == Keyspace::Registers { b"register-leaves" } else { b"leaves" })
+}
 
 /// A commit's effect on one leaf.
 #[derive(Clone, Debug)]
@@ -38,6 +43,7 @@ pub(crate) struct LeafChange {
 
 #[derive(Debug)]
 pub(crate) struct MerkleTree {
+    keyspace: Keyspace,
     leaves: Leaves,
     reading: Option<Reading>,
     /// Changes committed during the page read in flight; `None` if there is no such read.
@@ -66,13 +72,13 @@ impl Reading {
 impl MerkleTree {
     /// Restores the `kept` leaves after a clean shutdown. The caller must delete them from the store, so that a later
     /// run cannot load stale ones. `odd` is a random number.
-    pub(crate) fn new(kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
+    pub(crate) fn new(keyspace: Keyspace, kept: Option<&Bytes>, start: Start, odd: EntryHash) -> Self {
         let leaves = match start {
             Start::New => Leaves::empty(),
             Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
             Start::Unclean => Leaves::unknown(),
         };
-        Self { leaves, reading: None, meanwhile: None, is_told: false, odd }
+        Self { keyspace, leaves, reading: None, meanwhile: None, is_told: false, odd }
     }
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
@@ -142,9 +148,9 @@ impl MerkleTree {
         let mut now = self.reading.take();
         for (place, bytes) in &page.entries {
             let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(place))) else { break };
-            let hash = match Stored::read(bytes.clone()) {
-                Ok(stored) => stored.fingerprint(),
-                Err(_) => {
+            let hash = match digest_at(self.keyspace, place, bytes) {
+                Some((digest, _)) => digest,
+                None => {
                     damaged.push(place.clone());
                     EntryHash::ZERO
                 }
@@ -185,7 +191,7 @@ impl MerkleTree {
     /// Saves the leaves, if all are known.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         if let Some(leaves) = self.leaves.known() {
-            batch.put(Keyspace::Meta, Bytes::from_static(KEY), encode(&leaves));
+            batch.put(Keyspace::Meta, key(self.keyspace), encode(&leaves));
         }
     }
 }
@@ -236,6 +242,7 @@ fn decode(bytes: &Bytes) -> Option<Leaves> {
 
 #[cfg(test)]
 mod tests {
+    use crate::disk::entry::Stored;
     use std::collections::BTreeMap;
 
     use dkvs_core::causal::entry::Entry;
@@ -281,7 +288,7 @@ mod tests {
     #[test]
     fn pages_add_up_whatever_is_committed_before_and_while_they_are_read() {
         let mut store = store();
-        let mut tree = MerkleTree::new(None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::Unclean, ODD);
         assert_eq!(tree.sum(Node::ROOT, &PartitionSet::of(|_| true)), None);
         let mut changing = keys().into_iter().step_by(7);
         let mut commit = |store: &mut Store, tree: &mut MerkleTree| {
@@ -325,7 +332,7 @@ mod tests {
         let truth = truth(&store);
         let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
         let rotten = start_of(held[100])..start_of(held[120]);
-        let mut tree = MerkleTree::new(None, Start::Unclean, ODD);
+        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::Unclean, ODD);
         while let Some(after) = tree.begin_page() {
             let mut page = page(&store, &after);
             if let Some(end) = page.entries.iter().position(|(place, _)| rotten.contains(place)) {
@@ -350,16 +357,16 @@ mod tests {
 
     #[test]
     fn leaves_outlive_a_clean_stop_and_no_other_end() {
-        let mut tree = MerkleTree::new(None, Start::New, ODD);
+        let mut tree = MerkleTree::new(Keyspace::Records, None, Start::New, ODD);
         let place = place_of(b"k");
         assert_eq!(key_at(&place).as_deref(), Some(&b"k"[..]));
         tree.committed([LeafChange { place, change: Some(stored("k", "v").fingerprint()) }]);
         let mut batch = Batch::new();
         tree.stage(&mut batch);
         let kept = batch.writes().find_map(|(_, _, value)| value.cloned()).unwrap();
-        let again = MerkleTree::new(Some(&kept), Start::Clean, ODD);
+        let again = MerkleTree::new(Keyspace::Records, Some(&kept), Start::Clean, ODD);
         assert_eq!(again.leaves.known(), tree.leaves.known());
-        let unclean = MerkleTree::new(Some(&kept), Start::Unclean, ODD);
+        let unclean = MerkleTree::new(Keyspace::Records, Some(&kept), Start::Unclean, ODD);
         let mut batch = Batch::new();
         unclean.stage(&mut batch);
         assert!(unclean.leaves.known().is_none() && batch.is_empty(), "nothing is known yet");

@@ -12,6 +12,7 @@
 //!
 //! - [`mod@read`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
 //! - [`mod@write`] applies puts, merges, repairs and the steps of [`tombstone_gc`].
+//! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
 
 pub(crate) mod cache;
@@ -27,6 +28,8 @@ pub(crate) mod merkle;
 pub(crate) mod corruption;
 
 pub(crate) mod metadata;
+
+pub(crate) mod registers;
 
 pub(crate) mod batch_read;
 
@@ -71,6 +74,7 @@ use self::merkle::{LeafChange, MerkleTree};
 use self::metadata::identity::{self, Identity};
 use self::metadata::in_use::InUse;
 use self::metadata::totals::{self, Totals};
+use self::registers::Registers;
 use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
@@ -136,12 +140,15 @@ pub struct ReplicaConfig {
     pub message_life: Duration,
     /// Keys preloaded at startup. GC never collects their tombstones.
     pub given: BTreeSet<Bytes>,
+    /// Whether the store is provably the one of the last run, and no copy of it.
+    pub is_original: bool,
 }
 
 /// Everything that changes with commits.
 struct State {
     records: Cache,
     hints: Hints,
+    registers: Registers,
     commits: Commits,
     identity: Identity,
     damage: Damage,
@@ -159,11 +166,21 @@ struct State {
 
 impl State {
     fn table(&mut self, keyspace: Keyspace) -> &mut Cache {
-        if keyspace == Keyspace::Hints { &mut self.hints.cache } else { &mut self.records }
+        match keyspace {
+            Keyspace::Hints => &mut self.hints.cache,
+            Keyspace::Registers | Keyspace::RegistersDue => &mut self.registers.cache,
+            Keyspace::Records | Keyspace::Meta | Keyspace::Tombstones | Keyspace::Expiries => {
+                &mut self.records
+            }
+        }
+    }
+
+    fn tree(&mut self, keyspace: Keyspace) -> &mut MerkleTree {
+        if keyspace == Keyspace::Registers { &mut self.registers.tree } else { &mut self.tree }
     }
 
     fn has_staged(&self) -> bool {
-        let has_notes = !self.notes.is_empty();
+        let has_notes = !self.notes.is_empty() || self.registers.has_staged();
         self.records.has_staged() || self.hints.cache.has_staged() || self.damage.has_staged() || has_notes
     }
 
@@ -216,6 +233,8 @@ pub struct Replica<T> {
     pub(crate) news: Notify,
     /// Signals that a corrupt record was found.
     pub damage_news: Notify,
+    /// Signals that a corrupt register was found.
+    pub register_damage_news: Notify,
     /// Signals that some Merkle leaves are unknown.
     pub(crate) tree_news: Notify,
 }
@@ -228,16 +247,19 @@ struct Left {
     damaged: u64,
     hints: Counted,
     has_records: bool,
+    registers: registers::Left,
 }
 
 impl Left {
     fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
-        let meta = |key| or_damaged(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
+        let meta =
+            |key: &[u8]| or_damaged(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
         Ok(Self {
             identity: identity::stored(contents)?,
             totals: meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default(),
-            leaves: meta(merkle::KEY)?,
+            leaves: meta(&merkle::key(Keyspace::Records))?,
+            registers: registers::Left::read(contents)?,
             damaged: Damage::count(contents)?,
             hints: Hints::count(contents)?,
             has_records: or_damaged(contents.scan_heads(Keyspace::Records, None, one))?
@@ -261,11 +283,12 @@ impl<T: Store> Replica<T> {
     ) -> Result<Rc<Self>, StoreError> {
         let left = store.read(Left::read).await?;
         let odd = EntryHash::from_bytes(random.random());
-        let tree = MerkleTree::new(left.leaves.as_ref(), start, odd);
-        let identity = Identity::new(left.identity, start, random);
+        let tree = MerkleTree::new(Keyspace::Records, left.leaves.as_ref(), start, odd);
         let mut batch = Batch::new();
+        let registers = Registers::open(left.registers, start, &config, odd, &mut batch);
+        let identity = Identity::new(left.identity, start, random);
         // The saved leaves go stale with the first write, so a later run must not load them.
-        batch.delete(Keyspace::Meta, Bytes::from_static(merkle::KEY));
+        batch.delete(Keyspace::Meta, merkle::key(Keyspace::Records));
         identity.stage(&mut batch);
         store.commit(batch, Durability::Fsync).await?;
 
@@ -283,6 +306,7 @@ impl<T: Store> Replica<T> {
         let state = State {
             records: Cache::new(config.table_bytes_max, !left.has_records),
             hints: Hints::new(left.hints, config.others.clone(), config.hint_bytes_max),
+            registers,
             commits: Commits::new(config.durability),
             identity,
             damage: Damage::new(damaged),
@@ -312,13 +336,14 @@ impl<T: Store> Replica<T> {
             commit_times: Arc::default(),
             news: Notify::new(),
             damage_news: Notify::new(),
+            register_damage_news: Notify::new(),
             tree_news: Notify::new(),
         }))
     }
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
-    pub fn tree_sum(&self, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
-        self.state.borrow().tree.sum(node, shared)
+    pub fn tree_sum(&self, keyspace: Keyspace, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
+        self.state.borrow_mut().tree(keyspace).sum(node, shared)
     }
 
     /// How many Merkle leaves await a rebuild.
@@ -328,19 +353,23 @@ impl<T: Store> Replica<T> {
 
     /// Runs one page of the Merkle rebuild. Returns `false` if all leaves were known.
     pub(crate) async fn read_tree_page(self: &Rc<Self>) -> Result<bool, ReplicaError> {
-        let Some(after) = self.state.borrow_mut().tree.begin_page() else { return Ok(false) };
-        let read = self.store.read(move |contents| pages::outlines(contents, &after, TREE_PAGE)).await;
-        let damaged = self.state.borrow_mut().tree.end_page(read.as_ref().ok());
-        damaged.iter().for_each(|place| self.look_for_damage(place));
+        let begin = |keyspace| Some((keyspace, self.state.borrow_mut().tree(keyspace).begin_page()?));
+        let Some((keyspace, after)) = begin(Keyspace::Records).or_else(|| begin(Keyspace::Registers)) else {
+            return Ok(false);
+        };
+        let read =
+            self.store.read(move |contents| pages::outlines(contents, keyspace, &after, TREE_PAGE)).await;
+        let damaged = self.state.borrow_mut().tree(keyspace).end_page(read.as_ref().ok());
+        damaged.iter().for_each(|place| self.look_for_damage_in(keyspace, place));
         read?;
         Ok(true)
     }
 
     /// Rebuilds the leaf of a partition with unreadable records, so that anti-entropy repairs it.
-    pub(crate) fn doubt(&self, partition: Partition) {
+    pub(crate) fn doubt(&self, keyspace: Keyspace, partition: Partition) {
         let mut state = self.state.borrow_mut();
-        state.tree.doubt(partition);
-        if !state.tree.is_known() {
+        state.tree(keyspace).doubt(partition);
+        if !state.tree(keyspace).is_known() {
             self.tree_news.notify_one();
         }
     }
@@ -399,6 +428,11 @@ impl<T: Store> Replica<T> {
     /// Notes that the expiry index has an entry at `time`.
     pub(crate) fn expires_at(&self, time: WallMs) {
         self.next_expiry.set(self.next_expiry.get().min(time));
+    }
+
+    /// Divides the cache's capacity between records and registers.
+    fn balance(&self, State { records, registers, .. }: &mut State) {
+        records.share(&mut registers.cache, self.config.table_bytes_max);
     }
 
     fn changed(&self) {

@@ -50,12 +50,22 @@ impl<T: Store> Replica<T> {
 
     /// Loads a key's entry into the cache. The caller must use it before its next await.
     pub async fn load(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
-        if self.is_at_hand(key) {
+        self.load_from(Keyspace::Records, key).await
+    }
+
+    /// [`Replica::load`] for the register with this name.
+    pub async fn load_register(self: &Rc<Self>, name: &Bytes) -> Result<(), ReplicaError> {
+        self.load_from(Keyspace::Registers, name).await
+    }
+
+    async fn load_from(self: &Rc<Self>, keyspace: Keyspace, key: &Bytes) -> Result<(), ReplicaError> {
+        let is_at_hand = || self.state.borrow_mut().table(keyspace).has(key);
+        if is_at_hand() {
             return Ok(());
         }
-        let _hold = Hold::new(&self.state, (Keyspace::Records, key.clone()));
-        while !self.is_at_hand(key) {
-            self.read_once((Keyspace::Records, key.clone())).await?;
+        let _hold = Hold::new(&self.state, (keyspace, key.clone()));
+        while !is_at_hand() {
+            self.read_once((keyspace, key.clone())).await?;
         }
         Ok(())
     }
@@ -154,7 +164,10 @@ impl<T: Store> Replica<T> {
             Found::Record(stored) => self.state.borrow_mut().records.insert(key, stored.bytes().clone()),
             Found::Damaged(remains) => self.put_aside(key, &place_of(key), remains),
             Found::Hint(bytes) => self.state.borrow_mut().hints.cache.insert(key, bytes),
+            Found::Register(Ok(bytes)) => self.state.borrow_mut().registers.cache.insert(key, bytes),
+            Found::Register(Err(damage)) => self.lose_register(key, &damage),
         }
+        self.balance(&mut self.state.borrow_mut());
     }
 
     /// The committed entry of a cached key.

@@ -294,6 +294,15 @@ impl<T: Store> Replica<T> {
         });
     }
 
+    /// [`Replica::look_for_damage`] for a record or a register.
+    pub(crate) fn look_for_damage_in(self: &std::rc::Rc<Self>, keyspace: Keyspace, place: &Bytes) {
+        if keyspace == Keyspace::Registers {
+            self.rewrite_register(place);
+        } else {
+            self.look_for_damage(place);
+        }
+    }
+
     /// Repairs an incomplete record with the merged records of all other owners. `again` is the second counter of
     /// [`Replica::damage`] from before they were asked. If it has grown, their replies may be stale and nothing is
     /// done.

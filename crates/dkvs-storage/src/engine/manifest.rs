@@ -9,14 +9,17 @@
 //! Live bytes only steer garbage collection. After a crash they may be too low, which causes a collection that
 //! counts them anew. They never cause data to be removed.
 
-use super::tree::TREES;
+use super::tree::{TREES, TREES_BEFORE_REGISTERS};
 use crate::{StoreError, files};
 use bytes::{Buf, BufMut};
 use std::{collections::BTreeMap, fs, path::Path};
 
 pub(crate) const NAME: &str = "MANIFEST";
 
-const MAGIC: &[u8; 8] = b"DKVSMAN\x02";
+const MAGIC: &[u8; 8] = b"DKVSMAN\x03";
+
+/// Format 2 lists fewer trees.
+const MAGIC_BEFORE_REGISTERS: &[u8; 8] = b"DKVSMAN\x02";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
@@ -61,9 +64,12 @@ impl Manifest {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut bytes = bytes.strip_prefix(MAGIC)?;
+        let (mut bytes, trees) = match bytes.strip_prefix(MAGIC) {
+            Some(bytes) => (bytes, TREES),
+            None => (bytes.strip_prefix(MAGIC_BEFORE_REGISTERS)?, TREES_BEFORE_REGISTERS),
+        };
         let mut manifest = Self::new(bytes.try_get_u64_le().ok()?);
-        for tree in &mut manifest.trees {
+        for tree in &mut manifest.trees[..trees] {
             let (exists, live) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
             *tree = (exists == 1).then_some(live);
         }

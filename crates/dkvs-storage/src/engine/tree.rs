@@ -25,7 +25,10 @@ use std::{
 };
 
 const SHARDS: usize = 8;
-pub(crate) const TREES: usize = SHARDS + Keyspace::ALL.len() - 1;
+
+/// The trees of format 2, which had no registers.
+pub(crate) const TREES_BEFORE_REGISTERS: usize = SHARDS + 4;
+pub(crate) const TREES: usize = TREES_BEFORE_REGISTERS + SHARDS + 1;
 
 /// As the sequence number of a read, the newest state. As that of a compaction, no older state is needed.
 const NEWEST: SeqNo = SeqNo::MAX;
@@ -44,9 +47,13 @@ const TABLES: u64 = 512;
 
 /// The trees of a keyspace, in the order of their keys.
 pub(crate) fn trees_of(keyspace: Keyspace) -> Range<usize> {
-    match keyspace.index() {
-        0 => 0..SHARDS,
-        index => SHARDS + index - 1..SHARDS + index,
+    match keyspace {
+        Keyspace::Records => 0..SHARDS,
+        Keyspace::Meta | Keyspace::Hints | Keyspace::Tombstones | Keyspace::Expiries => {
+            SHARDS + keyspace.index() - 1..SHARDS + keyspace.index()
+        }
+        Keyspace::Registers => TREES_BEFORE_REGISTERS..TREES - 1,
+        Keyspace::RegistersDue => TREES - 1..TREES,
     }
 }
 

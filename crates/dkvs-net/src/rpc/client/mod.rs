@@ -67,8 +67,8 @@ pub struct CallOptions {
     pub silence: Option<Duration>,
     /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,
-    /// Whether the server may forward the request. If so, its restart ends the call without a retry, because the
-    /// forwarded request survives the restart.
+    /// Whether the request must not be sent again to a restarted server. Its restart then ends the call. A forwarded put
+    /// needs this, because it survives the restart, and so does a command that has to be marked as repeated.
     pub passed_on: bool,
     /// Fails with [`CallError::LongAnswer`] instead of fetching an answer that does not fit a datagram.
     pub is_short_only: bool,
@@ -387,8 +387,9 @@ impl<S: Socket> InFlight<S> {
                 // Retry under a new id.
                 End::Restarted | End::LinkBroken if !was_sent => false,
                 End::LinkBroken if question.is_idempotent => false,
-                End::Restarted | End::LinkBroken if question.options.passed_on => {
-                    return Err(CallError::Restarted);
+                End::Restarted if question.options.passed_on => return Err(CallError::Restarted),
+                End::LinkBroken if question.options.passed_on => {
+                    return Err(CallError::Broken(Arc::new(io::ErrorKind::ConnectionReset.into())));
                 }
                 End::Restarted => {
                     copies.elsewhere = true;

@@ -164,9 +164,9 @@ impl<S: Socket> Shared<S> {
                         Exchanged::Overloaded => Err(copies.refused()),
                     };
                 }
-                // The server may have forwarded the request, and then restarted.
-                Err(_) if options.passed_on && copies.unanswered_on_stream => {
-                    return Err(CallError::Restarted);
+                // A restarted server may be at the other end of a new connection.
+                Err(error) if options.passed_on && copies.unanswered_on_stream => {
+                    return Err(CallError::Broken(Arc::new(error)));
                 }
                 Err(error) if is_new && has_new_one_broken => {
                     // If it was never sent in full, the server closed the connection to reclaim its memory.

@@ -65,6 +65,7 @@ pub(super) trait Answering {
     /// Ends a request. Without an answer to remember, a retransmission is executed again.
     fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>);
     fn served(&self);
+    fn may_repeat(&self) -> bool;
 }
 
 impl std::fmt::Debug for Responder {
@@ -93,6 +94,12 @@ impl Responder {
             Some(Caller::Datagram(_, Some(_)) | Caller::Link(_) | Caller::Stream(_)) => Reach::Link,
             Some(Caller::Datagram(_, None)) | None => Reach::Datagram,
         }
+    }
+
+    /// Whether the request may have been executed before, because the server was short of memory for sessions.
+    #[must_use]
+    pub fn may_be_repeated(&self) -> bool {
+        self.is_put && self.server.may_repeat()
     }
 
     fn send_either(mut self, answer: Cow<'_, Answer>) {
@@ -247,6 +254,10 @@ impl<S: Socket> Answering for Serving<S> {
 
     fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>) {
         self.sessions.borrow_mut().ended(session, id, answer);
+    }
+
+    fn may_repeat(&self) -> bool {
+        self.sessions.borrow().may_repeat()
     }
 
     fn served(&self) {

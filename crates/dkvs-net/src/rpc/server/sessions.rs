@@ -7,7 +7,7 @@
 //!
 //! Only puts need a session entry, because everything else is idempotent. Entries are bounded, and a caller can invent
 //! sessions for free. So at the limit, the host with the most sessions loses its least recently used ones. A
-//! retransmission of one of their puts would be executed again.
+//! retransmission of one of their puts would be executed again, which [`Sessions::may_repeat`] tells.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -70,6 +70,7 @@ pub(crate) struct Sessions {
     /// Remembered answers plus puts in progress, over all sessions.
     answers: usize,
     swept: Instant,
+    evicted: Option<Instant>,
     pub(crate) sessions_gauge: Gauge,
     pub(crate) answers_gauge: Gauge,
     /// Its peak is the most answers that any one session has held.
@@ -90,10 +91,16 @@ impl Sessions {
             sessions_max,
             answers: 0,
             swept: Instant::now(),
+            evicted: None,
             sessions_gauge: Gauge::new(sessions_max),
             answers_gauge: Gauge::new(ANSWERS_MAX),
             answers_of_one_gauge: Gauge::new(ANSWERS_PER_SESSION_MAX),
         }
+    }
+
+    /// Whether a duplicate may pass for a new request, because its session was evicted.
+    pub(crate) fn may_repeat(&self) -> bool {
+        self.evicted.is_some_and(|evicted| evicted.elapsed() < CHANNEL_LIFE)
     }
 
     /// Notes a message from `session`, which acknowledges all answers below `oldest`.
@@ -189,6 +196,7 @@ impl Sessions {
             silent_by_machine.entry(session.machine).or_default().push((session.last_seen, name));
         }
         let Some(mut silent) = silent_by_machine.into_values().max_by_key(Vec::len) else { return };
+        self.evicted = Some(Instant::now());
         silent.sort_unstable();
         silent.truncate(silent.len().div_ceil(SHARE_FORGOTTEN));
         for (_, name) in silent {

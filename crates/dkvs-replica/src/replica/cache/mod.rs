@@ -101,6 +101,14 @@ impl Cache {
         self.len - awaited.sum::<usize>()
     }
 
+    /// Shares `len_max` between two caches. Each may use what the other leaves, and is sure of half.
+    pub(crate) fn share(&mut self, other: &mut Self, len_max: usize) {
+        self.len_max = len_max - other.len.min(len_max / 2);
+        self.evict();
+        other.len_max = len_max.saturating_sub(self.len).max(len_max / 2);
+        other.evict();
+    }
+
     /// Whether the key can be served without reading the store.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.is_complete || self.cache.find(key).is_some()

@@ -82,6 +82,7 @@ impl<T: Store> Replica<T> {
             }
         }
         state.hints.stage(&mut batch);
+        state.registers.stage(&mut batch);
         state.damage.stage(&mut batch);
         batch.append(std::mem::take(&mut state.notes));
         if !batch.is_empty() {
@@ -108,19 +109,22 @@ impl<T: Store> Replica<T> {
                     under_way.expiries.into_iter().for_each(|time| self.expires_at(time));
                     state.reaped += under_way.reaped;
                     state.tree.committed(under_way.leaves);
-                    self.table_bytes.set(state.records.len());
+                    state.registers.committed();
+                    self.balance(state);
+                    self.table_bytes.set(state.records.len() + state.registers.cache.len());
                 }
                 Err(error) => {
                     tracing::error!(%error, "a write to disk failed: this server takes no more writes until a restart");
                     state.records.forget_newer();
                     state.hints.failed();
+                    state.registers.failed();
                     state.change_bytes = 0;
                     let unknown = |leaf| LeafChange { change: None, ..leaf };
                     state.tree.committed(under_way.leaves.into_iter().map(unknown));
                 }
             }
             let has_damage = !state.damage.committed().is_empty();
-            (state.commits.end(result), has_damage, state.tree.is_known())
+            (state.commits.end(result), has_damage, state.tree.is_known() && state.registers.tree.is_known())
         };
         released.into_iter().for_each(|release| release(result.clone()));
         if has_damage {
@@ -144,6 +148,7 @@ impl<T: Store> Replica<T> {
             // A read in flight may have found corruption and staged a write. No commit begins after this one.
             if !state.has_staged() && state.commits.begin().is_some() {
                 state.tree.stage(&mut batch);
+                state.registers.close(&mut batch);
                 state.identity.stage(&mut batch);
                 break;
             }

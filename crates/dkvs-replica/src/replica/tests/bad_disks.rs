@@ -119,7 +119,11 @@ impl Run {
         }
         let all = PartitionSet::of(|_| true);
         let (seed, sum) = (self.seed, leaves.sum(Node::ROOT, &all));
-        assert_eq!((self.life.totals(), self.life.tree_sum(Node::ROOT, &all)), (totals, sum), "seed {seed}");
+        assert_eq!(
+            (self.life.totals(), self.life.tree_sum(Keyspace::Records, Node::ROOT, &all)),
+            (totals, sum),
+            "seed {seed}"
+        );
         assert_eq!(self.life.tombstones().await, tombstones, "seed {seed}");
     }
 

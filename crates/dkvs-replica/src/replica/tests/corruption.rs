@@ -44,7 +44,7 @@ async fn tree_sum(life: &Life) -> Option<EntryHash> {
     while life.read_tree_page().await.unwrap() {
         sleep(A_WHILE).await;
     }
-    life.replica.tree_sum(Node::ROOT, &PartitionSet::of(|_| true))
+    life.replica.tree_sum(Keyspace::Records, Node::ROOT, &PartitionSet::of(|_| true))
 }
 
 #[test]

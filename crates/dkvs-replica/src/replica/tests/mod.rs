@@ -91,6 +91,7 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
         siblings: SiblingLimits::default(),
         keys: Keys::open(),
         message_life: MESSAGE_LIFE,
+        is_original: true,
         given: BTreeSet::new(),
     };
     change(&mut config);

@@ -7,11 +7,13 @@ use std::fmt;
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
+use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::entry::Stored;
 use crate::disk::hint::{Kept, decode_kept};
 use crate::disk::pages::{self, Damaged, or_damaged};
+use crate::disk::register::VoteNote;
 use crate::disk::{key_at, place_of};
 use crate::replica::corruption;
 use crate::replica::metadata::identity;
@@ -33,6 +35,10 @@ pub struct Summary {
     pub bytes: u64,
     /// Partitions that hold something.
     pub partitions: u64,
+    /// Registers with a value.
+    pub registers: u64,
+    /// Registers without one.
+    pub register_tombstones: u64,
     /// Hints for other servers.
     pub hints: u64,
     /// The incarnation, and the first unused epoch at the last clean shutdown; `None` if missing or corrupt.
@@ -101,6 +107,20 @@ pub enum Finding {
         /// Why.
         reason: String,
     },
+    /// A register is corrupt, or was found so and is not repaired yet.
+    DamagedRegister {
+        /// Its database, then its key.
+        name: Bytes,
+    },
+    /// A range of registers, or of their index, is unreadable.
+    RegistersUnreadable {
+        /// Which of the two.
+        keyspace: Keyspace,
+        /// Why.
+        reason: String,
+    },
+    /// The promises for registers cannot be read. The server will not vote.
+    NoPromises,
     /// A range of records is unreadable.
     Unreadable {
         /// The partition in which it begins. Some of its records may have been read.
@@ -142,6 +162,16 @@ impl fmt::Display for Finding {
             Self::ExpiriesUnreadable { reason } => {
                 write!(f, "part of the list of values that expire cannot be read: {reason}")
             }
+            Self::DamagedRegister { name } => {
+                let (db, key) = (name.first().unwrap_or(&0), name.slice(name.len().min(1)..));
+                write!(f, "database {db}, register {}: damaged", text(&key))
+            }
+            Self::RegistersUnreadable { keyspace, reason } => {
+                write!(f, "part of the keyspace {} cannot be read: {reason}", keyspace.name())
+            }
+            Self::NoPromises => {
+                write!(f, "the promises for registers cannot be read; the server will not vote")
+            }
             Self::Unreadable { first, last, reason } => {
                 write!(f, "partitions {first} to {last}: some records cannot be read: {reason}")
             }
@@ -176,6 +206,7 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
             found(Finding::ExpiriesUnreadable { reason });
         }
     })?;
+    check_registers(contents, &mut summary, &mut found)?;
     summary.findings = findings;
     Ok(summary)
 }
@@ -287,6 +318,30 @@ fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Resul
     })
 }
 
+fn check_registers(
+    contents: &dyn Contents,
+    summary: &mut Summary,
+    found: &mut impl FnMut(Finding),
+) -> Result<(), StoreError> {
+    if or_damaged(VoteNote::read(contents))?.is_err() {
+        found(Finding::NoPromises);
+    }
+    for keyspace in [Keyspace::Registers, Keyspace::RegistersDue] {
+        read_all(contents, keyspace, |read| match read {
+            Read::Gap { reason, .. } => found(Finding::RegistersUnreadable { keyspace, reason }),
+            Read::Entry(..) if keyspace == Keyspace::RegistersDue => {}
+            Read::Entry(place, bytes) => match Accepted::read(bytes).map(|accepted| accepted.head()) {
+                Ok(Head { kind: Some(_), .. }) => summary.registers += 1,
+                Ok(Head { is_damaged: false, .. }) => summary.register_tombstones += 1,
+                Ok(_) | Err(_) => {
+                    found(Finding::DamagedRegister { name: key_at(&place).unwrap_or_default() });
+                }
+            },
+        })?;
+    }
+    Ok(())
+}
+
 fn check_hints(
     contents: &dyn Contents,
     summary: &mut Summary,
@@ -313,198 +368,4 @@ fn partition_of(place: &Bytes) -> u16 {
 }
 
 #[cfg(test)]
-mod tests {
-    use dkvs_core::causal::entry::Entry;
-    use dkvs_core::causal::record::Record;
-    use dkvs_core::merkle::EntryHash;
-    use dkvs_core::ring::servers::ServerName;
-    use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, MemoryStore, Start, Store};
-    use rand::SeedableRng;
-    use rand::rngs::StdRng;
-
-    use super::*;
-    use crate::disk::hint::{self, Hint, Target};
-    use crate::replica::metadata::identity::Identity;
-
-    async fn put(store: &MemoryStore, keyspace: Keyspace, place: Bytes, bytes: Vec<u8>) {
-        let mut batch = Batch::new();
-        batch.put(keyspace, place, bytes);
-        store.commit(batch, Durability::Memory).await.unwrap();
-    }
-
-    fn entry(key: &[u8], is_incomplete: bool) -> Vec<u8> {
-        let record = Record::initial(key, Bytes::from_static(b"v"));
-        Stored::new(key, &Entry { record, is_incomplete, ..Entry::default() }, EntryHash::ZERO)
-            .bytes()
-            .to_vec()
-    }
-
-    fn hint_entry(key: &[u8]) -> (Bytes, Bytes) {
-        let target = Target::of(&ServerName::new("127.0.0.1", 1234).unwrap());
-        let hint = Hint { record: Record::initial(key, Bytes::from_static(b"v")), ..Hint::default() };
-        (hint::place_of(target, key), hint.encode())
-    }
-
-    fn findings(store: &MemoryStore) -> (Vec<Finding>, Summary) {
-        let mut findings = Vec::new();
-        let summary = check(store, |finding| findings.push(finding)).unwrap();
-        (findings, summary)
-    }
-
-    #[tokio::test]
-    async fn everything_that_is_wrong_is_found_and_nothing_else() {
-        let store = MemoryStore::new();
-        assert_eq!(findings(&store), (vec![], Summary::default()));
-        let mut batch = Batch::new();
-        Identity::new(None, Start::New, StdRng::seed_from_u64(1)).stage(&mut batch);
-        store.commit(batch, Durability::Memory).await.unwrap();
-        put(&store, Keyspace::Records, place_of(b"whole"), entry(b"whole", false)).await;
-        let (none, summary) = findings(&store);
-        assert_eq!((none, summary.records, summary.keys, summary.partitions), (vec![], 1, 1, 1));
-
-        let mut damaged = entry(b"damaged", false);
-        damaged[20] ^= 1;
-        put(&store, Keyspace::Records, place_of(b"damaged"), damaged).await;
-        put(&store, Keyspace::Records, place_of(b"incomplete"), entry(b"incomplete", true)).await;
-        let mut elsewhere = place_of(b"misplaced").to_vec();
-        elsewhere[0] ^= 1;
-        put(&store, Keyspace::Records, elsewhere.into(), entry(b"misplaced", false)).await;
-        let (found, summary) = findings(&store);
-        assert_eq!(summary.findings, 3);
-        let has =
-            |wanted: &dyn Fn(&Finding) -> bool| found.iter().filter(|finding| wanted(finding)).count() == 1;
-        assert!(has(&|finding| matches!(finding, Finding::Damaged { key, .. } if key == "damaged")));
-        assert!(has(&|finding| matches!(finding, Finding::Incomplete { key, .. } if key == "incomplete")));
-        assert!(has(&|finding| matches!(finding, Finding::Misplaced { key, .. } if key == "misplaced")));
-    }
-
-    #[tokio::test]
-    async fn hints_are_counted_and_those_that_cannot_be_read_are_found() {
-        let store = MemoryStore::new();
-        let (whole, damaged) = (hint_entry(b"whole"), hint_entry(b"damaged"));
-        put(&store, Keyspace::Hints, whole.0, whole.1.to_vec()).await;
-        let mut bytes = damaged.1.to_vec();
-        bytes[20] ^= 1;
-        put(&store, Keyspace::Hints, damaged.0, bytes).await;
-        put(&store, Keyspace::Hints, Bytes::from_static(b"?"), vec![1]).await;
-        let (found, summary) = findings(&store);
-        let key = Bytes::from_static(b"damaged");
-        let partition = Partition::of_key(&key).number();
-        let stray = Finding::NoHint { place: Bytes::from_static(b"?") };
-        assert!(
-            found.contains(&Finding::DamagedHint { key, partition }) && found.contains(&stray),
-            "{found:?}"
-        );
-        assert_eq!((summary.hints, summary.findings), (1, 2));
-    }
-
-    #[tokio::test]
-    async fn an_unreadable_identity_and_a_lost_entry_are_found() {
-        let store = MemoryStore::new();
-        put(&store, Keyspace::Meta, Bytes::from_static(b"identity"), vec![2; 17]).await;
-        let place = [b"damaged/", &place_of(b"lost")[..]].concat();
-        put(&store, Keyspace::Meta, place.into(), Vec::new()).await;
-        let (found, _) = findings(&store);
-        assert_eq!(found.len(), 2, "{found:?}");
-        assert_eq!(found[0], Finding::NoIdentity);
-        assert!(matches!(&found[1], Finding::Damaged { key, .. } if key == "lost"));
-    }
-
-    /// Creates a store whose only SSTable holds these entries, and corrupts one of its data blocks.
-    async fn damaged_store(
-        dir: &std::path::Path,
-        damaged: Keyspace,
-        entries: &[(Bytes, Vec<u8>)],
-    ) -> DiskStore {
-        // The second commit finds the WAL segment full, and causes a flush.
-        let config = DiskConfig { log_bytes_max: 100, ..DiskConfig::default() };
-        let store = DiskStore::open(dir, &config).unwrap();
-        let mut batch = Batch::new();
-        for (place, value) in entries {
-            batch.put(damaged, place.clone(), value.clone());
-        }
-        store.commit(batch, Durability::Memory).await.unwrap();
-        store.commit(Batch::new(), Durability::Memory).await.unwrap();
-        store.close().await.unwrap();
-
-        let tree = if damaged == Keyspace::Records { "records-3" } else { damaged.name() };
-        let tables = dir.join("trees").join(tree).join("tables");
-        let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
-        assert_eq!(tables.len(), 1, "{tables:?}");
-        let mut bytes = std::fs::read(&tables[0]).unwrap();
-        // Data comes first in a table, and is most of it.
-        let at = bytes.len() / 2;
-        bytes[at] ^= 1;
-        std::fs::write(&tables[0], bytes).unwrap();
-        DiskStore::open(dir, &DiskConfig::default()).unwrap()
-    }
-
-    #[tokio::test]
-    async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
-        let dir = tempfile::tempdir().unwrap();
-        let keys: Vec<String> = (0..400).map(|i| format!("key {i}")).collect();
-        let entry = |key: &String| {
-            let mut bytes = entry(key.as_bytes(), false);
-            if key == "key 7" || key == "key 9" {
-                bytes[20] ^= 1;
-            }
-            (place_of(key.as_bytes()), bytes)
-        };
-        let store =
-            damaged_store(dir.path(), Keyspace::Records, &keys.iter().map(entry).collect::<Vec<_>>()).await;
-        let contents = store.contents().unwrap();
-        let can_be_read = |key: &&String| contents.get(Keyspace::Records, &place_of(key.as_bytes())).is_ok();
-        let readable = keys.iter().filter(can_be_read).count() as u64;
-        assert!((300..400).contains(&readable), "{readable} keys are beside the damaged block");
-        assert!(keys[7..10].iter().all(|key| can_be_read(&key)), "two of them have damage of their own");
-
-        let mut findings = Vec::new();
-        let summary = check(&contents, |finding| findings.push(finding)).unwrap();
-        // The engine reads two entries ahead.
-        assert!((readable - 4..=readable - 2).contains(&summary.records), "{summary:?} {findings:?}");
-        assert_eq!((summary.findings, findings.len()), (3, 3), "{findings:?}");
-        let is_own = |finding: &&Finding| matches!(finding, Finding::Damaged { key, .. } if key.len() == 5);
-        assert_eq!(findings.iter().filter(is_own).count(), 2, "{findings:?}");
-        let gap = findings.iter().find_map(|finding| {
-            if let Finding::Unreadable { first, last, .. } = finding { Some(*first..=*last) } else { None }
-        });
-        let gap = gap.unwrap();
-        for key in keys.iter().filter(|key| !can_be_read(key)) {
-            assert!(gap.contains(&Partition::of_key(key.as_bytes()).number()), "{key}: {findings:?}");
-        }
-        drop(contents);
-        store.close().await.unwrap();
-    }
-
-    /// The keyspace that has a gap.
-    fn unreadable(finding: &Finding) -> Option<Keyspace> {
-        match finding {
-            Finding::Unreadable { .. } => Some(Keyspace::Records),
-            Finding::MetaUnreadable { .. } => Some(Keyspace::Meta),
-            Finding::HintsUnreadable { .. } => Some(Keyspace::Hints),
-            Finding::TombstonesUnreadable { .. } => Some(Keyspace::Tombstones),
-            Finding::ExpiriesUnreadable { .. } => Some(Keyspace::Expiries),
-            Finding::Damaged { .. }
-            | Finding::Incomplete { .. }
-            | Finding::Misplaced { .. }
-            | Finding::NoIdentity
-            | Finding::DamagedHint { .. }
-            | Finding::NoHint { .. } => None,
-        }
-    }
-
-    #[tokio::test]
-    async fn a_damaged_block_is_found_in_every_keyspace() {
-        for keyspace in Keyspace::ALL {
-            let dir = tempfile::tempdir().unwrap();
-            let place = |i| place_of(format!("key {i}").as_bytes());
-            let entries: Vec<_> = (0..400).map(|i| (place(i), vec![b'v'; 100])).collect();
-            let store = damaged_store(dir.path(), keyspace, &entries).await;
-            let mut findings = Vec::new();
-            check(&store.contents().unwrap(), |finding| findings.push(finding)).unwrap();
-            let gaps: Vec<_> = findings.iter().filter_map(unreadable).collect();
-            assert_eq!(gaps, [keyspace]);
-            store.close().await.unwrap();
-        }
-    }
-}
+mod tests;

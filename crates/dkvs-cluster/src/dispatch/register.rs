@@ -1,0 +1,65 @@
+//! Routes the requests about registers. The caller has checked role and ring.
+
+use std::rc::Rc;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Responder, Socket};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::RegisterAsk;
+use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_replica::ReplicaError;
+use dkvs_storage::Store;
+
+use super::{Dispatcher, answer};
+
+impl<S: Socket, T: Store> Dispatcher<S, T> {
+    pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {
+        let replica = &self.owners.replica;
+        match ask {
+            RegisterAsk::Votes { count, votes } => {
+                self.registers.vote_all(count, votes, |voted| answer(reply, voted));
+            }
+            RegisterAsk::CountOf(disk) => {
+                answer(reply, Ok(ReplicaAnswer::Count { disk, count: replica.counter_of(disk) }));
+            }
+            RegisterAsk::Count(count) => {
+                replica.hear_counter(count);
+                self.confirm(reply, async |dispatcher| {
+                    dispatcher.owners.replica.store_counters().await.map_err(ReplicaError::refusal)
+                });
+            }
+            RegisterAsk::Compare(compare) => self.later(reply, async move |dispatcher| {
+                // Comparing with a server that accepts nothing would settle the same registers for ever.
+                dispatcher.owners.replica.check_voting()?;
+                let anti_entropy = &dispatcher.membership.register_anti_entropy;
+                let answered = anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;
+                answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
+            }),
+            RegisterAsk::Inherit { promise, floor } => {
+                let commit = replica.inherit(promise, floor);
+                self.confirm(reply, async move |dispatcher| {
+                    dispatcher
+                        .owners
+                        .replica
+                        .done(commit)
+                        .await
+                        .map_err(|error| ReplicaError::from(error).refusal())
+                });
+            }
+            RegisterAsk::Erase(names) => {
+                self.confirm(reply, async move |dispatcher| dispatcher.registers.erase(&names).await);
+            }
+            RegisterAsk::Forget(tombstones) => {
+                self.confirm(reply, async move |dispatcher| dispatcher.registers.forget(&tombstones).await);
+            }
+        }
+    }
+
+    fn confirm(
+        self: &Rc<Self>,
+        reply: Responder,
+        work: impl AsyncFnOnce(Rc<Self>) -> Result<(), Refusal> + 'static,
+    ) {
+        self.later(reply, async |dispatcher| work(dispatcher).await.map(|()| ReplicaAnswer::Alive));
+    }
+}

@@ -1,0 +1,217 @@
+//! The acceptor's messages: votes for proposers, states for direct reads, and the steps of tombstone GC.
+//!
+//! A request whose registers are cached runs within its tick. Each answer waits for the commit of what it tells.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dkvs_commands::{Class, Command};
+use dkvs_net::{Reach, Socket};
+use dkvs_proto::limits::{COPIES_LEN_MAX, LONG_COPY_LEN_MAX};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted};
+use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_proto::register::Accepted;
+use dkvs_replica::ReplicaError;
+use dkvs_storage::Store;
+use futures::stream::{self, StreamExt};
+
+use super::proposer::read;
+use super::queue::decode;
+use super::votes::VOTES_MAX;
+use super::{Registers, check_name};
+
+/// Concurrent loads of one request. They reach the disk as one group.
+const LOADS_AT_ONCE: usize = 32;
+
+/// An answer takes no more states beyond this many bytes. Their proposer asks again.
+const STATES_LEN_MAX: usize = 4 << 20;
+
+type Answered<A> = Result<A, Refusal>;
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    /// Answers a proposer.
+    pub(crate) fn vote_all(
+        self: &Rc<Self>,
+        count: VoteCount,
+        votes: Vec<Vote>,
+        answer: impl FnOnce(Answered<ReplicaAnswer>) + 'static,
+    ) {
+        let replica = &self.owners.replica;
+        replica.hear_counter(count);
+        if let Err(refusal) = replica.check_voting() {
+            return answer(Err(refusal));
+        }
+        if votes.len() > VOTES_MAX {
+            return answer(Err(Refusal::Invalid("too many votes in one message".into())));
+        }
+        let (registers, len) = (self.clone(), Cell::new(0));
+        if votes.iter().all(|vote| replica.is_register_at_hand(&vote.name)) {
+            return self.tell(votes.iter().map(|vote| self.vote(vote, &len)).collect(), answer);
+        }
+        self.spawn(async move {
+            let cast =
+                registers.for_each_loaded(&votes, |vote| &vote.name, |vote| Ok(registers.vote(vote, &len)));
+            let refused = |refusal| (Voted::Refused(refusal), 0);
+            registers.tell(cast.await.into_iter().map(|cast| cast.unwrap_or_else(refused)).collect(), answer);
+        });
+    }
+
+    /// Votes on a cached register. Returns the commit that the answer must wait for.
+    fn vote(&self, Vote { name, phase }: &Vote, len: &Cell<usize>) -> (Voted, u64) {
+        let replica = &self.owners.replica;
+        let cast = || {
+            let group = self.check().and_then(|()| self.own_group(name)).map_err(Voted::Refused)?.id;
+            match phase {
+                Phase::Prepare { .. } if len.get() > STATES_LEN_MAX => {
+                    Err(Voted::Refused(Refusal::Overloaded))
+                }
+                Phase::Prepare { round, known } => {
+                    let promised = replica.prepare(group, name, *round)?;
+                    let ballot = promised.held.as_ref().map(|held| held.head().ballot);
+                    let state = promised.held.filter(|_| ballot > *known).map(|held| held.bytes().clone());
+                    let state = state.unwrap_or_default();
+                    len.set(len.get() + state.len());
+                    Ok((Voted::Promised { ballot, state, floor: promised.floor }, promised.commit))
+                }
+                Phase::Accept(state) => {
+                    let malformed =
+                        || Voted::Refused(Refusal::Invalid("the proposed state cannot be read".into()));
+                    let state = Accepted::read(state.clone()).ok().filter(|state| !state.head().is_damaged);
+                    Ok((Voted::Accepted, replica.accept(group, name, &state.ok_or_else(malformed)?)?))
+                }
+            }
+        };
+        cast().unwrap_or_else(|refused| (refused, 0))
+    }
+
+    fn tell(
+        self: &Rc<Self>,
+        cast: Vec<(Voted, u64)>,
+        answer: impl FnOnce(Answered<ReplicaAnswer>) + 'static,
+    ) {
+        let commit = cast.iter().map(|(_, commit)| *commit).max().unwrap_or(0);
+        // Weak, because the replica keeps this closure.
+        let (replica, disk) = (Rc::downgrade(&self.owners.replica), self.disk());
+        self.owners.replica.after(commit, move |done| {
+            let count =
+                VoteCount { disk, count: replica.upgrade().map_or(0, |replica| replica.vote_counter()) };
+            let voted =
+                ReplicaAnswer::Voted { count, votes: cast.into_iter().map(|(voted, _)| voted).collect() };
+            answer(done.map(|()| voted).map_err(|error| ReplicaError::from(error).refusal()));
+        });
+    }
+
+    /// Answers a direct read, for as many registers as fit.
+    pub(crate) fn read_all(
+        self: &Rc<Self>,
+        ReadRegisters { command, names, .. }: ReadRegisters,
+        reach: Reach,
+        answer: impl FnOnce(Answered<Vec<Option<Held>>>) + 'static,
+    ) {
+        let replica = &self.owners.replica;
+        let command = (!command.is_empty()).then(|| decode(&command, Class::Read)).transpose();
+        let command = match self.check().and_then(|()| replica.check_voting()).and(command) {
+            Ok(command) if names.len() <= VOTES_MAX => command,
+            Ok(_) => return answer(Err(Refusal::Invalid("too many registers in one read".into()))),
+            Err(refusal) => return answer(Err(refusal)),
+        };
+        let len_max = match reach {
+            Reach::Datagram => COPIES_LEN_MAX,
+            Reach::Link => LONG_COPY_LEN_MAX,
+            Reach::Process => STATES_LEN_MAX,
+        };
+        let (registers, len) = (self.clone(), Cell::new(0));
+        if names.iter().all(|name| replica.is_register_at_hand(name)) {
+            let held = names.iter().map(|name| self.show(name, command.as_ref()));
+            return answer(Ok(held.take_while(|held| fits(held.as_ref(), &len, len_max)).collect()));
+        }
+        self.spawn(async move {
+            let show = |name: &Bytes| Ok(registers.show(name, command.as_ref()));
+            let held = registers.loaded(&names, |name| name, show).map(|held| held.ok().flatten());
+            let held = held.take_while(|held| std::future::ready(fits(held.as_ref(), &len, len_max)));
+            answer(Ok(held.collect().await));
+        });
+    }
+
+    /// The synced state of a cached register. `None` if only the proposer can tell: it is damaged, or may have expired.
+    fn show(&self, name: &[u8], command: Option<&Command>) -> Option<Held> {
+        let held = self.owners.replica.synced_register(name)?.ok()?;
+        let head = held.as_ref().map(Accepted::head);
+        let reply = match command {
+            Some(command) => {
+                let now = self.owners.clock.now();
+                if head.and_then(|head| head.expires).is_some_and(|expires| now > expires) {
+                    return None;
+                }
+                read(command, held.and_then(|held| held.value()), now)
+            }
+            None => Bytes::new(),
+        };
+        Some(Held {
+            ballot: head.map(|head| head.ballot),
+            version: head.map_or(0, |head| head.version),
+            reply,
+        })
+    }
+
+    /// Tombstone GC: removes this server's copies of registers that it does not own.
+    pub(crate) async fn erase(&self, names: &[Bytes]) -> Answered<()> {
+        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let erase = |name: &Bytes| {
+            check_name(name).and_then(|()| replica.check_voting())?;
+            if peers.ring.is_changing() || self.group(name).owners.contains(&peers.me) {
+                return Err(Refusal::Invalid("the server may need this register".into()));
+            }
+            replica.erase_register(name).map_err(ReplicaError::refusal)
+        };
+        self.synced(self.for_each_loaded(names, |name| name, erase).await).await
+    }
+
+    /// Tombstone GC: removes tombstones that all owners hold.
+    pub(crate) async fn forget(&self, tombstones: &[Tombstone]) -> Answered<()> {
+        let replica = &self.owners.replica;
+        let forget = |Tombstone { name, ballot }: &Tombstone| {
+            replica.check_voting()?;
+            replica.forget_register(self.own_group(name)?.id, name, *ballot).map_err(ReplicaError::refusal)
+        };
+        self.synced(self.for_each_loaded(tombstones, |tombstone| &tombstone.name, forget).await).await
+    }
+
+    async fn synced(&self, commits: Vec<Answered<u64>>) -> Answered<()> {
+        let last = commits.into_iter().try_fold(0, |last, commit| commit.map(|commit| commit.max(last)))?;
+        self.owners.replica.done(last).await.map_err(|error| ReplicaError::from(error).refusal())
+    }
+
+    async fn for_each_loaded<I, A>(
+        &self,
+        items: &[I],
+        name: fn(&I) -> &Bytes,
+        work: impl Fn(&I) -> Answered<A>,
+    ) -> Vec<Answered<A>> {
+        self.loaded(items, name, &work).collect().await
+    }
+
+    /// Runs `work` for each item as soon as its register is cached, unless this server has left the ring by then.
+    fn loaded<'a, I, A>(
+        &'a self,
+        items: &'a [I],
+        name: fn(&I) -> &Bytes,
+        work: impl Fn(&I) -> Answered<A> + Copy + 'a,
+    ) -> impl futures::Stream<Item = Answered<A>> {
+        let one = move |item| async move {
+            check_name(name(item))?;
+            self.owners.replica.load_register(name(item)).await.map_err(ReplicaError::refusal)?;
+            self.check()?;
+            work(item)
+        };
+        stream::iter(items).map(one).buffered(LOADS_AT_ONCE)
+    }
+}
+
+/// Whether an answer with `len` bytes so far takes one more. It always takes the first.
+fn fits(held: Option<&Held>, len: &Cell<usize>, len_max: usize) -> bool {
+    let before = len.replace(len.get() + held.map_or(1, Held::len_max));
+    before == 0 || len.get() <= len_max
+}

@@ -1,0 +1,146 @@
+//! The metrics of registers. The server's thread updates them, and any thread may read them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use dkvs_metrics::{Gauge, Level, Metric, Value, to_f64};
+use dkvs_net::Socket;
+use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
+use dkvs_replica::Totals;
+use dkvs_storage::Store;
+use tokio::time::sleep;
+
+use super::Registers;
+use super::queue::WAITING_MAX;
+use super::votes::BYTES_MAX;
+
+const PUBLISH_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct RegisterMetrics {
+    registers: AtomicU64,
+    tombstones: AtomicU64,
+    done: AtomicU64,
+    not_done: AtomicU64,
+    unknown: AtomicU64,
+    conflicts: AtomicU64,
+    refused_rounds: AtomicU64,
+    /// The orders in the queue that changed last.
+    pub(super) waiting: Gauge,
+    /// The bytes under way to the acceptor that was asked last.
+    pub(super) vote_bytes: Gauge,
+}
+
+impl RegisterMetrics {
+    pub(crate) fn new() -> Self {
+        let [registers, tombstones, done, not_done, unknown, conflicts, refused_rounds] = Default::default();
+        let (waiting, vote_bytes) = (Gauge::new(WAITING_MAX), Gauge::new(BYTES_MAX));
+        Self {
+            registers,
+            tombstones,
+            done,
+            not_done,
+            unknown,
+            conflicts,
+            refused_rounds,
+            waiting,
+            vote_bytes,
+        }
+    }
+
+    pub(super) fn count(&self, outcome: &Outcome) {
+        let counter = match outcome {
+            Outcome::Done { .. } | Outcome::Reserved { .. } | Outcome::Settled(_) => &self.done,
+            Outcome::NoQuorum { was_proposed: true, .. } | Outcome::Interrupted | Outcome::Forgotten => {
+                &self.unknown
+            }
+            Outcome::NoQuorum { .. } | Outcome::Elsewhere(_) | Outcome::Late | Outcome::Refused(_) => {
+                &self.not_done
+            }
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+        if matches!(outcome, Outcome::Done { reply, .. } if reply.is_empty()) {
+            self.conflicts.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn count_refused_round(&self) {
+        self.refused_rounds.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn levels(&self) -> [Level; 2] {
+        [self.waiting.level("register_waiting"), self.vote_bytes.level("register_vote_bytes")]
+    }
+
+    pub(crate) fn list(&self, into: &mut Vec<Metric>) {
+        let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
+        let counter = |name, help, count| Metric::new(name, help, Value::count(count));
+        let outcomes = [("done", &self.done), ("not_done", &self.not_done), ("unknown", &self.unknown)];
+        into.extend(outcomes.map(|(outcome, count)| {
+            counter(
+                "register_commands",
+                "Commands on registers that this server has handled as their proposer.",
+                count,
+            )
+            .label("outcome", outcome)
+        }));
+        into.extend([
+            gauge(
+                "registers",
+                "Registers with a value on this server.",
+                self.registers.load(Ordering::Relaxed),
+            ),
+            gauge(
+                "register_tombstones",
+                "Deleted registers on this server.",
+                self.tombstones.load(Ordering::Relaxed),
+            ),
+            gauge(
+                "register_waiting_commands",
+                "Commands that wait for the register that was used last.",
+                self.waiting.level("").now,
+            ),
+            counter(
+                "register_conflicts",
+                "Commands on registers whose condition did not hold.",
+                &self.conflicts,
+            ),
+            counter(
+                "register_refused_rounds",
+                "Paxos rounds of this server that a higher one has ended.",
+                &self.refused_rounds,
+            ),
+        ]);
+    }
+}
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    /// Copies the totals to the metrics, until dropped.
+    pub(super) async fn publish_totals(&self) {
+        loop {
+            let Totals { keys, tombstones, .. } = self.owners.replica.register_totals();
+            self.metrics.registers.store(keys, Ordering::Relaxed);
+            self.metrics.tombstones.store(tombstones, Ordering::Relaxed);
+            sleep(PUBLISH_PAUSE).await;
+        }
+    }
+
+    pub(crate) fn report(&self) -> RegistersReport {
+        let (metrics, replica) = (&self.metrics, &self.owners.replica);
+        let Totals { keys, tombstones, bytes } = replica.register_totals();
+        let refused = (self.config.refused_commands)().into_iter();
+        RegistersReport {
+            voting: replica.voting(),
+            registers: keys,
+            tombstones,
+            bytes,
+            done: metrics.done.load(Ordering::Relaxed),
+            not_done: metrics.not_done.load(Ordering::Relaxed),
+            unknown: metrics.unknown.load(Ordering::Relaxed),
+            conflicts: metrics.conflicts.load(Ordering::Relaxed),
+            refused_rounds: metrics.refused_rounds.load(Ordering::Relaxed),
+            redis_db0: self.config.redis_db0,
+            refused_commands: refused.map(|(name, count)| RefusedCommand { name, count }).collect(),
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Registers: linearizable keys, by CASPaxos. [`dkvs_core::register`] has the idea and the rules.
+//!
+//! ```text
+//!   Propose ──> queue ──> proposer ──> votes ──> acceptor      here, and on the other owners
+//!   ReadRegisters ─────────────────────────────> acceptor
+//! ```
+//! - [`queue`] admits orders, and lines them up by key. Those that wait together share a proposal.
+//! - [`proposer`] runs the two phases, and [`votes`] sends them to the other owners in batches.
+//! - [`acceptor`] answers proposers and direct reads.
+//! - [`settle`] has a state accepted again. That is the only repair: [`crate::anti_entropy`] and [`sweep`] use it.
+//! - [`sweep`] expires values, collects tombstones and repairs corruption.
+//! - [`rollback`] keeps a disk that has lost votes from casting more.
+//!
+//! A [`Registers`] belongs to one ring. A new view ends its rounds and its orders, and clients repeat those.
+
+mod queue;
+
+mod proposer;
+
+mod votes;
+
+mod acceptor;
+
+mod settle;
+
+mod sweep;
+
+mod rollback;
+
+pub(crate) mod metrics;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::register::proposer::Rounds;
+use dkvs_core::register::{DATABASES, partition_of};
+use dkvs_core::ring::groups::Group;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::VoteCount;
+use dkvs_replica::membership::Views;
+use dkvs_storage::Store;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::metrics::RegisterMetrics;
+use self::queue::Queue;
+use self::votes::Outbox;
+use crate::config::ServerConfig;
+use crate::owners::Owners;
+
+/// Timeout of a call to another server.
+const CALL_MAX: Duration = Duration::from_secs(2);
+
+/// This server's part in registers, on one ring.
+pub(crate) struct Registers<S: Socket, T> {
+    owners: Rc<Owners<S, T>>,
+    views: Rc<Views<T>>,
+    config: Rc<ServerConfig>,
+    metrics: Arc<RegisterMetrics>,
+    /// As in the coordinator: shutdown cancels the tasks, and waits for them.
+    tasks: (TaskTracker, CancellationToken),
+    rounds: RefCell<Rounds>,
+    /// The registers that have a task.
+    queues: RefCell<BTreeMap<Bytes, Queue>>,
+    /// Indexed by `ServerIndex`.
+    outboxes: Vec<Outbox>,
+    start: Instant,
+}
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    pub(crate) fn new(
+        owners: Rc<Owners<S, T>>,
+        views: Rc<Views<T>>,
+        config: Rc<ServerConfig>,
+        metrics: Arc<RegisterMetrics>,
+        tasks: (TaskTracker, CancellationToken),
+    ) -> Self {
+        let outboxes = owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect();
+        let (rounds, queues, start) = (RefCell::default(), RefCell::default(), Instant::now());
+        Self { owners, views, config, metrics, tasks, rounds, queues, outboxes, start }
+    }
+
+    /// The background work, until dropped.
+    pub(crate) async fn run(self: Rc<Self>) {
+        let others = async {
+            self.confirm_disk().await;
+            tokio::join!(biased; self.tell_counter(), self.repair_damaged(), self.sweep());
+        };
+        tokio::join!(biased; self.publish_totals(), others);
+    }
+
+    /// Fails unless the ring has registers, and this server is still on it. Call it again after every wait.
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
+        let peers = &self.owners.peers;
+        peers.check()?;
+        let refusal = || Refusal::Invalid("registers need all servers to have met, with protocol 2".into());
+        if peers.ring.features().has_registers() { Ok(()) } else { Err(refusal()) }
+    }
+
+    pub(crate) fn group(&self, name: &[u8]) -> &Group {
+        self.owners.peers.ring.group(partition_of(name))
+    }
+
+    /// The group of a register that this server owns.
+    fn own_group(&self, name: &[u8]) -> Result<&Group, Refusal> {
+        check_name(name)?;
+        Some(self.group(name))
+            .filter(|group| group.owners.contains(&self.owners.peers.me))
+            .ok_or(Refusal::NotOwner)
+    }
+
+    /// The first owner that is able to propose, as far as this server knows.
+    fn proposer(&self, group: &Group) -> Option<ServerIndex> {
+        let peers = &self.owners.peers;
+        let is_able = |&owner: &ServerIndex| {
+            owner == peers.me || peers.is_up(owner) && !self.outboxes[owner.as_usize()].is_doubted.get()
+        };
+        group.owners.iter().copied().find(is_able)
+    }
+
+    fn vote_count(&self) -> VoteCount {
+        VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
+    }
+
+    /// A server that has not been able to store its disk id cannot store votes either.
+    fn disk(&self) -> DiskId {
+        self.views.known_disk().unwrap_or(DiskId::from_bits(0))
+    }
+
+    fn call_deadline(&self) -> Instant {
+        Instant::now() + CALL_MAX
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + 'static) {
+        let (tasks, stopping) = &self.tasks;
+        tasks.spawn_local(stopping.clone().run_until_cancelled_owned(work));
+    }
+}
+
+pub(crate) fn check_name(name: &[u8]) -> Result<(), Refusal> {
+    match name.split_first() {
+        Some((_, key)) if key.len() > KEY_LEN_MAX => {
+            Err(Refusal::TooLong { what: "key".into(), len: key.len() as u64, len_max: KEY_LEN_MAX as u64 })
+        }
+        Some((db, _)) if *db < DATABASES => Ok(()),
+        Some(_) | None => Err(Refusal::Invalid(format!("registers are in databases 0 to {}", DATABASES - 1))),
+    }
+}

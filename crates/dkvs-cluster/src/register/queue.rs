@@ -1,0 +1,233 @@
+//! Admits orders, and lines them up by register.
+//!
+//! Each register with orders has one task. It takes up to 32 of them, first come, first served, and decides them in one
+//! proposal. So a hot key costs one sync for 32 commands.
+//!
+//! A transaction *reserves* its register: the orders behind it wait until it ends, or for its time limit. Its last step
+//! skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last step.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_commands::{Class, Command};
+use dkvs_core::causal::record::OpId;
+use dkvs_core::register::state::{COMMANDS_MAX, Condition, Stamp};
+use dkvs_net::{Lease, Socket};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
+use dkvs_storage::Store;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::Registers;
+use crate::coordinator::time_left;
+
+/// Most orders that wait for one register.
+pub(super) const WAITING_MAX: usize = 1_024;
+
+/// Most orders in one request.
+const ORDERS_MAX: usize = 128;
+
+/// The longest reservation.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// The orders for one register.
+#[derive(Default)]
+pub(super) struct Queue {
+    waiting: VecDeque<Waiting>,
+    /// The transaction that has reserved it. Dropping the sender wakes the task.
+    holder: Option<(OpId, oneshot::Sender<()>)>,
+}
+
+/// A decoded [`Action`].
+pub(super) enum Job {
+    Read(Command),
+    Change(Command, Condition, Stamp),
+    Reserve(OpId, Duration),
+    Release(OpId),
+    Settle,
+}
+
+/// An order that has no outcome yet.
+pub(super) struct Waiting {
+    pub(super) job: Job,
+    /// Whether it was in a proposal, which may yet be decided.
+    pub(super) was_proposed: bool,
+    request: Rc<Request>,
+    index: usize,
+}
+
+/// What the orders of one request share. The last of them to end sends the answer.
+struct Request {
+    deadline: Instant,
+    lease: Lease,
+    outcomes: RefCell<Vec<Outcome>>,
+    answer: Option<Box<dyn FnOnce(Vec<Outcome>)>>,
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.answer.take().into_iter().for_each(|answer| answer(self.outcomes.take()));
+    }
+}
+
+impl Waiting {
+    pub(super) fn deadline(&self) -> Instant {
+        self.request.deadline
+    }
+
+    /// Whether it is the first copy of a change whose client may have gone elsewhere.
+    pub(super) fn is_late(&self) -> bool {
+        matches!(self.job, Job::Change(_, _, stamp) if !stamp.is_repeated) && !self.request.lease.holds()
+    }
+}
+
+impl Job {
+    fn transaction(&self) -> Option<OpId> {
+        match self {
+            Self::Change(_, _, Stamp { op, .. }) | Self::Reserve(op, _) | Self::Release(op) => Some(*op),
+            Self::Read(_) | Self::Settle => None,
+        }
+    }
+}
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    /// Takes a request. `may_be_repeated` says that the transport cannot rule out an earlier execution.
+    pub(crate) fn propose(
+        self: &Rc<Self>,
+        Propose { passed_over, timeout_ms, orders, .. }: Propose,
+        (lease, may_be_repeated): (Lease, bool),
+        answer: impl FnOnce(Vec<Outcome>) + 'static,
+    ) {
+        if orders.len() > ORDERS_MAX {
+            return answer(Vec::new());
+        }
+        for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
+            outbox.is_doubted.set(true);
+        }
+        let deadline = Instant::now() + time_left(timeout_ms, self.config.timeout_max);
+        let outcomes = RefCell::new(vec![Outcome::Interrupted; orders.len()]);
+        let request = Rc::new(Request { deadline, lease, outcomes, answer: Some(Box::new(answer)) });
+        for (index, Order { name, action }) in orders.into_iter().enumerate() {
+            match self.admit(&name, action, may_be_repeated) {
+                Ok(job) => {
+                    let was_proposed = may_be_repeated;
+                    self.enqueue(name, Waiting { job, was_proposed, request: request.clone(), index });
+                }
+                Err(_) if may_be_repeated => {}
+                Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
+            }
+        }
+    }
+
+    fn admit(&self, name: &[u8], action: Action, may_be_repeated: bool) -> Result<Job, Outcome> {
+        self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
+        let group = self.own_group(name).map_err(Outcome::Refused)?;
+        if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
+            return Err(Outcome::Elsewhere(other));
+        }
+        let invalid = |reason: String| Outcome::Refused(Refusal::Invalid(reason));
+        Ok(match action {
+            Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
+            Action::Change { stamp, .. }
+                if stamp.sent_ms > self.owners.clock.now() + self.config.clock_skew_ms_max =>
+            {
+                let ahead_s = stamp.sent_ms.saturating_sub(self.owners.clock.now()) / 1_000;
+                return Err(invalid(format!(
+                    "the client's clock is {ahead_s} s ahead of the server's: set both right"
+                )));
+            }
+            Action::Change { command, condition, stamp } => {
+                let stamp = Stamp { is_repeated: stamp.is_repeated || may_be_repeated, ..stamp };
+                Job::Change(decode(&command, Class::Short).map_err(Outcome::Refused)?, condition, stamp)
+            }
+            Action::Reserve { op, hold_ms } => {
+                Job::Reserve(op, Duration::from_millis(hold_ms.into()).min(HOLD_MAX))
+            }
+            Action::Release(op) => Job::Release(op),
+            Action::Settle => Job::Settle,
+        })
+    }
+
+    fn enqueue(self: &Rc<Self>, name: Bytes, order: Waiting) {
+        let mut queues = self.queues.borrow_mut();
+        let queue = match queues.entry(name) {
+            Entry::Occupied(queue) => queue.into_mut(),
+            Entry::Vacant(queue) => {
+                self.spawn(self.clone().serve(queue.key().clone()));
+                queue.insert(Queue::default())
+            }
+        };
+        let is_holder = queue.holder.take_if(|(op, _)| order.job.transaction() == Some(*op)).is_some();
+        if matches!(order.job, Job::Release(_)) {
+            self.end(order, Outcome::Done { version: 0, reply: Bytes::new() });
+        } else if is_holder {
+            queue.waiting.push_front(order);
+        } else if queue.waiting.len() < WAITING_MAX {
+            queue.waiting.push_back(order);
+            self.metrics.waiting.set(queue.waiting.len());
+        } else {
+            self.metrics.waiting.was_full();
+            self.end(order, Outcome::Refused(Refusal::Overloaded));
+        }
+    }
+
+    /// Decides a register's orders until none is left.
+    async fn serve(self: Rc<Self>, name: Bytes) {
+        while let Some(orders) = self.take(&name) {
+            if let Some((hold, ended)) = self.decide(&name, orders).await {
+                let _ = timeout(hold, ended).await;
+            }
+        }
+    }
+
+    /// The orders of the next proposal. A reservation comes last.
+    fn take(&self, name: &[u8]) -> Option<Vec<Waiting>> {
+        let mut queues = self.queues.borrow_mut();
+        let Some(Queue { waiting, holder }) = queues.get_mut(name).filter(|queue| !queue.waiting.is_empty())
+        else {
+            queues.remove(name);
+            return None;
+        };
+        *holder = None;
+        let reserve =
+            waiting.iter().take(COMMANDS_MAX).position(|order| matches!(order.job, Job::Reserve(..)));
+        let orders = waiting.drain(..reserve.map_or(COMMANDS_MAX.min(waiting.len()), |at| at + 1)).collect();
+        self.metrics.waiting.set(waiting.len());
+        Some(orders)
+    }
+
+    /// Reserves a register. The result completes when the transaction ends.
+    pub(super) fn reserve(&self, name: &[u8], op: OpId) -> oneshot::Receiver<()> {
+        let (end, ended) = oneshot::channel();
+        if let Some(queue) = self.queues.borrow_mut().get_mut(name) {
+            queue.holder = Some((op, end));
+        }
+        ended
+    }
+
+    /// Gives an order its outcome.
+    pub(super) fn end(&self, order: Waiting, mut outcome: Outcome) {
+        if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
+            *was_proposed = order.was_proposed;
+        } else if order.was_proposed && matches!(outcome, Outcome::Refused(_) | Outcome::Late) {
+            outcome = Outcome::Interrupted;
+        }
+        if matches!(order.job, Job::Read(_) | Job::Change(..)) {
+            self.metrics.count(&outcome);
+        }
+        order.request.outcomes.borrow_mut()[order.index] = outcome;
+    }
+}
+
+/// Decodes a command that must be of this class.
+pub(super) fn decode(bytes: &[u8], class: Class) -> Result<Command, Refusal> {
+    let fits = |command: &Command| command.class() == class;
+    let unknown =
+        || Refusal::Invalid("the server does not know this command: is it of an older release?".into());
+    Command::decode(bytes).filter(fits).ok_or_else(unknown)
+}

@@ -1,0 +1,147 @@
+//! Background proposals, for registers that no client touches: repair, expiry and tombstone GC.
+//!
+//! Tombstone GC is simpler than for quorum keys, because the acceptors' fences stop late messages. The first owner of a
+//! tombstone leads it, once the tombstone is older than any command that could be repeated:
+//!
+//! ```text
+//!   Settle   all owners accept the tombstone under one new ballot
+//!   Erase    all other servers confirm that they hold no copy, in this view: any of them may become an owner again
+//!   Forget   each owner removes the tombstone if it still has that ballot
+//! ```
+//! Nothing is collected while a server is down, or during a membership change.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::state::{EXPIRY_GRACE_MS, time_at};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::register::{RegisterAsk, Settled, Tombstone};
+use dkvs_proto::message::replica::Ask;
+use dkvs_replica::Totals;
+use dkvs_replica::registers::Due;
+use dkvs_storage::Store;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::Registers;
+use crate::clock_witness;
+
+/// Time between two sweeps while tombstone GC is off.
+const SWEEP_PAUSE: Duration = Duration::from_secs(10);
+
+const REPAIR_PAUSE: Duration = Duration::from_millis(200);
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    /// Has damaged states replaced, until dropped.
+    pub(super) async fn repair_damaged(self: &Rc<Self>) {
+        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let is_own = |name: &Bytes| self.group(name).owners.contains(&peers.me);
+        let mut pause = REPAIR_PAUSE;
+        loop {
+            let repair = async |names: Vec<Bytes>| self.settle(&names).await.iter().any(Option::is_some);
+            if self.for_each_due(Due::Damaged, 1, is_own, repair).await {
+                pause = match timeout(pause, replica.register_damage_news.notified()).await {
+                    Ok(()) => REPAIR_PAUSE,
+                    Err(_) => (2 * pause).min(SWEEP_PAUSE),
+                };
+            } else {
+                replica.register_damage_news.notified().await;
+                pause = REPAIR_PAUSE;
+            }
+            // The index has a register once its mark is committed.
+            let _ = replica.all_done(false).await;
+        }
+    }
+
+    /// Expires values and collects tombstones, until dropped.
+    pub(super) async fn sweep(self: &Rc<Self>) {
+        let (peers, interval) = (&self.owners.peers, self.config.reap_interval);
+        loop {
+            sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
+            if self.owners.replica.register_totals() == Totals::default() {
+                continue;
+            }
+            // One fast clock must not end all values.
+            let Some(witnessed) = clock_witness::time(peers.clone()).await else { continue };
+            let now = self.owners.clock.now().min(witnessed);
+            let is_proposer = |name: &Bytes| self.proposer(self.group(name)) == Some(peers.me);
+            let expire = async |names: Vec<Bytes>| self.settle(&names).await.iter().any(Option::is_some);
+            self.for_each_due(Due::Expiring, now.saturating_sub(EXPIRY_GRACE_MS), is_proposer, expire).await;
+            if interval.is_zero()
+                || peers.ring.is_changing()
+                || !peers.others().all(|other| peers.is_up(other))
+            {
+                continue;
+            }
+            let until =
+                now.saturating_sub(u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX));
+            let is_first = |name: &Bytes| self.group(name).owners.first() == Some(&peers.me);
+            self.for_each_due(Due::Deleted, until, is_first, async |names| self.collect(names, until).await)
+                .await;
+        }
+    }
+
+    /// Gives pages of due registers to `work`, while that succeeds. Returns whether there may be any.
+    async fn for_each_due(
+        &self,
+        due: Due,
+        until: WallMs,
+        is_wanted: impl Fn(&Bytes) -> bool,
+        work: impl AsyncFn(Vec<Bytes>) -> bool,
+    ) -> bool {
+        let (mut after, mut has_any) = (None, false);
+        loop {
+            let (names, next) = match self.owners.replica.due_registers((due, until), after, &is_wanted).await
+            {
+                Ok(page) => page,
+                Err(error) => {
+                    tracing::debug!(%error, ?due, "cannot read the registers that are due now");
+                    return true;
+                }
+            };
+            has_any |= !names.is_empty();
+            if !names.is_empty() && !work(names).await || next.is_none() {
+                return has_any;
+            }
+            after = next;
+        }
+    }
+
+    /// Removes those of the registers that were deleted before `until`. Returns whether all servers took part.
+    async fn collect(self: &Rc<Self>, names: Vec<Bytes>, until: WallMs) -> bool {
+        let settled = self.settle(&names).await;
+        let is_everywhere = |name: &Bytes, Settled { holders, .. }: &Settled| {
+            self.group(name).owners.iter().all(|owner| holders.contains(owner))
+        };
+        let tombstone = |(name, settled): (Bytes, Option<Settled>)| {
+            let is_old = |settled: &Settled| settled.deleted.is_some_and(|time| time < time_at(until));
+            let ballot = settled.filter(|settled| is_old(settled) && is_everywhere(&name, settled))?.ballot;
+            Some(Tombstone { name, ballot })
+        };
+        let tombstones: Vec<Tombstone> = names.into_iter().zip(settled).filter_map(tombstone).collect();
+        let of = |server: ServerIndex, is_owner: bool| -> Vec<Tombstone> {
+            let wanted =
+                |tombstone: &&Tombstone| self.group(&tombstone.name).owners.contains(&server) == is_owner;
+            tombstones.iter().filter(wanted).cloned().collect()
+        };
+        let erase = |server| {
+            let names: Vec<Bytes> = of(server, false).into_iter().map(|tombstone| tombstone.name).collect();
+            (!names.is_empty()).then_some(RegisterAsk::Erase(names))
+        };
+        let forget = |server| Some(of(server, true)).filter(|own| !own.is_empty()).map(RegisterAsk::Forget);
+        !tombstones.is_empty()
+            && self.ask_others(erase).await
+            && self.ask_others(forget).await
+            && self.forget(&tombstones).await.is_ok()
+    }
+
+    /// Returns whether all other servers that have a request have carried it out.
+    async fn ask_others(&self, ask: impl Fn(ServerIndex) -> Option<RegisterAsk>) -> bool {
+        let peers = &self.owners.peers;
+        let call = |server| Some(peers.ask(server, Ask::Register(ask(server)?), self.call_deadline()));
+        join_all(peers.others().filter_map(call)).await.iter().all(Result::is_ok)
+    }
+}

@@ -1,0 +1,167 @@
+//! Sends the proposer's questions to the other acceptors. Those of one tick share messages.
+//!
+//! A message stays under way after its quorum is reached. So a slow acceptor gets the state too, and its refusal ends
+//! the round, which would otherwise go on without it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Socket, others_first};
+use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, Voted};
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_storage::Store;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::Registers;
+
+/// Bytes of short questions in a message, so that it fits a datagram, and of long ones, so that it fits a link.
+const SHORT_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 140;
+const LONG_LEN_MAX: usize = 256 << 10;
+
+/// Most questions in a message.
+pub(super) const VOTES_MAX: usize = 128;
+
+/// Bytes of a question or its answer beside the name and the state.
+const PREPARE_LEN: usize = 42;
+const ACCEPT_LEN: usize = 6;
+
+/// Limits for the messages under way to one acceptor. One that is down gets a few, to notice its return.
+pub(super) const BYTES_MAX: usize = 64 << 20;
+const MESSAGES_MAX: usize = 256;
+const MESSAGES_WHILE_DOWN_MAX: usize = 2;
+
+/// The pause before a question is asked again.
+const RETRY: Duration = Duration::from_millis(10);
+
+/// The questions for one other acceptor.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// The messages of this tick.
+    open: RefCell<Vec<Message>>,
+    messages: Cell<usize>,
+    bytes: Cell<usize>,
+    /// Whether it has failed a client or this server since its last vote. No client is redirected to it then.
+    pub(super) is_doubted: Cell<bool>,
+}
+
+struct Message {
+    /// Promises seldom wait for a sync, so they travel apart. Short questions need no TCP.
+    is_accept_and_long: (bool, bool),
+    len: usize,
+    votes: Vec<Vote>,
+    waiting: Vec<oneshot::Sender<Voted>>,
+}
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    /// Asks an acceptor, and again after a failure that may pass. Only the caller's timeout ends that.
+    pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, name: Bytes, phase: Phase) -> Voted {
+        loop {
+            if let Some(answer) = self.post(to, Vote { name: name.clone(), phase: phase.clone() })
+                && let Ok(voted) = answer.await
+            {
+                return voted;
+            }
+            if let Err(refusal) = self.check() {
+                return Voted::Refused(refusal);
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Adds a question to this tick's messages. `None` if too much is under way.
+    fn post(self: &Rc<Self>, to: ServerIndex, vote: Vote) -> Option<oneshot::Receiver<Voted>> {
+        let outbox = &self.outboxes[to.as_usize()];
+        let (is_accept, len) = match &vote.phase {
+            Phase::Prepare { .. } => (false, vote.name.len() + PREPARE_LEN),
+            Phase::Accept(state) => (true, vote.name.len() + state.len() + ACCEPT_LEN),
+        };
+        let messages_max = if self.owners.peers.is_up(to) { MESSAGES_MAX } else { MESSAGES_WHILE_DOWN_MAX };
+        if outbox.messages.get() >= messages_max || outbox.bytes.get() + len > BYTES_MAX {
+            return None;
+        }
+        outbox.bytes.set(outbox.bytes.get() + len);
+        self.metrics.vote_bytes.set(outbox.bytes.get());
+        let mut open = outbox.open.borrow_mut();
+        if open.is_empty() {
+            self.spawn(self.clone().flush(to));
+        }
+        let kind = (is_accept, len > SHORT_LEN_MAX);
+        let len_max = if len > SHORT_LEN_MAX { LONG_LEN_MAX } else { SHORT_LEN_MAX };
+        let last = open.iter().rposition(|message| message.is_accept_and_long == kind);
+        let at = last
+            .filter(|&at| open[at].len + len <= len_max && open[at].votes.len() < VOTES_MAX)
+            .unwrap_or_else(|| {
+                open.push(Message {
+                    is_accept_and_long: kind,
+                    len: 0,
+                    votes: Vec::new(),
+                    waiting: Vec::new(),
+                });
+                open.len() - 1
+            });
+        let (message, (answer, answered)) = (&mut open[at], oneshot::channel());
+        message.len += len;
+        message.votes.push(vote);
+        message.waiting.push(answer);
+        Some(answered)
+    }
+
+    async fn flush(self: Rc<Self>, to: ServerIndex) {
+        others_first().await;
+        let outbox = &self.outboxes[to.as_usize()];
+        let messages = outbox.open.take();
+        outbox.messages.set(outbox.messages.get() + messages.len());
+        messages
+            .into_iter()
+            .map(|message| self.send(to, message))
+            .collect::<FuturesUnordered<_>>()
+            .count()
+            .await;
+    }
+
+    /// A question that gets no answer here is asked again.
+    async fn send(&self, to: ServerIndex, Message { len, votes, waiting, .. }: Message) {
+        let (outbox, names) = (&self.outboxes[to.as_usize()], votes.iter().map(|vote| vote.name.clone()));
+        let names: Vec<Bytes> = names.collect();
+        let ask = Ask::Register(RegisterAsk::Votes { count: self.vote_count(), votes });
+        let answer = self.owners.peers.ask(to, ask, self.call_deadline()).await;
+        outbox.messages.set(outbox.messages.get() - 1);
+        outbox.bytes.set(outbox.bytes.get() - len);
+        self.metrics.vote_bytes.set(outbox.bytes.get());
+        let answers = match answer {
+            Ok(ReplicaAnswer::Voted { count, votes }) if votes.len() == names.len() => {
+                self.owners.replica.hear_counter(count);
+                votes
+            }
+            Err(OwnerAnswer::Refused(
+                refusal @ (Refusal::NoVote | Refusal::Storage(_) | Refusal::Invalid(_)),
+            )) => {
+                vec![Voted::Refused(refusal); names.len()]
+            }
+            Ok(_) | Err(_) => return,
+        };
+        for ((voted, name), waiting) in answers.into_iter().zip(names).zip(waiting) {
+            match &voted {
+                Voted::Refused(Refusal::Overloaded | Refusal::WrongRing { .. }) => continue,
+                Voted::Refused(Refusal::Damaged) => {}
+                Voted::Refused(_) => outbox.is_doubted.set(true),
+                Voted::TooLate(later) => {
+                    outbox.is_doubted.set(false);
+                    self.outbid(self.group(&name), *later);
+                }
+                Voted::Promised { .. } | Voted::Accepted => outbox.is_doubted.set(false),
+            }
+            // The quorum may have been reached.
+            let _ = waiting.send(voted);
+        }
+    }
+}

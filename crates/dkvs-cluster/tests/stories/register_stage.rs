@@ -1,0 +1,101 @@
+//! What the stories about registers share: clocks that run, and messages that a proposer could have sent.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::{Client, ClientConfig, Register};
+use dkvs_cluster::ServerConfig;
+use dkvs_core::membership::view::{DiskId, Layout};
+use dkvs_core::register::state::State;
+use dkvs_core::register::{Ballot, Round, Value, name_of};
+use dkvs_core::ring::Ring;
+use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, VoteCount, Voted};
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::register::Accepted;
+use dkvs_replica::registers::place_of;
+use dkvs_storage::{Contents, Durability, Keyspace};
+use tokio::time::Instant;
+
+use crate::network::Port;
+use crate::stage::{Stage, play_with};
+
+thread_local! {
+    static START: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// Whether servers that start from now on cannot prove that their disks have stayed in place.
+    pub(crate) static ARE_COPIES: Cell<bool> = const { Cell::new(false) };
+}
+
+fn wall_ms() -> u64 {
+    let start = START.get().unwrap_or_else(Instant::now);
+    START.set(Some(start));
+    1_000_000 + u64::try_from(start.elapsed().as_millis()).unwrap()
+}
+
+/// Plays a story in which only votes are synced.
+pub(crate) fn play(first: Layout, story: impl AsyncFnOnce(&Stage, Client<Port>)) {
+    let settings = |config: &mut ServerConfig| {
+        (config.wall_clock, config.durability) = (Arc::new(wall_ms), Durability::Memory);
+        config.is_original = !ARE_COPIES.get();
+    };
+    play_with(first, settings, async |stage| story(stage, stage.register_client()).await);
+}
+
+pub(crate) fn round(number: u64) -> Round {
+    Round { number, random: 0 }
+}
+
+pub(crate) fn prepare(number: u64) -> Phase {
+    Phase::Prepare { round: round(number), known: None }
+}
+
+pub(crate) fn accept(number: u64, value: &'static str) -> Phase {
+    let version = 1_000 * wall_ms();
+    let state = State { value: Some(Value::string(value)), version, time: version, ..State::default() };
+    Phase::Accept(Accepted::new(Ballot { round: round(number), step: 1 }, &state).bytes().clone())
+}
+
+/// The value, "-" for none, or "?" without an answer.
+pub(crate) async fn value(register: &Register<Port>) -> String {
+    match register.get().await {
+        Ok(Some(found)) => String::from_utf8_lossy(&found.value).into(),
+        Ok(None) => "-".into(),
+        Err(_) => "?".into(),
+    }
+}
+
+impl Stage {
+    /// A client whose clock agrees with those of the servers. It replaces any earlier client.
+    pub(crate) fn register_client(&self) -> Client<Port> {
+        let client =
+            self.client_with(ClientConfig { timeout: Duration::from_secs(2), ..ClientConfig::default() });
+        client.set_wall_clock(Arc::new(wall_ms));
+        client
+    }
+
+    /// The state of a register of database 1 on a server's disk.
+    pub(crate) fn held(&self, at: char, key: &Bytes) -> Option<Accepted> {
+        let stored = self.disk(at).get(Keyspace::Registers, &place_of(&name_of(1, key))).unwrap();
+        stored.map(|bytes| Accepted::read(bytes).unwrap())
+    }
+
+    /// Those of these servers that have a state of the register.
+    pub(crate) fn acceptors(&self, servers: &str, key: &Bytes) -> String {
+        servers.chars().filter(|&server| self.held(server, key).is_some()).collect()
+    }
+
+    pub(crate) async fn vote(&self, at: char, key: &Bytes, phase: Phase) -> Voted {
+        self.vote_in(&self.ring(at).await, at, key, phase).await
+    }
+
+    pub(crate) async fn vote_in(&self, ring: &Ring, at: char, key: &Bytes, phase: Phase) -> Voted {
+        let (count, votes) =
+            (VoteCount { disk: DiskId::from_bits(0), count: 0 }, vec![Vote { name: name_of(1, key), phase }]);
+        match self.ask(at, ring, Ask::Register(RegisterAsk::Votes { count, votes })).await {
+            Some(ReplicaAnswer::Voted { mut votes, .. }) => votes.remove(0),
+            Some(ReplicaAnswer::Refused(refusal)) => Voted::Refused(refusal),
+            other => panic!("{other:?}"),
+        }
+    }
+}

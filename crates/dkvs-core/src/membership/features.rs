@@ -1,0 +1,133 @@
+//! The cluster-wide settings that a view holds beside its servers.
+//!
+//! They share the 16 bits of the view's `protocol`. Clients of the first release refuse a view with further fields, but
+//! accept any number there.
+//!
+//! ```text
+//!   bits 0 to 7    the protocol
+//!        8 to 13   how often registers were recovered
+//!        14        no membership change has happened, although the epoch is above 1
+//!        15        Redis database 0 is atomic
+//! ```
+//! A server reports its own protocol and setting in the same way: see [`Wish`].
+
+use serde::{Deserialize, Serialize};
+
+/// The protocol of the first release.
+pub const FIRST_PROTOCOL: u16 = 1;
+
+/// The first protocol with registers.
+pub const REGISTERS_PROTOCOL: u16 = 2;
+
+const PROTOCOL: u16 = 0xff;
+const RECOVERIES_SHIFT: u32 = 8;
+const RECOVERIES_MAX: u16 = 63;
+const FIRST_LAYOUT: u16 = 1 << 14;
+const ATOMIC: u16 = 1 << 15;
+/// Only in a [`Wish`].
+const QUORUM: u16 = 1 << 14;
+
+/// The kind of keys in Redis database 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Db0 {
+    /// Quorum keys.
+    Quorum,
+    /// Registers.
+    Atomic,
+}
+
+impl Db0 {
+    /// Its name in settings and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Quorum => "quorum",
+            Self::Atomic => "atomic",
+        }
+    }
+}
+
+/// The contents of a view's `protocol`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Features(pub u16);
+
+impl Features {
+    /// The newest protocol that all servers speak.
+    #[must_use]
+    pub fn protocol(self) -> u16 {
+        self.0 & PROTOCOL
+    }
+
+    /// Whether the protocol has registers.
+    #[must_use]
+    pub fn has_registers(self) -> bool {
+        self.protocol() >= REGISTERS_PROTOCOL
+    }
+
+    /// The mode of Redis database 0.
+    #[must_use]
+    pub fn db0(self) -> Db0 {
+        if self.0 & ATOMIC == 0 { Db0::Quorum } else { Db0::Atomic }
+    }
+
+    /// How often an operator has let all servers vote with the registers that they hold.
+    #[must_use]
+    pub fn recoveries(self) -> u16 {
+        self.0 >> RECOVERIES_SHIFT & RECOVERIES_MAX
+    }
+
+    pub(crate) fn is_first_layout(self) -> bool {
+        self.0 & FIRST_LAYOUT != 0
+    }
+
+    pub(crate) fn with_first_layout(self, is_first: bool) -> Self {
+        self.with(FIRST_LAYOUT, is_first)
+    }
+
+    /// The features that all servers agree on. The protocol never falls, and only one with registers has a mode.
+    #[must_use]
+    pub fn granted(self, wish: Wish) -> Self {
+        let next = Self(self.0 & !PROTOCOL | self.protocol().max(wish.protocol & PROTOCOL));
+        wish.db0.filter(|_| next.has_registers()).map_or(next, |db0| next.with(ATOMIC, db0 == Db0::Atomic))
+    }
+
+    /// After one more recovery. `None` if the count is at its limit.
+    pub(crate) fn recovered(self) -> Option<Self> {
+        (self.recoveries() < RECOVERIES_MAX).then(|| Self(self.0 + (1 << RECOVERIES_SHIFT)))
+    }
+
+    fn with(self, flag: u16, is_set: bool) -> Self {
+        Self(if is_set { self.0 | flag } else { self.0 & !flag })
+    }
+}
+
+/// What a server, or all servers, would have in the view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wish {
+    /// The newest protocol spoken.
+    pub protocol: u16,
+    /// The setting for Redis database 0; `None` follows the view.
+    pub db0: Option<Db0>,
+}
+
+impl Wish {
+    /// Reads the number that a server reports: the protocol, bit 14 for quorum keys, and bit 15 for registers.
+    #[must_use]
+    pub fn from_bits(bits: u16) -> Self {
+        let modes = [(QUORUM, Db0::Quorum), (ATOMIC, Db0::Atomic)];
+        let db0 = modes.into_iter().find_map(|(flag, db0)| (bits & flag != 0).then_some(db0));
+        Self { protocol: bits & PROTOCOL, db0 }
+    }
+
+    /// The number that a server reports.
+    #[must_use]
+    pub fn bits(self) -> u16 {
+        self.protocol | self.db0.map_or(0, |db0| if db0 == Db0::Atomic { ATOMIC } else { QUORUM })
+    }
+
+    /// What two servers have in common.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self { protocol: self.protocol.min(other.protocol), db0: self.db0.filter(|_| self.db0 == other.db0) }
+    }
+}

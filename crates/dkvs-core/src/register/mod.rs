@@ -1,0 +1,118 @@
+//! Registers: linearizable keys, by CASPaxos (Rystsov 2018, *CASPaxos: Replicated State Machines without logs*).
+//!
+//! Quorums cannot count or compare, because two writers may build on the same value. So a register runs Paxos on its
+//! whole state. The key's owners are the *acceptors*, and the first one that is up is the *proposer*:
+//!
+//! ```text
+//!   client ──INCR──> A ──prepare, round 8──> A B C   each refuses older rounds from now on, and tells its state: 41
+//!                      ──accept, state 42──> A B C   computed from the newest state that a quorum has told
+//!          <──42─────┘                               a quorum has synced it: the state is decided
+//! ```
+//! There is no election. Two proposers at once are slow, but safe. Within its round a proposer knows its last proposal
+//! for a key, and skips the first phase. A client reads from a quorum itself, and is done if all have one ballot.
+//!
+//! - [`state`] applies commands to a state, each of them once.
+//! - [`acceptor`] keeps promises, and [`proposer`] counts votes.
+//! - [`crate::ring::groups`] has the quorums.
+//!
+//! # Invariants
+//! 1. A vote is on disk before a message tells it. An acceptor takes nothing older than its promise or its state.
+//! 2. A ballot names one state. Within a round, each proposal for a key builds on the one before, decided or not.
+//! 3. An answer comes from a state that a quorum holds under one ballot.
+//! 4. A repeated command takes effect once, or ends as unknown.
+//! 5. A key is forgotten only when all owners hold its tombstone, and no other server holds anything.
+//! 6. States spread only by proposals. Anti-entropy finds differences, and copies nothing.
+//! 7. An acceptor that may have lost votes casts no more.
+//! 8. Votes count in one view, and need a quorum in each of its layouts.
+//!
+//! docs/decisions/0026 says what breaks without each of them. This module does not know what commands do.
+
+pub mod state;
+
+pub mod acceptor;
+
+pub mod proposer;
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::causal::hlc::WallMs;
+pub use crate::membership::paxos::Ballot as Round;
+use crate::ring::position::Partition;
+
+/// The number of namespaces. They are the databases of Redis clients.
+pub const DATABASES: u8 = 16;
+
+/// Longest value, in bytes. Each change writes the whole value.
+pub const VALUE_LEN_MAX: usize = 1 << 20;
+
+/// Longest answer that a state keeps for a repeated command, in bytes.
+pub const ANSWER_LEN_MAX: usize = 32;
+
+/// Identifies and orders the proposals for a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ballot {
+    /// The round. Its random part is unique, so it has one proposer, in one run of that server.
+    pub round: Round,
+    /// Counts the proposer's proposals.
+    pub step: u64,
+}
+
+impl fmt::Display for Ballot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.round, self.step)
+    }
+}
+
+/// The type of a value. Acceptors store it without knowing it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kind(pub u8);
+
+impl Kind {
+    /// Any bytes.
+    pub const STRING: Self = Self(1);
+
+    /// Its name, as Redis has it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        if self == Self::STRING { "string" } else { "unknown" }
+    }
+
+    /// The type with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        (name == Self::STRING.name()).then_some(Self::STRING)
+    }
+}
+
+/// The value of a register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Value {
+    /// Its type.
+    pub kind: Kind,
+    /// Its encoding. A string is its own.
+    pub bytes: Bytes,
+    /// When it expires.
+    pub expires: Option<WallMs>,
+}
+
+impl Value {
+    /// A string that does not expire.
+    pub fn string(bytes: impl Into<Bytes>) -> Self {
+        Self { kind: Kind::STRING, bytes: bytes.into(), expires: None }
+    }
+}
+
+/// The *name* of a register: its database, then its key.
+#[must_use]
+pub fn name_of(db: u8, key: &[u8]) -> Bytes {
+    [&[db], key].concat().into()
+}
+
+/// The partition of a register. The key alone decides it.
+#[must_use]
+pub fn partition_of(name: &[u8]) -> Partition {
+    Partition::of_key(name.get(1..).unwrap_or_default())
+}

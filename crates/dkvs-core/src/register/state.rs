@@ -1,0 +1,249 @@
+//! The state of a register, and how commands change it.
+//!
+//! A client that hears nothing repeats its command, at the same proposer or another. So the state lists its last
+//! changes with their answers, and a listed command is answered again instead of applied again. As in RIFL (Lee et al.
+//! 2015), each command says up to where its client has all answers, and those entries go. So most lists are short.
+//!
+//! ```text
+//!   a command that is listed                                        gets its answer again
+//!   its client has acknowledged it, or                              is unknown: it may have been applied
+//!     it is a repetition, and older than an entry that fell off
+//!   otherwise                                                       is applied, and listed if it changes the value
+//! ```
+//! A repetition is listed even if it changes nothing. Otherwise its client would hear "not set", and the first copy
+//! could still set the key.
+//!
+//! Times and versions are hybrid: microseconds since 1970, but always above the state's last time and above the time at
+//! which the command was first sent. They stay below 2^53, so JSON and Lua keep them exactly.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use super::{ANSWER_LEN_MAX, Value};
+use crate::causal::hlc::WallMs;
+use crate::causal::record::OpId;
+
+/// Most changes in a state's list.
+pub const CHANGES_MAX: usize = 64;
+
+/// Most commands in one proposal, so that they do not push each other off the list.
+pub const COMMANDS_MAX: usize = CHANGES_MAX / 2;
+
+/// A proposer waits this much longer for an expiry that another server's clock has set. So a lock ends late, not early.
+pub const EXPIRY_GRACE_MS: u64 = 500;
+
+/// The hybrid time at the start of a millisecond.
+#[must_use]
+pub fn time_at(wall_ms: WallMs) -> u64 {
+    wall_ms.saturating_mul(1_000)
+}
+
+/// What Paxos decides for one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    /// `None` is a tombstone.
+    pub value: Option<Value>,
+    /// The time of the value's last change, or of its deletion; 0 if there was none.
+    pub version: u64,
+    /// The last time that was used, also for entries that changed nothing.
+    pub time: u64,
+    /// The server whose clock has set the value's expiry.
+    pub timekeeper: u64,
+    /// The last changes, oldest first.
+    pub changes: VecDeque<Change>,
+    /// The time of the newest change that fell off the list.
+    pub forgotten: u64,
+}
+
+impl State {
+    /// The state of a key that no acceptor holds. `floor` is the last time of any key that they have forgotten.
+    #[must_use]
+    pub fn absent(floor: u64) -> Self {
+        Self { time: floor, forgotten: floor, ..Self::default() }
+    }
+}
+
+/// An entry in a state's list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The command.
+    pub op: OpId,
+    /// As in its [`Stamp`].
+    pub acknowledged: u64,
+    /// When it was applied.
+    pub time: u64,
+    /// Its answer.
+    pub answer: Answer,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The version after the command. After a conflict it is that of the value, or 0 without one.
+    pub version: u64,
+    /// The encoded reply. It is empty after a conflict: the command's condition did not hold.
+    pub reply: SmallVec<[u8; ANSWER_LEN_MAX]>,
+}
+
+/// Identifies a command in all its copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Its client, and its number there.
+    pub op: OpId,
+    /// The client waits for none of its commands with lower numbers.
+    pub acknowledged: u64,
+    /// When it was first sent, by the client's clock.
+    pub sent_ms: WallMs,
+    /// Whether another copy may have been applied, or may be later.
+    pub is_repeated: bool,
+}
+
+/// What must hold for a command to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// Nothing.
+    Always,
+    /// There is no value.
+    Absent,
+    /// There is a value.
+    Present,
+    /// There is a value, with this version.
+    Version(u64),
+    /// The state has this version, with or without a value.
+    Unchanged(u64),
+}
+
+impl Condition {
+    fn holds(self, State { value, version, .. }: &State) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Absent => value.is_none(),
+            Self::Present => value.is_some(),
+            Self::Version(wanted) => value.is_some() && *version == wanted,
+            Self::Unchanged(wanted) => *version == wanted,
+        }
+    }
+}
+
+/// What a command has done with a value.
+#[derive(Clone, Debug)]
+pub struct Ran {
+    /// The value afterwards.
+    pub value: Option<Value>,
+    /// Whether it was written.
+    pub is_changed: bool,
+    /// The encoded reply, which is not empty.
+    pub reply: SmallVec<[u8; ANSWER_LEN_MAX]>,
+}
+
+/// The fate of a command in a proposal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// It has entered the list. If the proposal fails, the command may still take effect.
+    Listed(Answer),
+    /// It leaves no trace: it changes nothing, or was listed before.
+    Answered(Answer),
+    /// Another copy may have been applied, and its answer is gone.
+    Forgotten,
+}
+
+/// A proposer's time.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Its wall clock.
+    pub wall_ms: WallMs,
+    /// Names its server.
+    pub timekeeper: u64,
+    /// Changes stay listed for this long: the longest timeout of a command.
+    pub listed_ms_max: u64,
+}
+
+/// The next state of a register, while commands are applied to it.
+#[derive(Clone, Debug)]
+pub struct Proposal {
+    /// The state so far.
+    pub state: State,
+    /// Whether it differs from the one that it began with.
+    pub is_changed: bool,
+    now: Now,
+}
+
+impl Proposal {
+    /// Begins with `state`. Expiry is a change like any other, so it happens here.
+    #[must_use]
+    pub fn new(state: State, now: Now) -> Self {
+        let grace_ms = if state.timekeeper == now.timekeeper { 0 } else { EXPIRY_GRACE_MS };
+        let expires = state.value.as_ref().and_then(|value| value.expires);
+        let mut proposal = Self { state, is_changed: false, now };
+        if expires.is_some_and(|expires| now.wall_ms > expires.saturating_add(grace_ms)) {
+            proposal.state.version = proposal.tick(0);
+            proposal.state.value = None;
+        }
+        proposal
+    }
+
+    /// Applies a command, unless another copy of it was applied. Its answer counts once the proposal is decided.
+    pub fn apply(
+        &mut self,
+        stamp: Stamp,
+        condition: Condition,
+        run: impl FnOnce(Option<Value>) -> Ran,
+    ) -> Applied {
+        let (Stamp { op, sent_ms, is_repeated, .. }, state) = (stamp, &self.state);
+        if let Some(change) = state.changes.iter().find(|change| change.op == op) {
+            return Applied::Answered(change.answer.clone());
+        }
+        let covers = |change: &Change| change.op.client == op.client && change.acknowledged > op.sequence;
+        if state.changes.iter().any(covers) || is_repeated && time_at(sent_ms) <= state.forgotten {
+            return Applied::Forgotten;
+        }
+        if !condition.holds(state) {
+            let version = if state.value.is_some() { state.version } else { 0 };
+            return self.unchanged(stamp, Answer { version, reply: SmallVec::new() });
+        }
+        let Ran { value, is_changed, reply } = run(state.value.clone());
+        if !is_changed {
+            return self.unchanged(stamp, Answer { version: state.version, reply });
+        }
+        let expiry = |value: &Option<Value>| value.as_ref().and_then(|value| value.expires);
+        if expiry(&value) != expiry(&state.value) {
+            self.state.timekeeper = self.now.timekeeper;
+        }
+        let version = self.tick(sent_ms);
+        (self.state.value, self.state.version) = (value, version);
+        self.list(stamp, Answer { version, reply })
+    }
+
+    fn unchanged(&mut self, stamp: Stamp, answer: Answer) -> Applied {
+        if !stamp.is_repeated {
+            return Applied::Answered(answer);
+        }
+        self.tick(stamp.sent_ms);
+        self.list(stamp, answer)
+    }
+
+    fn tick(&mut self, sent_ms: WallMs) -> u64 {
+        self.is_changed = true;
+        self.state.time = self.state.time.max(time_at(sent_ms.max(self.now.wall_ms))).saturating_add(1);
+        self.state.time
+    }
+
+    fn list(&mut self, Stamp { op, acknowledged, .. }: Stamp, answer: Answer) -> Applied {
+        let State { changes, forgotten, time, .. } = &mut self.state;
+        // The new entry stands in for those that go, so it takes over what they have acknowledged.
+        let of_client = changes.iter().filter(|change| change.op.client == op.client);
+        let acknowledged = of_client.map(|change| change.acknowledged).fold(acknowledged, u64::max);
+        changes.retain(|change| change.op.client != op.client || change.op.sequence >= acknowledged);
+        let too_old = time_at(self.now.wall_ms.saturating_sub(self.now.listed_ms_max));
+        while let Some(oldest) = changes.front()
+            && (changes.len() >= CHANGES_MAX || oldest.time < too_old)
+        {
+            *forgotten = oldest.time;
+            changes.pop_front();
+        }
+        changes.push_back(Change { op, acknowledged, time: *time, answer: answer.clone() });
+        Applied::Listed(answer)
+    }
+}

@@ -1,0 +1,188 @@
+//! Tests of the offline check.
+
+use dkvs_core::causal::entry::Entry;
+use dkvs_core::causal::record::Record;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, MemoryStore, Start, Store};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use super::*;
+use crate::disk::hint::{self, Hint, Target};
+use crate::replica::metadata::identity::Identity;
+
+async fn put(store: &MemoryStore, keyspace: Keyspace, place: Bytes, bytes: Vec<u8>) {
+    let mut batch = Batch::new();
+    batch.put(keyspace, place, bytes);
+    store.commit(batch, Durability::Memory).await.unwrap();
+}
+
+fn entry(key: &[u8], is_incomplete: bool) -> Vec<u8> {
+    let record = Record::initial(key, Bytes::from_static(b"v"));
+    Stored::new(key, &Entry { record, is_incomplete, ..Entry::default() }, EntryHash::ZERO).bytes().to_vec()
+}
+
+fn hint_entry(key: &[u8]) -> (Bytes, Bytes) {
+    let target = Target::of(&ServerName::new("127.0.0.1", 1234).unwrap());
+    let hint = Hint { record: Record::initial(key, Bytes::from_static(b"v")), ..Hint::default() };
+    (hint::place_of(target, key), hint.encode())
+}
+
+fn findings(store: &MemoryStore) -> (Vec<Finding>, Summary) {
+    let mut findings = Vec::new();
+    let summary = check(store, |finding| findings.push(finding)).unwrap();
+    (findings, summary)
+}
+
+#[tokio::test]
+async fn everything_that_is_wrong_is_found_and_nothing_else() {
+    let store = MemoryStore::new();
+    assert_eq!(findings(&store), (vec![], Summary::default()));
+    let mut batch = Batch::new();
+    Identity::new(None, Start::New, StdRng::seed_from_u64(1)).stage(&mut batch);
+    store.commit(batch, Durability::Memory).await.unwrap();
+    put(&store, Keyspace::Records, place_of(b"whole"), entry(b"whole", false)).await;
+    let (none, summary) = findings(&store);
+    assert_eq!((none, summary.records, summary.keys, summary.partitions), (vec![], 1, 1, 1));
+
+    let mut damaged = entry(b"damaged", false);
+    damaged[20] ^= 1;
+    put(&store, Keyspace::Records, place_of(b"damaged"), damaged).await;
+    put(&store, Keyspace::Records, place_of(b"incomplete"), entry(b"incomplete", true)).await;
+    let mut elsewhere = place_of(b"misplaced").to_vec();
+    elsewhere[0] ^= 1;
+    put(&store, Keyspace::Records, elsewhere.into(), entry(b"misplaced", false)).await;
+    let (found, summary) = findings(&store);
+    assert_eq!(summary.findings, 3);
+    let has = |wanted: &dyn Fn(&Finding) -> bool| found.iter().filter(|finding| wanted(finding)).count() == 1;
+    assert!(has(&|finding| matches!(finding, Finding::Damaged { key, .. } if key == "damaged")));
+    assert!(has(&|finding| matches!(finding, Finding::Incomplete { key, .. } if key == "incomplete")));
+    assert!(has(&|finding| matches!(finding, Finding::Misplaced { key, .. } if key == "misplaced")));
+}
+
+#[tokio::test]
+async fn hints_are_counted_and_those_that_cannot_be_read_are_found() {
+    let store = MemoryStore::new();
+    let (whole, damaged) = (hint_entry(b"whole"), hint_entry(b"damaged"));
+    put(&store, Keyspace::Hints, whole.0, whole.1.to_vec()).await;
+    let mut bytes = damaged.1.to_vec();
+    bytes[20] ^= 1;
+    put(&store, Keyspace::Hints, damaged.0, bytes).await;
+    put(&store, Keyspace::Hints, Bytes::from_static(b"?"), vec![1]).await;
+    let (found, summary) = findings(&store);
+    let key = Bytes::from_static(b"damaged");
+    let partition = Partition::of_key(&key).number();
+    let stray = Finding::NoHint { place: Bytes::from_static(b"?") };
+    assert!(found.contains(&Finding::DamagedHint { key, partition }) && found.contains(&stray), "{found:?}");
+    assert_eq!((summary.hints, summary.findings), (1, 2));
+}
+
+#[tokio::test]
+async fn an_unreadable_identity_and_a_lost_entry_are_found() {
+    let store = MemoryStore::new();
+    put(&store, Keyspace::Meta, Bytes::from_static(b"identity"), vec![2; 17]).await;
+    let place = [b"damaged/", &place_of(b"lost")[..]].concat();
+    put(&store, Keyspace::Meta, place.into(), Vec::new()).await;
+    let (found, _) = findings(&store);
+    assert_eq!(found.len(), 2, "{found:?}");
+    assert_eq!(found[0], Finding::NoIdentity);
+    assert!(matches!(&found[1], Finding::Damaged { key, .. } if key == "lost"));
+}
+
+/// Creates a store whose only SSTable holds these entries, and corrupts one of its data blocks.
+async fn damaged_store(dir: &std::path::Path, damaged: Keyspace, entries: &[(Bytes, Vec<u8>)]) -> DiskStore {
+    // The second commit finds the WAL segment full, and causes a flush.
+    let config = DiskConfig { log_bytes_max: 100, ..DiskConfig::default() };
+    let store = DiskStore::open(dir, &config).unwrap();
+    let mut batch = Batch::new();
+    for (place, value) in entries {
+        batch.put(damaged, place.clone(), value.clone());
+    }
+    store.commit(batch, Durability::Memory).await.unwrap();
+    store.commit(Batch::new(), Durability::Memory).await.unwrap();
+    store.close().await.unwrap();
+
+    let tree = if damaged == Keyspace::Records { "records-3" } else { damaged.name() };
+    let tables = dir.join("trees").join(tree).join("tables");
+    let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
+    assert_eq!(tables.len(), 1, "{tables:?}");
+    let mut bytes = std::fs::read(&tables[0]).unwrap();
+    // Data comes first in a table, and is most of it.
+    let at = bytes.len() / 2;
+    bytes[at] ^= 1;
+    std::fs::write(&tables[0], bytes).unwrap();
+    DiskStore::open(dir, &DiskConfig::default()).unwrap()
+}
+
+#[tokio::test]
+async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys: Vec<String> = (0..400).map(|i| format!("key {i}")).collect();
+    let entry = |key: &String| {
+        let mut bytes = entry(key.as_bytes(), false);
+        if key == "key 7" || key == "key 9" {
+            bytes[20] ^= 1;
+        }
+        (place_of(key.as_bytes()), bytes)
+    };
+    let store =
+        damaged_store(dir.path(), Keyspace::Records, &keys.iter().map(entry).collect::<Vec<_>>()).await;
+    let contents = store.contents().unwrap();
+    let can_be_read = |key: &&String| contents.get(Keyspace::Records, &place_of(key.as_bytes())).is_ok();
+    let readable = keys.iter().filter(can_be_read).count() as u64;
+    assert!((300..400).contains(&readable), "{readable} keys are beside the damaged block");
+    assert!(keys[7..10].iter().all(|key| can_be_read(&key)), "two of them have damage of their own");
+
+    let mut findings = Vec::new();
+    let summary = check(&contents, |finding| findings.push(finding)).unwrap();
+    // The engine reads two entries ahead.
+    assert!((readable - 4..=readable - 2).contains(&summary.records), "{summary:?} {findings:?}");
+    assert_eq!((summary.findings, findings.len()), (3, 3), "{findings:?}");
+    let is_own = |finding: &&Finding| matches!(finding, Finding::Damaged { key, .. } if key.len() == 5);
+    assert_eq!(findings.iter().filter(is_own).count(), 2, "{findings:?}");
+    let gap = findings.iter().find_map(|finding| {
+        if let Finding::Unreadable { first, last, .. } = finding { Some(*first..=*last) } else { None }
+    });
+    let gap = gap.unwrap();
+    for key in keys.iter().filter(|key| !can_be_read(key)) {
+        assert!(gap.contains(&Partition::of_key(key.as_bytes()).number()), "{key}: {findings:?}");
+    }
+    drop(contents);
+    store.close().await.unwrap();
+}
+
+/// The keyspace that has a gap.
+fn unreadable(finding: &Finding) -> Option<Keyspace> {
+    match finding {
+        Finding::Unreadable { .. } => Some(Keyspace::Records),
+        Finding::MetaUnreadable { .. } => Some(Keyspace::Meta),
+        Finding::HintsUnreadable { .. } => Some(Keyspace::Hints),
+        Finding::TombstonesUnreadable { .. } => Some(Keyspace::Tombstones),
+        Finding::ExpiriesUnreadable { .. } => Some(Keyspace::Expiries),
+        Finding::RegistersUnreadable { keyspace, .. } => Some(*keyspace),
+        Finding::Damaged { .. }
+        | Finding::DamagedRegister { .. }
+        | Finding::NoPromises
+        | Finding::Incomplete { .. }
+        | Finding::Misplaced { .. }
+        | Finding::NoIdentity
+        | Finding::DamagedHint { .. }
+        | Finding::NoHint { .. } => None,
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_block_is_found_in_every_keyspace() {
+    for keyspace in Keyspace::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let place = |i| place_of(format!("key {i}").as_bytes());
+        let entries: Vec<_> = (0..400).map(|i| (place(i), vec![b'v'; 100])).collect();
+        let store = damaged_store(dir.path(), keyspace, &entries).await;
+        let mut findings = Vec::new();
+        check(&store.contents().unwrap(), |finding| findings.push(finding)).unwrap();
+        let gaps: Vec<_> = findings.iter().filter_map(unreadable).collect();
+        assert_eq!(gaps, [keyspace]);
+        store.close().await.unwrap();
+    }
+}

@@ -1,0 +1,167 @@
+//! Votes on registers. [`dkvs_core::register::acceptor`] has the rules.
+//!
+//! A register must be cached before it is used; see [`Replica::load_register`]. A vote applies at once, and returns the
+//! commit that its answer must wait for.
+
+use bytes::Bytes;
+use dkvs_core::membership::paxos::TooLate;
+use dkvs_core::register::Round;
+use dkvs_core::register::acceptor::{Highest, Promises};
+use dkvs_core::ring::groups::GroupId;
+use dkvs_net::Lease;
+use dkvs_proto::message::register::{RegisterReport, Voted, Voting};
+use dkvs_proto::message::replica::Cause;
+use dkvs_proto::message::{Durability, Refusal};
+use dkvs_proto::register::Accepted;
+use dkvs_storage::Store;
+
+use super::Registers;
+use crate::replica::metadata::totals::Totals;
+use crate::replica::write::Terms;
+use crate::replica::{Replica, ReplicaError, State};
+
+/// Votes are synced at every durability.
+const SYNCED: Terms = Terms { durability: Durability::Fsync, ..Terms::BACKGROUND };
+
+/// A promise.
+#[derive(Clone, Debug)]
+pub struct Promised {
+    /// The register's state.
+    pub held: Option<Accepted>,
+    /// The acceptor's floor.
+    pub floor: u64,
+    /// The commit that has the promise and the state.
+    pub commit: u64,
+}
+
+impl Registers {
+    /// Decodes a cache entry. A damaged state is no answer, unless an operator has recovered the registers since.
+    fn usable(&self, bytes: Bytes) -> Result<Option<Accepted>, Refusal> {
+        let Some(accepted) = Accepted::trusted(bytes) else { return Ok(None) };
+        match accepted.head() {
+            head if !head.is_damaged => Ok(Some(accepted)),
+            mark if self.recoveries.is_some_and(|now| u64::from(now) > mark.ballot.step) => Ok(None),
+            _ => Err(Refusal::Damaged),
+        }
+    }
+}
+
+impl<T: Store> Replica<T> {
+    /// Fails unless this server is an acceptor whose disk works.
+    pub fn check_voting(&self) -> Result<(), Refusal> {
+        let state = self.state.borrow();
+        match state.commits.failure() {
+            Some(error) => Err(ReplicaError::Storage(error.for_later_writes()).refusal()),
+            None if state.registers.voting == Voting::Yes => Ok(()),
+            None => Err(Refusal::NoVote),
+        }
+    }
+
+    /// The round that a group has promised.
+    pub fn promised(&self, group: GroupId) -> Round {
+        self.state.borrow().registers.promises.promised(group)
+    }
+
+    /// The numbers that the new owners inherit in a membership change.
+    pub fn highest_promises(&self) -> Highest {
+        self.state.borrow().registers.promises.highest()
+    }
+
+    /// The committed counts of registers, tombstones and bytes.
+    pub fn register_totals(&self) -> Totals {
+        self.state.borrow().registers.totals
+    }
+
+    /// Whether a register is cached.
+    pub fn is_register_at_hand(&self, name: &[u8]) -> bool {
+        self.state.borrow().registers.cache.has(name)
+    }
+
+    /// The state of a register that is on disk, for a direct read. `None` if it is not cached.
+    pub fn synced_register(&self, name: &[u8]) -> Option<Result<Option<Accepted>, Refusal>> {
+        let registers = &mut self.state.borrow_mut().registers;
+        registers.cache.committed_if_here(name).map(|bytes| registers.usable(bytes))
+    }
+
+    /// Describes a cached register.
+    pub fn explain_register(&self, group: GroupId, name: &[u8]) -> RegisterReport {
+        let registers = &mut self.state.borrow_mut().registers;
+        let accepted = Accepted::trusted(registers.cache.committed(name));
+        RegisterReport::new(registers.voting, registers.promises.promised(group), accepted.as_ref())
+    }
+
+    /// The first phase of Paxos.
+    ///
+    /// # Errors
+    /// The answer of an acceptor that does not promise.
+    pub fn prepare(&self, group: GroupId, name: &[u8], round: Round) -> Result<Promised, Voted> {
+        self.check_voting().map_err(Voted::Refused)?;
+        let state = &mut *self.state.borrow_mut();
+        let newest = state.registers.cache.newest(name);
+        let held = state.registers.usable(newest);
+        // Even without a state it promises, so that its own proposer never begins a round twice.
+        let ballot = held.as_ref().ok().and_then(Option::as_ref).map(|held| held.head().ballot);
+        self.change_promises(state, |promises| promises.prepare(group, round, ballot)).map_err(too_late)?;
+        let (held, registers) = (held.map_err(Voted::Refused)?, &state.registers);
+        let commit = registers.note_commit.max(registers.cache.commit_of(name));
+        Ok(Promised { held, floor: registers.promises.highest().floor, commit })
+    }
+
+    /// The second phase of Paxos. Returns the commit.
+    ///
+    /// # Errors
+    /// The answer of an acceptor that does not accept.
+    pub fn accept(&self, group: GroupId, name: &Bytes, proposed: &Accepted) -> Result<u64, Voted> {
+        self.check_voting().map_err(Voted::Refused)?;
+        let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(name));
+        let (held, head) = (held.map(|held| held.head()).filter(|held| !held.is_damaged), proposed.head());
+        let is_new_value = head.kind.is_some() && held.is_none_or(|held| held.version != head.version);
+        let cause = if is_new_value { Cause::Put } else { Cause::Background };
+        self.admit(&Lease::unlimited(), cause).map_err(|error| Voted::Refused(error.refusal()))?;
+        let (state, held) = (&mut *self.state.borrow_mut(), held.map(|held| held.ballot));
+        self.change_promises(state, |promises| promises.accept(group, head.ballot, held))
+            .map_err(too_late)?;
+        if held != Some(head.ballot) {
+            self.stage_register(state, name, proposed.bytes().clone());
+        }
+        Ok(state.registers.note_commit.max(state.registers.cache.commit_of(name)))
+    }
+
+    /// Takes over the numbers of a server of the old layout. Returns the commit.
+    pub fn inherit(&self, promise: Round, floor: u64) -> u64 {
+        let state = &mut *self.state.borrow_mut();
+        self.change_promises(state, |promises| promises.inherit(promise, floor));
+        state.registers.note_commit
+    }
+
+    pub(super) fn change_promises<A>(&self, state: &mut State, change: impl FnOnce(&mut Promises) -> A) -> A {
+        let before = state.registers.promises.highest();
+        let result = change(&mut state.registers.promises);
+        if state.registers.promises.highest() != before {
+            self.stage_vote_note(state);
+        }
+        result
+    }
+
+    pub(super) fn stage_vote_note(&self, state: &mut State) {
+        state.registers.is_note_staged = true;
+        state.registers.note_commit = self.sync_next(state);
+    }
+
+    /// Stages a state, or its removal if `bytes` are empty.
+    pub(super) fn stage_register(&self, state: &mut State, name: &Bytes, bytes: Bytes) {
+        state.change_bytes += name.len() + bytes.len();
+        let commit = self.sync_next(state);
+        state.registers.cache.stage(name, bytes, commit);
+    }
+
+    /// Has the next commit synced, and returns it.
+    pub(super) fn sync_next(&self, state: &mut State) -> u64 {
+        self.changed();
+        self.needed(state, state.commits.next(), SYNCED)
+    }
+}
+
+fn too_late(TooLate(round): TooLate) -> Voted {
+    Voted::TooLate(round)
+}

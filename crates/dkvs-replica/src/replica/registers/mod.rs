@@ -1,0 +1,215 @@
+//! The acceptor's data: the states of registers, the promises, and the vote counter.
+//!
+//! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
+//! [`trust`] decides whether this disk may, and [`background`] handles corruption and removal.
+
+pub(crate) mod acceptor;
+
+mod trust;
+
+mod background;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::merkle::EntryHash;
+use dkvs_core::register::acceptor::Promises;
+use dkvs_proto::message::register::Voting;
+use dkvs_proto::register::Head;
+use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Start, StoreError};
+
+use super::ReplicaConfig;
+use super::cache::{Cache, Change};
+use super::merkle::{self, LeafChange, MerkleTree};
+use super::metadata::totals::Totals;
+use crate::disk::pages::{Damaged, or_damaged};
+use crate::disk::register::{Trust, VoteNote, digest, indexed, place_of};
+
+/// What an earlier run stored.
+pub(super) struct Left {
+    note: Result<Option<VoteNote>, Damaged>,
+    leaves: Option<Bytes>,
+    has_states: bool,
+}
+
+impl Left {
+    pub(super) fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
+        let one = ScanLimit { entries_max: 1, bytes_max: 1 };
+        let first = or_damaged(contents.scan_heads(Keyspace::Registers, None, one))?;
+        Ok(Self {
+            note: or_damaged(VoteNote::read(contents))?,
+            leaves: or_damaged(contents.get(Keyspace::Meta, &merkle::key(Keyspace::Registers)))?
+                .ok()
+                .flatten(),
+            has_states: first.map_or(true, |page| !page.is_empty()),
+        })
+    }
+}
+
+pub(super) struct Registers {
+    pub(super) cache: Cache,
+    pub(super) tree: MerkleTree,
+    promises: Promises,
+    /// The epoch of the view whose groups `promises` has.
+    epoch: Option<u64>,
+    voting: Voting,
+    trust: Trust,
+    recoveries: Option<u16>,
+    /// The vote counter on disk.
+    counter: u64,
+    /// The next commit raises the counter to this at least.
+    counter_min: u64,
+    heard: BTreeMap<DiskId, u64>,
+    totals: Totals,
+    /// Whether the note needs a commit, and the last commit that it needed.
+    is_note_staged: bool,
+    note_commit: u64,
+    /// Whether `heard` has news, and whether they cannot wait for another commit.
+    has_heard: bool,
+    must_store_heard: bool,
+    /// Staged names whose old bytes on disk may be corrupt, so that their leaves must be rebuilt.
+    rewritten: BTreeSet<Bytes>,
+    under_way: Option<UnderWay>,
+}
+
+/// Changes that take effect when the commit in flight is done.
+struct UnderWay {
+    totals: Totals,
+    leaves: Vec<LeafChange>,
+    counter: u64,
+}
+
+impl Registers {
+    /// `batch` gets what must be on disk before the server runs.
+    pub(super) fn open(
+        left: Left,
+        start: Start,
+        config: &ReplicaConfig,
+        odd: EntryHash,
+        batch: &mut Batch,
+    ) -> Self {
+        let lost = || VoteNote { trust: Trust::Lost, ..VoteNote::default() };
+        let mut note = match left.note {
+            Ok(Some(note)) => note,
+            Ok(None) if !left.has_states => VoteNote { recoveries: Some(0), ..VoteNote::default() },
+            Ok(None) | Err(_) => lost(),
+        };
+        if start == Start::Unclean && !config.is_original && note.trust == Trust::Proven {
+            note.trust = Trust::Unproven;
+        }
+        if note.trust != Trust::Proven {
+            note.stage(batch);
+        }
+        batch.delete(Keyspace::Meta, merkle::key(Keyspace::Registers));
+        let voting = match (note.trust, start) {
+            (Trust::Lost, _) => Voting::No,
+            (_, Start::New) => Voting::Yes,
+            (_, Start::Clean | Start::Unclean) => Voting::Checking,
+        };
+        let (tree_start, [keys, tombstones, bytes]) =
+            (if left.has_states { start } else { Start::New }, note.totals);
+        Self {
+            cache: Cache::new(config.table_bytes_max / 2, !left.has_states),
+            tree: MerkleTree::new(Keyspace::Registers, left.leaves.as_ref(), tree_start, odd),
+            promises: Promises::new(note.highest),
+            epoch: None,
+            voting,
+            trust: note.trust,
+            recoveries: note.recoveries,
+            counter: note.counter,
+            counter_min: note.counter,
+            heard: note.heard.into_iter().collect(),
+            totals: Totals { keys, tombstones, bytes },
+            is_note_staged: false,
+            note_commit: 0,
+            has_heard: false,
+            must_store_heard: false,
+            rewritten: BTreeSet::new(),
+            under_way: None,
+        }
+    }
+
+    pub(super) fn has_staged(&self) -> bool {
+        self.has_votes() || self.must_store_heard
+    }
+
+    fn has_votes(&self) -> bool {
+        self.cache.has_staged() || self.is_note_staged
+    }
+
+    /// Adds the staged states and the note to a commit.
+    pub(super) fn stage(&mut self, batch: &mut Batch) {
+        if !self.has_staged() && !self.has_heard {
+            return;
+        }
+        // A counter that rose before it was confirmed could hide a rollback.
+        let has_votes = self.has_votes() && self.voting == Voting::Yes;
+        let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
+        let mut under_way = UnderWay { totals: self.totals, leaves: Vec::new(), counter };
+        for change in self.cache.take_staged() {
+            let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
+            under_way.add(change, is_rewritten, batch);
+        }
+        self.note(under_way.counter, under_way.totals).stage(batch);
+        (self.is_note_staged, self.has_heard, self.must_store_heard) = (false, false, false);
+        self.under_way = Some(under_way);
+    }
+
+    pub(super) fn committed(&mut self) {
+        let Some(UnderWay { totals, leaves, counter }) = self.under_way.take() else { return };
+        self.cache.committed_all();
+        self.tree.committed(leaves);
+        (self.totals, self.counter) = (totals, counter);
+    }
+
+    pub(super) fn failed(&mut self) {
+        self.cache.forget_newer();
+        let leaves = self.under_way.take().into_iter().flat_map(|under_way| under_way.leaves);
+        self.tree.committed(leaves.map(|leaf| LeafChange { change: None, ..leaf }));
+    }
+
+    /// Adds what a clean stop saves.
+    pub(super) fn close(&mut self, batch: &mut Batch) {
+        self.stage(batch);
+        if self.totals != Totals::default() {
+            self.tree.stage(batch);
+        }
+    }
+
+    fn note(&self, counter: u64, Totals { keys, tombstones, bytes }: Totals) -> VoteNote {
+        VoteNote {
+            highest: self.promises.highest(),
+            counter,
+            heard: self.heard.iter().map(|(disk, count)| (*disk, *count)).collect(),
+            trust: self.trust,
+            recoveries: self.recoveries,
+            totals: [keys, tombstones, bytes],
+        }
+    }
+}
+
+impl UnderWay {
+    fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
+        let (place, was, is) = (place_of(&key), Head::trusted(&before), Head::trusted(&after));
+        let share = |head: Option<Head>, bytes: &Bytes| {
+            // The mark of a lost state keeps that state's place in the totals, as far as it is known.
+            let of = |head: Head| {
+                Totals::of_one(head.kind.is_some() || head.is_damaged, place.len() + bytes.len())
+            };
+            head.map(of).unwrap_or_default()
+        };
+        self.totals.replace(share(was, &before), share(is, &after));
+        let change = (!is_rewritten).then(|| digest(&place, was) ^ digest(&place, is));
+        self.leaves.push(LeafChange { place: place.clone(), change });
+        let (was_due, is_due) = (indexed(&place, was), indexed(&place, is));
+        if was_due != is_due || is_rewritten {
+            was_due.into_iter().for_each(|entry| batch.delete(Keyspace::RegistersDue, entry));
+            is_due.into_iter().for_each(|entry| batch.put(Keyspace::RegistersDue, entry, Bytes::new()));
+        }
+        match is {
+            Some(_) => batch.put(Keyspace::Registers, place, after),
+            None => batch.delete(Keyspace::Registers, place),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Whether this disk may vote.
+//!
+//! A disk that was put back from a copy has its old id, but has lost votes. So each commit with votes raises the disk's
+//! *vote counter*, and the other servers store the highest that they have heard. A server that starts asks them.
+//!
+//! A recovery lifts every counter above all that were heard before it, so all disks pass that check again.
+
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_net::Lease;
+use dkvs_proto::message::register::{VoteCount, Voting};
+use dkvs_proto::message::replica::Cause;
+use dkvs_storage::Store;
+
+use crate::disk::register::Trust;
+use crate::replica::{Replica, ReplicaError};
+
+/// The counter's bits below the number of recoveries.
+const COUNTER_BITS: u32 = 48;
+
+impl<T: Store> Replica<T> {
+    /// Enters a view: groups the registers anew, and follows a recovery.
+    pub fn enter_view(&self, view: &View) {
+        let state = &mut *self.state.borrow_mut();
+        let (registers, recoveries) = (&mut state.registers, view.features().recoveries());
+        if registers.epoch.replace(view.epoch) != Some(view.epoch) {
+            registers.promises.regroup();
+        }
+        registers.heard.retain(|disk, _| view.disks.values().any(|member| member == disk));
+        match registers.recoveries.replace(recoveries) {
+            Some(before) if before == recoveries => return,
+            Some(_) if registers.trust == Trust::Lost => {
+                (registers.trust, registers.voting) = (Trust::Unproven, Voting::Checking);
+            }
+            Some(_) | None => {}
+        }
+        registers.counter_min = registers.counter_min.max(u64::from(recoveries) << COUNTER_BITS);
+        self.stage_vote_note(state);
+    }
+
+    /// Whether this server is an acceptor.
+    pub fn voting(&self) -> Voting {
+        self.state.borrow().registers.voting
+    }
+
+    /// Whether all other servers have to confirm the counter. Otherwise a majority suffices.
+    pub fn may_be_copy(&self) -> bool {
+        self.state.borrow().registers.trust != Trust::Proven
+    }
+
+    /// Ends the check at the start. `heard` is the highest counter that the other servers know for this disk.
+    pub fn confirm_counter(&self, heard: u64) {
+        let own = self.vote_counter_due();
+        let state = &mut *self.state.borrow_mut();
+        let registers = &mut state.registers;
+        let (trust, voting) = match heard <= own {
+            true => (Trust::Proven, Voting::Yes),
+            false => (Trust::Lost, Voting::No),
+        };
+        registers.voting = voting;
+        if std::mem::replace(&mut registers.trust, trust) != trust {
+            self.stage_vote_note(state);
+        }
+    }
+
+    /// The vote counter that is on disk.
+    pub fn vote_counter(&self) -> u64 {
+        self.state.borrow().registers.counter
+    }
+
+    /// The vote counter, including a recovery that is not on disk yet.
+    pub fn vote_counter_due(&self) -> u64 {
+        let registers = &self.state.borrow().registers;
+        registers.counter.max(registers.counter_min)
+    }
+
+    /// Notes another disk's counter. It is stored with the next commit.
+    pub fn hear_counter(&self, VoteCount { disk, count }: VoteCount) {
+        let registers = &mut self.state.borrow_mut().registers;
+        let heard = registers.heard.entry(disk).or_default();
+        registers.has_heard |= count > *heard;
+        *heard = count.max(*heard);
+    }
+
+    /// Stores the counters that were heard, without waiting for another commit.
+    pub async fn store_counters(&self) -> Result<(), ReplicaError> {
+        self.admit(&Lease::unlimited(), Cause::Background)?;
+        let commit = {
+            let state = &mut *self.state.borrow_mut();
+            state.registers.must_store_heard = state.registers.has_heard;
+            if state.registers.has_heard { self.sync_next(state) } else { state.newest_commit() }
+        };
+        Ok(self.done(commit).await?)
+    }
+
+    /// The highest counter heard for a disk.
+    pub fn counter_of(&self, disk: DiskId) -> u64 {
+        self.state.borrow().registers.heard.get(&disk).copied().unwrap_or_default()
+    }
+}

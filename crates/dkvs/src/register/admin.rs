@@ -1,0 +1,197 @@
+//! What a cluster and its servers tell about their registers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::membership::view::{Db0, Features};
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::register::{RegisterReport, RegistersReport, Voting};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::client::Client;
+use crate::error::{Error, OwnerReport, no_server};
+use crate::inspect::{ServerRef, nonsense};
+use crate::into_bytes::IntoBytes;
+use crate::snapshot::Snapshot;
+
+/// How often the client asks whether the cluster has registers yet.
+const ASK_PAUSE: Duration = Duration::from_millis(25);
+
+/// The protocol rises within this time of the last server's upgrade.
+const UPGRADE_MAX: Duration = Duration::from_secs(3);
+
+/// The registers of one server. Its counts of commands are those since its start, as a proposer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegisterStatus {
+    /// Whether it is an acceptor.
+    pub voting: Voting,
+    /// Its copies with a value.
+    pub registers: u64,
+    /// Its copies of deletions.
+    pub tombstones: u64,
+    /// Bytes of both.
+    pub bytes: u64,
+    /// Commands that were decided.
+    pub done: u64,
+    /// Commands that had no effect.
+    pub not_done: u64,
+    /// Commands with an unknown outcome. Their clients may have learned it from another proposer.
+    pub unknown: u64,
+    /// Decided commands whose condition did not hold.
+    pub conflicts: u64,
+    /// Paxos rounds that a higher one has ended. They are rare, unless two servers propose for the same keys.
+    pub refused_rounds: u64,
+    /// Its setting for Redis database 0.
+    pub redis_db0: Option<Db0>,
+    /// The commands that its Redis front end has refused in database 0, because they need registers, and how often.
+    pub refused_commands: Vec<(String, u64)>,
+}
+
+impl From<RegistersReport> for RegisterStatus {
+    fn from(report: RegistersReport) -> Self {
+        let RegistersReport { voting, registers, tombstones, bytes, done, not_done, unknown, .. } = report;
+        let RegistersReport { conflicts, refused_rounds, redis_db0, refused_commands, .. } = report;
+        let refused_commands =
+            refused_commands.into_iter().map(|refused| (refused.name, refused.count)).collect();
+        Self {
+            voting,
+            registers,
+            tombstones,
+            bytes,
+            done,
+            not_done,
+            unknown,
+            conflicts,
+            refused_rounds,
+            redis_db0,
+            refused_commands,
+        }
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// Whether all servers have met, and are new enough for registers. [`Client::refresh`] asks again.
+    #[must_use]
+    pub fn has_registers(&self) -> bool {
+        self.snapshot().ring.features().has_registers()
+    }
+
+    /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] asks again.
+    #[must_use]
+    pub fn redis_db0(&self) -> Db0 {
+        self.snapshot().ring.features().db0()
+    }
+
+    /// The acceptors of the registers with this key. The first one that is up proposes.
+    #[must_use]
+    pub fn register_owners(&self, key: &[u8]) -> Vec<ServerIndex> {
+        self.snapshot().ring.group(Partition::of_key(key)).owners.clone()
+    }
+
+    /// The state of a server's registers; `None` if the cluster has none yet. Needs the role admin.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if the server does not answer.
+    pub async fn register_status(
+        &self,
+        server: impl Into<ServerRef>,
+    ) -> Result<Option<RegisterStatus>, Error> {
+        let (known, server) = self.find(server.into()).await?;
+        if !known.ring.features().has_registers() {
+            // The server's own answer tells whether it knows the request.
+            let answer = self.ask_admin(&known, server, AdminRequest::Ring, false).await?;
+            if !matches!(answer, AdminAnswer::Ring(ring) if Features(ring.view.protocol).has_registers()) {
+                return Ok(None);
+            }
+        }
+        let answer = self.ask_admin(&known, server, AdminRequest::Registers, false).await?;
+        let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
+        Ok(Some(report.into()))
+    }
+
+    /// One server's promise and state for a register. It changes nothing. Needs the role admin.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if the server does not answer.
+    pub async fn explain_register<K>(
+        &self,
+        server: impl Into<ServerRef>,
+        db: u8,
+        key: impl IntoBytes<K>,
+    ) -> Result<RegisterReport, Error> {
+        let (register, deadline) = (self.register(db, key), Instant::now() + self.config().timeout);
+        register.check()?;
+        let (mut snapshot, mut server) = self.find(server.into()).await?;
+        self.with_registers(deadline).await?;
+        loop {
+            let request =
+                AdminRequest::ExplainRegister { ring: snapshot.ring.id(), name: register.name.clone() };
+            match self.ask_admin(&snapshot, server, request, false).await {
+                Ok(AdminAnswer::Register(report)) => return Ok(report),
+                Ok(_) => return Err(nonsense(&snapshot, server)),
+                Err(error) => self.follow(&snapshot, error, deadline).await?,
+            }
+            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
+        }
+    }
+
+    /// Lets all servers vote with the registers that they hold, although their disks were put back or are corrupt.
+    /// **Registers may go back.** `epoch` is that of the view that the operator has seen. Returns the new one.
+    ///
+    /// # Errors
+    /// As [`Client::change`].
+    pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
+        let before =
+            self.with_registers(Instant::now() + self.config().timeout).await?.ring.features().recoveries();
+        self.command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
+            view.features().recoveries() > before
+        })
+        .await
+    }
+
+    /// A snapshot of a ring with registers. Waits for one while a new cluster's servers meet.
+    pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        let snapshot = self.snapshot();
+        if snapshot.ring.features().has_registers() {
+            Ok(snapshot)
+        } else {
+            Box::pin(self.await_registers(deadline)).await
+        }
+    }
+
+    async fn await_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+        let (start, mut has_answer) = (Instant::now(), false);
+        loop {
+            let refreshed = timeout_at(deadline, self.refresh()).await;
+            has_answer |= matches!(refreshed, Ok(Ok(())));
+            let snapshot = self.snapshot();
+            if snapshot.ring.features().has_registers() {
+                return Ok(snapshot);
+            }
+            let has_met = snapshot.epoch > 0;
+            if Instant::now() + ASK_PAUSE < deadline && !(has_met && start.elapsed() > UPGRADE_MAX) {
+                sleep(ASK_PAUSE).await;
+                continue;
+            }
+            let reason = match (has_answer, has_met) {
+                (false, _) => {
+                    let silent = snapshot
+                        .ring
+                        .servers()
+                        .iter()
+                        .map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
+                    return Err(Error::Unavailable(no_server(silent.collect(), start)));
+                }
+                (true, false) => "a new cluster has them once all its servers have met: start the others",
+                (true, true) => {
+                    "all servers must run a release that has them, and be up once: upgrade the others"
+                }
+            };
+            return Err(Error::Connect { server: "the registers".into(), reason: reason.into() });
+        }
+    }
+}

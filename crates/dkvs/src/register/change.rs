@@ -1,0 +1,179 @@
+//! Changes that the proposer runs: set, add and delete, with their conditions.
+
+use std::time::Duration;
+
+use dkvs_commands::{Command, Reply};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::register::Value;
+use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_net::Socket;
+use dkvs_proto::message::register::Action;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::{Decided, OperationId, Register, RegisterError, nonsense};
+use crate::error::{Error, QuorumKind};
+use crate::into_bytes::IntoBytes;
+
+/// A change of a register. It begins when it is awaited, and gives a [`Changed`].
+#[must_use = "a change begins when it is awaited"]
+pub struct Change<S: Socket, T> {
+    register: Register<S>,
+    edit: Edit,
+    result: fn(i64) -> T,
+    condition: Condition,
+    ttl: Option<Duration>,
+    expires: Option<WallMs>,
+    above: u64,
+    id: Option<OperationId>,
+}
+
+/// A change that was done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Changed<T> {
+    /// The register's version afterwards. It is above all earlier ones, unless there was nothing to change.
+    pub version: u64,
+    /// What the change returns.
+    pub result: T,
+}
+
+#[derive(Clone, Debug)]
+enum Edit {
+    Set(Value),
+    Add(i64),
+    Delete,
+}
+
+impl<S: Socket> Register<S> {
+    /// Replaces the value and its expiry.
+    pub fn set<V>(&self, value: impl IntoBytes<V>) -> Change<S, ()> {
+        self.edit(Edit::Set(Value::string(value.into_bytes())), drop)
+    }
+
+    /// Adds to a counter, and returns the sum. The value is a decimal number of 64 bits, and starts at 0.
+    pub fn add(&self, by: i64) -> Change<S, i64> {
+        self.edit(Edit::Add(by), |sum| sum)
+    }
+
+    /// Deletes the value, and returns whether there was one.
+    pub fn delete(&self) -> Change<S, bool> {
+        self.edit(Edit::Delete, |values| values > 0)
+    }
+
+    fn edit<T>(&self, edit: Edit, result: fn(i64) -> T) -> Change<S, T> {
+        let (register, condition) = (self.clone(), Condition::Always);
+        Change { register, edit, result, condition, ttl: None, expires: None, above: 0, id: None }
+    }
+
+    /// Has the proposer run a command with a short reply. Its version will be above `above`.
+    pub(super) async fn change(
+        &self,
+        command: &Command,
+        condition: Condition,
+        id: Option<OperationId>,
+        above: u64,
+    ) -> Result<Decided, Error> {
+        let (client, start) = (&self.client, Instant::now());
+        self.check()?;
+        let permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        let (stamp, _waiting) = client.stamp(id);
+        let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
+        let action = Action::Change { command: command.encode(), condition, stamp };
+        self.order(action, start, !permit.is_only(), None).await?.decided()
+    }
+}
+
+impl<S: Socket, T> Change<S, T> {
+    /// Only if there is no value. The last condition counts.
+    pub fn if_absent(self) -> Self {
+        Self { condition: Condition::Absent, ..self }
+    }
+
+    /// Only if there is a value.
+    pub fn if_present(self) -> Self {
+        Self { condition: Condition::Present, ..self }
+    }
+
+    /// Only if the value has this version: compare-and-set.
+    pub fn if_version(self, version: u64) -> Self {
+        Self { condition: Condition::Version(version), ..self }
+    }
+
+    /// The value expires after this time, from 1 ms to 100 years. A counter that has an expiry keeps it.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: Some(ttl), expires: None, ..self }
+    }
+
+    /// The value that is set expires at this time, in milliseconds since 1970.
+    pub fn expires_at(self, time: WallMs) -> Self {
+        Self { ttl: None, expires: Some(time), ..self }
+    }
+
+    /// Gives the value a version above this one, which comes from another cluster or a backup.
+    pub fn above(self, version: u64) -> Self {
+        Self { above: version, ..self }
+    }
+
+    /// Names the change. After an unknown outcome, the same change with the same id takes effect at most once, and
+    /// gives the first result. Once 64 later changes or a minute have passed, its outcome may stay unknown.
+    pub fn id(self, id: OperationId) -> Self {
+        Self { id: Some(id), ..self }
+    }
+
+    fn command(&self) -> Result<Command, Error> {
+        let usage = |text: &str| Err(Error::Usage(text.into()));
+        let ttl_ms = match self.ttl.map(|ttl| u64::try_from(ttl.as_millis())) {
+            Some(Ok(ttl_ms @ 1..=TTL_MS_MAX)) => Some(ttl_ms),
+            Some(_) => return usage("a value expires after 1 ms to 100 years"),
+            None => None,
+        };
+        match (self.edit.clone(), self.expires) {
+            (_, Some(time)) if time > EXPIRES_MAX => usage("the time of the expiry is too far in the future"),
+            (Edit::Set(value), expires) => {
+                Ok(Command::Store { value: Some(Value { expires, ..value }), ttl_ms })
+            }
+            (Edit::Add(by), None) => Ok(Command::Add { by, ttl_ms }),
+            (Edit::Add(_), Some(_)) => usage("a counter takes a TTL, not a time of expiry"),
+            (Edit::Delete, None) if ttl_ms.is_none() => Ok(Command::Store { value: None, ttl_ms }),
+            (Edit::Delete, _) => usage("a deletion does not expire"),
+        }
+    }
+
+    async fn send(self) -> Result<Changed<T>, RegisterError> {
+        let decided = self.register.change(&self.command()?, self.condition, self.id, self.above).await?;
+        if decided.reply.is_empty() {
+            return Err(RegisterError::Conflict {
+                version: Some(decided.version).filter(|version| *version > 0),
+            });
+        }
+        let reply = decided.reply()?;
+        if let Reply::Error(error) = reply {
+            return Err(RegisterError::Rejected(error));
+        }
+        let Reply::Integer(number) = reply else { return Err(nonsense().into()) };
+        Ok(Changed { version: decided.version, result: (self.result)(number) })
+    }
+}
+
+impl<S: Socket, T: 'static> IntoFuture for Change<S, T> {
+    type Output = Result<Changed<T>, RegisterError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl<S: Socket, T> Clone for Change<S, T> {
+    fn clone(&self) -> Self {
+        Self { register: self.register.clone(), edit: self.edit.clone(), ..*self }
+    }
+}
+
+impl<S: Socket, T> std::fmt::Debug for Change<S, T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Change of {:?}", self.register)
+    }
+}

@@ -1,0 +1,110 @@
+//! The ids that make a repeated change count once.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::record::OpId;
+use dkvs_core::register::state::Stamp;
+use dkvs_net::Socket;
+
+use crate::client::Client;
+use crate::error::Error;
+
+/// Set in the numbers of an [`OperationId`]. The client never acknowledges them, so they stay listed.
+const NAMED: u64 = 1 << 63;
+
+/// Ids that were made and not used yet. An older one counts as used, which is always safe.
+const UNUSED_MAX: usize = 4_096;
+
+/// Names a change, so that it can be repeated: see [`Change::id`](super::Change::id). Its text has 48 hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OperationId {
+    op: OpId,
+    sent_ms: WallMs,
+}
+
+impl fmt::Display for OperationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}{:016x}{:016x}", self.op.client, self.op.sequence, self.sent_ms)
+    }
+}
+
+impl FromStr for OperationId {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let is_hex = text.len() == 48 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let part = |at: usize| u64::from_str_radix(text.get(16 * at..16 * (at + 1))?, 16).ok();
+        match (part(0), part(1), part(2)) {
+            (Some(client), Some(sequence @ NAMED..), Some(sent_ms)) if is_hex => {
+                Ok(Self { op: OpId { client, sequence }, sent_ms })
+            }
+            _ => Err(Error::Usage(
+                "this is no operation id: copy the 48 digits that came with the unknown outcome".into(),
+            )),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Ids(Mutex<Numbers>);
+
+#[derive(Default)]
+struct Numbers {
+    next: u64,
+    /// The changes that wait for their outcome.
+    waiting: BTreeSet<u64>,
+    unused: BTreeSet<u64>,
+}
+
+impl Ids {
+    fn lock(&self) -> MutexGuard<'_, Numbers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A change that waits for its outcome. Later changes acknowledge it once this is dropped.
+pub(super) struct Waiting<'a>(&'a Ids, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.lock().waiting.remove(&self.1);
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// A new id for one change. Make it right before that change, and let this client send it first.
+    #[must_use]
+    pub fn operation_id(&self) -> OperationId {
+        let mut numbers = self.registers().ids.lock();
+        numbers.next += 1;
+        let sequence = NAMED | numbers.next;
+        if numbers.unused.len() >= UNUSED_MAX {
+            numbers.unused.pop_first();
+        }
+        numbers.unused.insert(sequence);
+        OperationId { op: OpId { client: self.id(), sequence }, sent_ms: self.wall_ms() }
+    }
+
+    /// The stamp of a change that begins now.
+    pub(super) fn stamp(&self, id: Option<OperationId>) -> (Stamp, Option<Waiting<'_>>) {
+        let ids = &self.registers().ids;
+        let mut numbers = ids.lock();
+        if let Some(OperationId { op, sent_ms }) = id {
+            let is_first = op.client == self.id() && numbers.unused.remove(&op.sequence);
+            return (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None);
+        }
+        numbers.next += 1;
+        let sequence = numbers.next;
+        numbers.waiting.insert(sequence);
+        let (op, acknowledged) =
+            (OpId { client: self.id(), sequence }, numbers.waiting.first().map_or(0, |first| *first));
+        (
+            Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false },
+            Some(Waiting(ids, sequence)),
+        )
+    }
+}

@@ -1,0 +1,221 @@
+//! Registers: linearizable keys, for counters, locks and compare-and-set.
+//!
+//! ```no_run
+//! # use dkvs::register::RegisterError;
+//! # async fn example(client: dkvs::Client) -> Result<(), RegisterError> {
+//! let lock = client.register(1, "lock");
+//! match lock.set("worker 7").if_absent().ttl(std::time::Duration::from_secs(30)).await {
+//!     // The version only grows, so it serves as a fencing token.
+//!     Ok(taken) => drop(lock.delete().if_version(taken.version).await?),
+//!     Err(RegisterError::Conflict { .. }) => println!("another worker has it"),
+//!     Err(error) => return Err(error),
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//! Registers live in 16 databases, apart from the quorum keys. Redis clients reach them with `SELECT`. There is no N, R
+//! or W to choose: each operation needs a majority of the key's owners, and each change is synced.
+//!
+//! A change has three outcomes: done (`Ok`), nothing done, or [unknown](RegisterError::is_unknown). The client repeats
+//! it at other owners until its timeout, and it takes effect once. To repeat it after an unknown outcome too, give it
+//! an [id](Change::id).
+
+mod change;
+
+mod transaction;
+
+mod read;
+
+mod propose;
+
+mod message;
+
+mod id;
+
+mod admin;
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+pub use dkvs_commands::{Class, Command, CommandError, Reply, Slot};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::limits::KEY_LEN_MAX;
+pub use dkvs_core::membership::view::{Db0, Features};
+use dkvs_core::register::name_of;
+use dkvs_core::register::state::Condition;
+pub use dkvs_core::register::{Ballot, DATABASES, Kind, Round, VALUE_LEN_MAX, Value};
+use dkvs_net::{Port, Socket};
+pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
+
+pub use self::admin::RegisterStatus;
+pub use self::change::{Change, Changed};
+pub use self::id::OperationId;
+use crate::client::{Client, NONSENSE};
+use crate::error::Error;
+use crate::into_bytes::IntoBytes;
+
+/// A linearizable key. [`Client::register`] makes one, without a request.
+pub struct Register<S: Socket = Port> {
+    client: Client<S>,
+    /// The database, then the key.
+    name: Bytes,
+    timeout: Duration,
+}
+
+/// The value of a register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Versioned {
+    /// The value.
+    pub value: Bytes,
+    /// Its type.
+    pub kind: Kind,
+    /// Rises with each change, also across deletions.
+    pub version: u64,
+    /// When it expires, in milliseconds since 1970.
+    pub expires: Option<WallMs>,
+}
+
+/// Why an operation on a register did not succeed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RegisterError {
+    /// The condition of a change does not hold. Nothing was done.
+    #[error("the condition does not hold: {}", .version.map_or("there is no value".into(), |version| format!("the value has version {version}")))]
+    Conflict {
+        /// The version of the value, if there is one.
+        version: Option<u64>,
+    },
+    /// The command does not fit the value. Nothing was done.
+    #[error(transparent)]
+    Rejected(CommandError),
+    /// The cluster has not decided it. After [`Error::Unknown`] a change may still take effect.
+    #[error(transparent)]
+    Failed(#[from] Error),
+}
+
+impl RegisterError {
+    /// Whether the change may take effect now, later or never. After any other error nothing was done.
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Self::Failed(Error::Unknown(_)))
+    }
+}
+
+/// What the registers of one client share.
+#[derive(Default)]
+pub(crate) struct Shared {
+    reads: read::Reads,
+    messages: message::Messages,
+    shunned: propose::Shunned,
+    ids: id::Ids,
+    wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
+}
+
+/// The encoded result of a command that was decided.
+struct Decided {
+    version: u64,
+    /// Empty after a conflict.
+    reply: Bytes,
+}
+
+impl Decided {
+    fn reply(&self) -> Result<Reply, Error> {
+        Reply::decode(&self.reply).ok_or_else(nonsense)
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
+    /// default. The key may be empty.
+    pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
+        Register {
+            client: self.clone(),
+            name: name_of(db, &key.into_bytes()),
+            timeout: self.config().timeout,
+        }
+    }
+
+    /// Replaces the system's clock, for a simulation.
+    #[doc(hidden)]
+    pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
+        self.registers().wall_clock.get_or_init(|| clock);
+    }
+
+    fn wall_ms(&self) -> WallMs {
+        let system =
+            || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0));
+        self.registers().wall_clock.get().map_or_else(system, |clock| clock())
+    }
+}
+
+impl<S: Socket> Register<S> {
+    /// Sets the timeout of each operation, including all retries.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Reads the value.
+    ///
+    /// # Errors
+    /// [`RegisterError::Failed`] without a majority of the owners.
+    pub async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
+        let decided = self.read(&Command::Fetch).await?;
+        let Reply::Whole(value) = decided.reply()? else { return Err(nonsense().into()) };
+        let version = decided.version;
+        Ok(value.map(|Value { kind, bytes, expires }| Versioned { value: bytes, kind, version, expires }))
+    }
+
+    /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
+    ///
+    /// # Errors
+    /// Without a majority of the owners.
+    pub async fn version(&self) -> Result<u64, Error> {
+        Ok(self.read(&Command::FetchShort(0)).await?.version)
+    }
+
+    /// Runs any command, as a Redis client would. The command's own errors are replies.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
+    pub async fn run(&self, command: &Command) -> Result<Reply, Error> {
+        match command.class() {
+            Class::Read => self.read(command).await?.reply(),
+            Class::Short => self.change(command, Condition::Always, None, 0).await?.reply(),
+            // Boxed, so that this rare path does not enlarge every operation's future.
+            Class::Long => Box::pin(self.transact(|slot, _| command.run(slot))).await,
+        }
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        check_db(self.name[0])?;
+        match self.name.len() - 1 {
+            ..=KEY_LEN_MAX => Ok(()),
+            len => Err(Error::Usage(format!("the key has {len} bytes; at most {KEY_LEN_MAX} are allowed"))),
+        }
+    }
+}
+
+// A derived `Clone` would require `S: Clone`.
+impl<S: Socket> Clone for Register<S> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), name: self.name.clone(), timeout: self.timeout }
+    }
+}
+
+impl<S: Socket> std::fmt::Debug for Register<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Register({}, {:?})", self.name[0], self.name.slice(1..))
+    }
+}
+
+pub(crate) fn check_db(db: u8) -> Result<(), Error> {
+    let usage = || Error::Usage(format!("registers are in databases 0 to {}, not {db}", DATABASES - 1));
+    if db < DATABASES { Ok(()) } else { Err(usage()) }
+}
+
+fn nonsense() -> Error {
+    Error::Connect { server: "the register's owners".into(), reason: NONSENSE.into() }
+}

@@ -1,0 +1,92 @@
+//! Transactions on one register: any code, run in the client.
+//!
+//! ```text
+//!   reserve ──> the decided value ──> run the code on it ──> store the result if the version is unchanged
+//! ```
+//! The reservation holds other commands back, so a transaction seldom has to run twice. Its result stays in the client
+//! until the last step is decided. So results of any length count once.
+
+use bytes::Bytes;
+use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_net::Socket;
+use dkvs_proto::message::register::{Action, Outcome};
+use tokio::time::Instant;
+
+use super::{Changed, Register, RegisterError, nonsense};
+use crate::error::{Error, QuorumKind};
+
+/// How long the first reservation lasts. It doubles after each conflict.
+const HOLD_MS: u16 = 100;
+
+impl<S: Socket> Register<S> {
+    /// Replaces the value with what `change` makes of it; `None` is no value. The expiry stays. `change` runs again if
+    /// another client came between. Returns the new value.
+    ///
+    /// # Errors
+    /// [`RegisterError::Rejected`] if the value is no string, or would be too long.
+    pub async fn update(
+        &self,
+        mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes> + Send,
+    ) -> Result<Changed<Option<Bytes>>, RegisterError> {
+        let update = |slot: &mut Slot, _| {
+            let before = slot.value.as_ref();
+            if before.is_some_and(|value| value.kind != Kind::STRING) {
+                return Err(CommandError::WrongType);
+            }
+            let (after, expires) =
+                (change(before.map(|value| &value.bytes)), before.and_then(|value| value.expires));
+            if after.as_ref().is_some_and(|after| after.len() > VALUE_LEN_MAX) {
+                return Err(CommandError::TooLong);
+            }
+            slot.is_changed = before.is_some() || after.is_some();
+            slot.value = after.clone().map(|bytes| Value { expires, ..Value::string(bytes) });
+            Ok(after)
+        };
+        let Changed { version, result } = self.run_transaction(update).await?;
+        Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
+    }
+
+    /// Runs `work` on the value and its version, and stores the slot if it is changed: all in one step. `work` runs
+    /// again if another client came between.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
+    pub async fn transact<T: Send>(&self, work: impl FnMut(&mut Slot, u64) -> T + Send) -> Result<T, Error> {
+        Ok(self.run_transaction(work).await?.result)
+    }
+
+    async fn run_transaction<T>(
+        &self,
+        mut work: impl FnMut(&mut Slot, u64) -> T,
+    ) -> Result<Changed<T>, Error> {
+        let (client, start, mut hold_ms) = (&self.client, Instant::now(), HOLD_MS);
+        self.check()?;
+        let _permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        loop {
+            let (stamp, _waiting) = client.stamp(None);
+            let reserved = self.order(Action::Reserve { op: stamp.op, hold_ms }, start, false, None).await?;
+            let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
+            let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
+            let mut slot = Slot::new(value, *now);
+            let result = work(&mut slot, *version);
+            if !slot.is_changed {
+                // The read was decided, so the result holds whatever becomes of this.
+                self.release(&reserved, stamp.op).await;
+                return Ok(Changed { version: *version, result });
+            }
+            let command = Command::Store { value: slot.value, ttl_ms: None }.encode();
+            let stamp = Stamp { sent_ms: client.wall_ms(), ..stamp };
+            let store = Action::Change { command, condition: Condition::Unchanged(*version), stamp };
+            let stored = self.order(store, start, false, Some(reserved.hint())).await?.decided()?;
+            if stored.reply.is_empty() {
+                hold_ms = hold_ms.saturating_mul(2);
+            } else if let Reply::Error(error) = stored.reply()? {
+                return Err(Error::Usage(error.to_string()));
+            } else {
+                return Ok(Changed { version: stored.version, result });
+            }
+        }
+    }
+}
