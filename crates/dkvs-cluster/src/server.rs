@@ -21,7 +21,8 @@ use dkvs_proto::message::Refusal;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Notes, Seat, Views};
 use dkvs_replica::{
-    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, cleanup, expiry, merkle_rebuild, scrub,
+    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals, cleanup, expiry, merkle_rebuild,
+    scrub,
 };
 use dkvs_storage::{Keyspace, Start, Store, StoreError};
 use rand::rngs::StdRng;
@@ -322,6 +323,13 @@ impl<S: Socket, T: Store> Server<S, T> {
         };
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
+        if view.lacks_disks() && replica.register_totals() != Totals::default() {
+            return Err(ReplicaError::Refused(Refusal::Invalid(
+                "this server was alone, and has registers that the other servers of this list would outvote. Start it \
+                 alone again, and add them with `dkvs-client cluster add`"
+                    .into(),
+            )));
+        }
         let mut engine = vec![spawn_local(replica.clone().commit_changes()).abort_handle()];
         let given = initial.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64;
         for (key, value) in initial {

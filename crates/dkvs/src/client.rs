@@ -23,7 +23,7 @@ use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, long_answer, no_server};
 use crate::read::batch::Batching;
 use crate::read::options::WaitingGets;
-use crate::register;
+use crate::register::shared::Shared;
 use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
 use crate::window::Window;
 
@@ -100,7 +100,7 @@ struct Inner<S: Socket> {
     reads: AtomicUsize,
     batching: Batching,
     waiting_gets: WaitingGets,
-    registers: register::Shared,
+    registers: Shared,
     /// The servers of this process.
     local: OnceLock<Vec<ServerName>>,
     /// Whether some put has preferred one of them as its coordinator.
@@ -150,7 +150,7 @@ impl<S: Socket> Client<S> {
             reads: AtomicUsize::new(0),
             batching: Batching::new(),
             waiting_gets: WaitingGets::default(),
-            registers: register::Shared::default(),
+            registers: Shared::default(),
             local: OnceLock::new(),
             puts_locally: AtomicBool::new(false),
         };
@@ -264,7 +264,7 @@ impl<S: Socket> Client<S> {
         &self.inner.waiting_gets
     }
 
-    pub(crate) fn registers(&self) -> &register::Shared {
+    pub(crate) fn registers(&self) -> &Shared {
         &self.inner.registers
     }
 

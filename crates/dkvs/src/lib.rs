@@ -30,7 +30,7 @@
 //! ```
 //!
 //! # Read-modify-write
-//! Quorum keys have no locks. If two clients read a key, change the value and write it back concurrently, the key keeps both
+//! If two clients read a quorum key, change the value and write it back concurrently, the key keeps both
 //! values as *siblings*, and the next get returns both. Merge them, apply your change, and put the result with the
 //! *context* of that get. The put replaces only the values that the get returned, so no update is lost. For a set, the
 //! merge is the union:

@@ -35,7 +35,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
 };
-use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters};
+use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
@@ -220,10 +220,13 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                     Err(refusal) => refuse(reply, refusal),
                 });
             }
+            // Its client sends it again, marked as repeated.
+            ClientRequest::Propose(propose) if reply.may_be_repeated() => {
+                reply.send(ClientAnswer::Proposed(vec![Outcome::Interrupted; propose.orders.len()]));
+            }
             ClientRequest::Propose(propose) => {
-                let terms = (lease, reply.may_be_repeated());
                 self.registers
-                    .propose(propose, terms, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
+                    .propose(propose, lease, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
             }
         }
     }

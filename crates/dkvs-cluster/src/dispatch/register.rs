@@ -5,7 +5,8 @@ use std::rc::Rc;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Responder, Socket};
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::RegisterAsk;
+use dkvs_proto::message::register::{RegisterAsk, Voting};
+use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::ReplicaError;
 use dkvs_storage::Store;
@@ -29,7 +30,15 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 });
             }
             RegisterAsk::Compare(compare) => self.later(reply, async move |dispatcher| {
-                // Comparing with a server that accepts nothing would settle the same registers for ever.
+                // A server that will never vote needs no registers. It agrees, so that it holds up no membership change.
+                if dispatcher.owners.replica.voting() == Voting::No {
+                    let agreed = if compare == Compare::Done {
+                        RepairAnswer::Done
+                    } else {
+                        RepairAnswer::Differing(Vec::new())
+                    };
+                    return Ok(ReplicaAnswer::Repair(agreed));
+                }
                 dispatcher.owners.replica.check_voting()?;
                 let anti_entropy = &dispatcher.membership.register_anti_entropy;
                 let answered = anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;

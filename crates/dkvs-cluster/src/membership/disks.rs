@@ -136,7 +136,8 @@ fn disk_of(
         (view.features().protocol(), standing.map(|standing| Wish::from_bits(standing.protocol)));
     if let Some(Wish { protocol, .. }) = spoken.filter(|spoken| spoken.protocol < used) {
         return Err(format!(
-            "{name} speaks only protocol {protocol}, and the cluster uses {used}: install the release of the others there"
+            "{name} speaks only protocol {protocol}, and the cluster uses {used}: install the release of the \
+             others there"
         ));
     }
     match (standing, known) {

@@ -97,7 +97,8 @@ impl<S: Socket, T: Store> Membership<S, T> {
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 
-    /// Counts records, hints and registers. Initial keys do not count: GC never collects them, so they resurrect nothing.
+    /// Counts records, hints and registers. Initial keys do not count: GC never collects them, so they resurrect
+    /// nothing.
     fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
         let (totals, targets) = (replica.totals(), replica.hint_targets());

@@ -202,7 +202,8 @@ impl<S: Socket, T: Store> Membership<S, T> {
         olds.find(|&server| server == peers.me || peers.is_up(server)) == Some(peers.me)
     }
 
-    /// Names the disks, upgrades the protocol or changes the mode of database 0, if it is this server's job and all servers reply.
+    /// Names the disks, upgrades the protocol or changes the mode of database 0, if it is this server's job and all
+    /// servers reply.
     async fn try_upgrade(&self) {
         let view = self.views.view();
         if !self.is_first() {

@@ -194,6 +194,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         orders: &mut Vec<Waiting>,
     ) -> Result<Vec<Outcome>, Failure> {
         let Attempt { name, group, round, .. } = attempt;
+        self.owners.replica.admit_client().map_err(|error| Failure::Refused(error.refusal()))?;
         let ballot = self.rounds.borrow_mut().ballot(round);
         let proposed = Accepted::new(ballot, &proposal.state);
         let commit = self.owners.replica.accept(group.id, name, &proposed);

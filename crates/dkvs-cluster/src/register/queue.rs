@@ -6,7 +6,7 @@
 //! A transaction *reserves* its register: the orders behind it wait until it ends, or for its time limit. Its last step
 //! skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last step.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
 use dkvs_storage::Store;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Registers;
 use crate::coordinator::time_left;
@@ -66,12 +66,21 @@ struct Request {
     deadline: Instant,
     lease: Lease,
     outcomes: RefCell<Vec<Outcome>>,
-    answer: Option<Box<dyn FnOnce(Vec<Outcome>)>>,
+    answer: Cell<Option<Answer>>,
+    _end: oneshot::Sender<()>,
+}
+
+type Answer = Box<dyn FnOnce(Vec<Outcome>)>;
+
+impl Request {
+    fn answer(&self) {
+        self.answer.take().into_iter().for_each(|answer| answer(self.outcomes.take()));
+    }
 }
 
 impl Drop for Request {
     fn drop(&mut self) {
-        self.answer.take().into_iter().for_each(|answer| answer(self.outcomes.take()));
+        self.answer();
     }
 }
 
@@ -96,11 +105,11 @@ impl Job {
 }
 
 impl<S: Socket, T: Store> Registers<S, T> {
-    /// Takes a request. `may_be_repeated` says that the transport cannot rule out an earlier execution.
+    /// Takes a request. It is answered when all its orders have ended, or at its deadline.
     pub(crate) fn propose(
         self: &Rc<Self>,
         Propose { passed_over, timeout_ms, orders, .. }: Propose,
-        (lease, may_be_repeated): (Lease, bool),
+        lease: Lease,
         answer: impl FnOnce(Vec<Outcome>) + 'static,
     ) {
         if orders.len() > ORDERS_MAX {
@@ -111,20 +120,31 @@ impl<S: Socket, T: Store> Registers<S, T> {
         }
         let deadline = Instant::now() + time_left(timeout_ms, self.config.timeout_max);
         let outcomes = RefCell::new(vec![Outcome::Interrupted; orders.len()]);
-        let request = Rc::new(Request { deadline, lease, outcomes, answer: Some(Box::new(answer)) });
+        let (_end, ended) = oneshot::channel();
+        let request =
+            Rc::new(Request { deadline, lease, outcomes, answer: Cell::new(Some(Box::new(answer))), _end });
+        let (is_batch, mut waits) = (orders.len() > 1, false);
         for (index, Order { name, action }) in orders.into_iter().enumerate() {
-            match self.admit(&name, action, may_be_repeated) {
+            match self.admit(&name, action) {
                 Ok(job) => {
-                    let was_proposed = may_be_repeated;
-                    self.enqueue(name, Waiting { job, was_proposed, request: request.clone(), index });
+                    waits |= self;
+                        .enqueue(name, Waiting { job, was_proposed: false, request: request.clone(), index })
                 }
-                Err(_) if may_be_repeated => {}
                 Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
             }
         }
+        if is_batch && waits {
+            // An order behind a long queue must not make the others miss their deadline.
+            let request = Rc::downgrade(&request);
+            self.spawn(async move {
+                if timeout_at(deadline, ended).await.is_err() {
+                    request.upgrade().inspect(|request| request.answer());
+                }
+            });
+        }
     }
 
-    fn admit(&self, name: &[u8], action: Action, may_be_repeated: bool) -> Result<Job, Outcome> {
+    fn admit(&self, name: &[u8], action: Action) -> Result<Job, Outcome> {
         self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
         let group = self.own_group(name).map_err(Outcome::Refused)?;
         if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
@@ -142,7 +162,6 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 )));
             }
             Action::Change { command, condition, stamp } => {
-                let stamp = Stamp { is_repeated: stamp.is_repeated || may_be_repeated, ..stamp };
                 Job::Change(decode(&command, Class::Short).map_err(Outcome::Refused)?, condition, stamp)
             }
             Action::Reserve { op, hold_ms } => {
@@ -153,9 +172,12 @@ impl<S: Socket, T: Store> Registers<S, T> {
         })
     }
 
-    fn enqueue(self: &Rc<Self>, name: Bytes, order: Waiting) {
+    /// Returns whether other orders are before it.
+    fn enqueue(self: &Rc<Self>, name: Bytes, order: Waiting) -> bool {
         let mut queues = self.queues.borrow_mut();
-        let queue = match queues.entry(name) {
+        let queue = queues.entry(name);
+        let waits = matches!(queue, Entry::Occupied(_));
+        let queue = match queue {
             Entry::Occupied(queue) => queue.into_mut(),
             Entry::Vacant(queue) => {
                 self.spawn(self.clone().serve(queue.key().clone()));
@@ -174,6 +196,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             self.metrics.waiting.was_full();
             self.end(order, Outcome::Refused(Refusal::Overloaded));
         }
+        waits
     }
 
     /// Decides a register's orders until none is left.
@@ -220,7 +243,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
         if matches!(order.job, Job::Read(_) | Job::Change(..)) {
             self.metrics.count(&outcome);
         }
-        order.request.outcomes.borrow_mut()[order.index] = outcome;
+        // The request may have been answered at its deadline.
+        if let Some(place) = order.request.outcomes.borrow_mut().get_mut(order.index) {
+            *place = outcome;
+        }
     }
 }
 

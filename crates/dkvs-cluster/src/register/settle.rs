@@ -81,7 +81,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Propose { ring: peers.ring.id(), owner, passed_over: before.to_vec(), timeout_ms, orders };
         if owner == peers.me {
             let (answer, answered) = oneshot::channel();
-            self.propose(propose, (Lease::unlimited(), false), |outcomes| drop(answer.send(outcomes)));
+            self.propose(propose, Lease::unlimited(), |outcomes| drop(answer.send(outcomes)));
             return answered.await.unwrap_or_default();
         }
         let Ok(address) = peers.addresses.current(owner) else { return Vec::new() };

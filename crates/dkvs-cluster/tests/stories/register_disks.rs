@@ -135,6 +135,17 @@ fn a_damaged_state_is_not_absent_and_only_a_new_round_replaces_it() {
 // --------------------------------------------------------------------------------------- membership changes
 
 #[test]
+fn a_server_that_does_not_vote_holds_up_no_change() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let register = client.register(1, key_of("DCAB"));
+        register.set("v").await.unwrap();
+        damage(stage, 'C', Keyspace::Meta, "acceptor".into()).await;
+        stage.change(layout(3, "ABCD")).await;
+        assert_eq!(value(&register).await, "v");
+    });
+}
+
+#[test]
 fn votes_count_in_one_view_and_need_both_layouts() {
     play(layout(1, "A"), async |stage, client| {
         let (key, before) = (key_of("BA"), stage.ring('A').await);

@@ -120,8 +120,8 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Refuses a client's put when the clients' share of the budget is spent.
-    pub(super) fn admit_client(&self) -> Result<(), ReplicaError> {
+    /// Refuses a client's write when the clients' share of the budget is spent.
+    pub fn admit_client(&self) -> Result<(), ReplicaError> {
         let state = self.state.borrow();
         let changes = state.change_bytes + state.under_way.change_bytes;
         if changes > self.config.change_bytes_max / CLIENTS_SHARE {

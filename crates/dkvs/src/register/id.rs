@@ -1,15 +1,15 @@
 //! The ids that make a repeated change count once.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::Stamp;
 use dkvs_net::Socket;
 
+use super::shared::{Numbers, lock};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -19,7 +19,7 @@ const NAMED: u64 = 1 << 63;
 /// Ids that were made and not used yet. An older one counts as used, which is always safe.
 const UNUSED_MAX: usize = 4_096;
 
-/// Names a change, so that it can be repeated: see [`Change::id`](super::Change::id). Its text has 48 hexadecimal digits.
+/// Names a change, so that it can be repeated: see [`Change::id`](super::Change::id). Its text is hexadecimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationId {
     op: OpId,
@@ -49,29 +49,12 @@ impl FromStr for OperationId {
     }
 }
 
-#[derive(Default)]
-pub(super) struct Ids(Mutex<Numbers>);
-
-#[derive(Default)]
-struct Numbers {
-    next: u64,
-    /// The changes that wait for their outcome.
-    waiting: BTreeSet<u64>,
-    unused: BTreeSet<u64>,
-}
-
-impl Ids {
-    fn lock(&self) -> MutexGuard<'_, Numbers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A change that waits for its outcome. Later changes acknowledge it once this is dropped.
-pub(super) struct Waiting<'a>(&'a Ids, u64);
+pub(super) struct Waiting<'a>(&'a Mutex<Numbers>, u64);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.lock().waiting.remove(&self.1);
+        lock(self.0).waiting.remove(&self.1);
     }
 }
 
@@ -79,9 +62,9 @@ impl<S: Socket> Client<S> {
     /// A new id for one change. Make it right before that change, and let this client send it first.
     #[must_use]
     pub fn operation_id(&self) -> OperationId {
-        let mut numbers = self.registers().ids.lock();
-        numbers.next += 1;
-        let sequence = NAMED | numbers.next;
+        let mut numbers = lock(&self.registers().numbers);
+        numbers.last += 1;
+        let sequence = NAMED | numbers.last;
         if numbers.unused.len() >= UNUSED_MAX {
             numbers.unused.pop_first();
         }
@@ -91,14 +74,14 @@ impl<S: Socket> Client<S> {
 
     /// The stamp of a change that begins now.
     pub(super) fn stamp(&self, id: Option<OperationId>) -> (Stamp, Option<Waiting<'_>>) {
-        let ids = &self.registers().ids;
-        let mut numbers = ids.lock();
+        let ids = &self.registers().numbers;
+        let mut numbers = lock(ids);
         if let Some(OperationId { op, sent_ms }) = id {
             let is_first = op.client == self.id() && numbers.unused.remove(&op.sequence);
             return (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None);
         }
-        numbers.next += 1;
-        let sequence = numbers.next;
+        numbers.last += 1;
+        let sequence = numbers.last;
         numbers.waiting.insert(sequence);
         let (op, acknowledged) =
             (OpId { client: self.id(), sequence }, numbers.waiting.first().map_or(0, |first| *first));

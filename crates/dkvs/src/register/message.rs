@@ -1,6 +1,6 @@
 //! Sends orders to one proposer. Changes that begin at the same time share messages.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
@@ -12,6 +12,7 @@ use futures::stream::{self, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::shared::{Heard, Message, lock};
 use crate::client::{Client, SILENCE_SHARE};
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
@@ -22,23 +23,6 @@ const ORDERS_LEN_MAX: usize = 1_050;
 
 /// Bytes of a change beside its name and its command.
 const ORDER_LEN: usize = 36;
-
-/// The messages that have not left yet.
-#[derive(Default)]
-pub(super) struct Messages(Mutex<Vec<Message>>);
-
-struct Message {
-    snapshot: Arc<Snapshot>,
-    owner: ServerIndex,
-    /// Orders share a message if their timeouts are equal. It has the earliest of their deadlines.
-    timeout: Duration,
-    deadline: Instant,
-    len: usize,
-    orders: Vec<Order>,
-    waiting: Vec<oneshot::Sender<Heard>>,
-}
-
-pub(super) type Heard = Result<Outcome, CallError>;
 
 impl<S: Socket> Client<S> {
     /// Adds a change to a message that leaves when the tasks that are ready have added theirs.
@@ -58,7 +42,7 @@ impl<S: Socket> Client<S> {
                 && message.orders.len() < ORDERS_MAX
                 && (is_local || message.len + len <= ORDERS_LEN_MAX)
         };
-        let mut open = self.registers().messages.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock(&self.registers().messages);
         let is_first = open.is_empty();
         let at = open.iter().rposition(fits).unwrap_or_else(|| {
             let (orders, waiting) = (Vec::new(), Vec::new());
@@ -87,8 +71,7 @@ impl<S: Socket> Client<S> {
 
     async fn send_messages(self) {
         others_first().await;
-        let open =
-            std::mem::take(&mut *self.registers().messages.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let open = std::mem::take(&mut *lock(&self.registers().messages));
         let client = &self;
         let send = |Message { snapshot, owner, timeout, deadline, orders, waiting, .. }| async move {
             let outcomes = client.send_orders(&snapshot, owner, &[], orders, (timeout, deadline)).await;

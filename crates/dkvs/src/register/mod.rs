@@ -34,7 +34,9 @@ mod id;
 
 mod admin;
 
-use std::sync::{Arc, OnceLock};
+pub(crate) mod shared;
+
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -82,7 +84,7 @@ pub struct Versioned {
 #[non_exhaustive]
 pub enum RegisterError {
     /// The condition of a change does not hold. Nothing was done.
-    #[error("the condition does not hold: {}", .version.map_or("there is no value".into(), |version| format!("the value has version {version}")))]
+    #[error("the condition does not hold: {}", found(*.version))]
     Conflict {
         /// The version of the value, if there is one.
         version: Option<u64>,
@@ -101,16 +103,6 @@ impl RegisterError {
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Failed(Error::Unknown(_)))
     }
-}
-
-/// What the registers of one client share.
-#[derive(Default)]
-pub(crate) struct Shared {
-    reads: read::Reads,
-    messages: message::Messages,
-    shunned: propose::Shunned,
-    ids: id::Ids,
-    wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
 }
 
 /// The encoded result of a command that was decided.
@@ -214,6 +206,10 @@ impl<S: Socket> std::fmt::Debug for Register<S> {
 pub(crate) fn check_db(db: u8) -> Result<(), Error> {
     let usage = || Error::Usage(format!("registers are in databases 0 to {}, not {db}", DATABASES - 1));
     if db < DATABASES { Ok(()) } else { Err(usage()) }
+}
+
+fn found(version: Option<u64>) -> String {
+    version.map_or("there is no value".into(), |version| format!("the value has version {version}"))
 }
 
 fn nonsense() -> Error {

@@ -7,13 +7,12 @@
 //!   its first copy may still begin              wait until it cannot: the outcome is unknown
 //! ```
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
 use dkvs_core::quorum::route::RouteReply;
 use dkvs_core::register::partition_of;
-use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{CallError, Socket};
 use dkvs_proto::message::Refusal;
@@ -22,7 +21,7 @@ use dkvs_proto::message::register::{Action, Order, Outcome};
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
-use super::message::Heard;
+use super::shared::{Heard, Hint, lock};
 use super::{Decided, Register, nonsense};
 use crate::client::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind, in_words, no_server};
@@ -39,18 +38,6 @@ const RELEASE_MAX: Duration = Duration::from_millis(100);
 
 /// How long the client passes over an owner that others reach, and it does not.
 const SHUNNED: Duration = Duration::from_secs(2);
-
-/// The owner that the client passes over, and until when.
-pub(super) type Shunned = Mutex<Option<(ServerName, Instant)>>;
-
-/// Where an order goes first.
-#[derive(Clone, Copy)]
-pub(super) enum Hint {
-    /// To this owner, which has proposed a moment ago.
-    Proposer(RingId, ServerIndex),
-    /// Not to this one, which has just failed.
-    Avoid(RingId, ServerIndex),
-}
 
 /// An order that a proposer has carried out.
 pub(super) struct Ordered {
@@ -130,10 +117,12 @@ impl<S: Socket> Register<S> {
         hint: Option<Hint>,
     ) -> Result<Ordered, Error> {
         let (client, deadline) = (&self.client, start + self.timeout);
+        // An earlier call with the same id may have taken effect.
+        let maybe_done = matches!(action, Action::Change { stamp, .. } if stamp.is_repeated);
         let order = Order { name: self.name.clone(), action };
-        let mut attempts =
-            Attempts { order, start, deadline, maybe_done: false, reports: Vec::new(), needed: None };
-        let mut route = self.route(client.with_registers(deadline).await?, hint);
+        let mut attempts = Attempts { order, start, deadline, maybe_done, reports: Vec::new(), needed: None };
+        let mut route = self
+            .route(client.with_registers(deadline).await.map_err(|error| attempts.end(Some(error)))?, hint);
         while attempts.has_time(self.timeout) {
             let Some(owner) = self.next_owner(&mut route) else {
                 if !attempts.maybe_done && attempts.end(None).kind() == ErrorKind::DiskFull {
@@ -188,7 +177,7 @@ impl<S: Socket> Register<S> {
     }
 
     fn route(&self, snapshot: Arc<Snapshot>, hint: Option<Hint>) -> Route {
-        let mut shunned = self.client.registers().shunned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shunned = lock(&self.client.registers().shunned);
         shunned.take_if(|(_, until)| *until <= Instant::now());
         let passed_over =
             shunned.iter().filter_map(|(name, _)| snapshot.ring.servers().position(name)).collect();
@@ -335,7 +324,7 @@ impl<S: Socket> Register<S> {
             return Ok(());
         }
         if is_redirected {
-            let mut shunned = self.client.registers().shunned.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shunned = lock(&self.client.registers().shunned);
             *shunned = Some((route.snapshot.name(owner), Instant::now() + SHUNNED));
         }
         route.snapshot.suspect(owner);

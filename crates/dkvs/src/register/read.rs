@@ -8,6 +8,7 @@
 //! A state that a quorum holds under one ballot is decided, and any later decision would show at one of them. Reads
 //! that begin at the same time share messages, and those of one register share their result.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +17,6 @@ use dkvs_core::register::partition_of;
 use dkvs_core::register::proposer::Tally;
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_metrics::LenEstimate;
 use dkvs_net::{CallError, CallOptions, Socket, others_first};
 use dkvs_proto::limits::COPIES_LEN_MAX;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
@@ -24,35 +24,19 @@ use dkvs_proto::message::register::{Action, Held, ReadRegisters};
 use dkvs_proto::message::{Answer, Request};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use smallvec::SmallVec;
-use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::propose::Hint;
+use super::shared::{Direct, Hint};
 use super::{Decided, Register};
 use crate::client::{Client, SILENCE_SHARE};
 use crate::error::{Error, QuorumKind};
-use crate::read::coalesce::{Batch, Coalescer};
+use crate::read::coalesce::Batch;
 use crate::snapshot::Snapshot;
 
 /// Limits for a message, so that it fits a datagram, as do the ballots in its answer.
 const NAMES_MAX: usize = 32;
 const NAMES_LEN_MAX: usize = 900;
-
-pub(super) struct Reads {
-    /// Reads share a batch if their commands and timeouts are equal. Each has its deadline.
-    waiting: Coalescer<(Bytes, Duration), (Instant, oneshot::Sender<Direct>)>,
-    reply_len: LenEstimate,
-}
-
-impl Default for Reads {
-    fn default() -> Self {
-        Self { waiting: Coalescer::default(), reply_len: LenEstimate::new(128) }
-    }
-}
-
-/// The end of a direct read. After an error the proposer has to read.
-type Direct = Result<Held, Option<Hint>>;
 
 /// One register's progress towards its quorum.
 struct Reading<'a> {
@@ -85,11 +69,7 @@ impl<S: Socket> Register<S> {
             Box::pin(client.read_directly(&snapshot, &command, names, deadline, |_, one| direct = one)).await;
         } else {
             let (tell, heard) = oneshot::channel();
-            if client.registers().reads.waiting.add(
-                &self.name,
-                (command.clone(), self.timeout),
-                (deadline, tell),
-            ) {
+            if client.registers().reads.add(&self.name, (command.clone(), self.timeout), (deadline, tell)) {
                 // A task of its own, so that no read waits for another one to be polled.
                 client.window(QuorumKind::Read).runtime.spawn(client.clone().send_reads());
             }
@@ -116,7 +96,7 @@ impl<S: Socket> Client<S> {
             };
             client.read_directly(snapshot, &command, &keys, deadline, done).await;
         };
-        stream::iter(self.registers().reads.waiting.take()).for_each_concurrent(None, send).await;
+        stream::iter(self.registers().reads.take()).for_each_concurrent(None, send).await;
     }
 
     /// Calls `done` once for each register, with its index.
@@ -174,8 +154,7 @@ impl<S: Socket> Client<S> {
         servers.rotate_left(turn);
         servers.sort_by_key(|server| !local.contains(server));
         snapshot.slow_last(&mut servers, &self.overdue(QuorumKind::Read));
-        let replies_max =
-            (COPIES_LEN_MAX / self.registers().reads.reply_len.get().max(1)).clamp(1, NAMES_MAX);
+        let replies_max = (COPIES_LEN_MAX / self.registers().reply_len.get().max(1)).clamp(1, NAMES_MAX);
         let (mut readings, mut questions) = (Vec::with_capacity(names.len()), Vec::<Question>::new());
         for (index, name) in names.iter().enumerate() {
             let (group, mut asked) =
@@ -244,7 +223,7 @@ impl<S: Socket> Client<S> {
             Ok(Answer::Client(ClientAnswer::Held(held))) => {
                 let longest =
                     held.iter().flatten().map(Held::len_max).max().filter(|_| question.runs_command);
-                longest.into_iter().for_each(|len| self.registers().reads.reply_len.saw(len));
+                longest.into_iter().for_each(|len| self.registers().reply_len.saw(len));
                 Ok(held)
             }
             Ok(_) => {

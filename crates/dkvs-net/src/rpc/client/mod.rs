@@ -67,8 +67,8 @@ pub struct CallOptions {
     pub silence: Option<Duration>,
     /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,
-    /// Whether the request must not be sent again to a restarted server. Its restart then ends the call. A forwarded put
-    /// needs this, because it survives the restart, and so does a command that has to be marked as repeated.
+    /// Whether the request must not be sent again to a restarted server. Its restart then ends the call. A forwarded
+    /// put needs this, because it survives the restart, and so does a command that has to be marked as repeated.
     pub passed_on: bool,
     /// Fails with [`CallError::LongAnswer`] instead of fetching an answer that does not fit a datagram.
     pub is_short_only: bool,

@@ -65,7 +65,7 @@ pub(super) trait Answering {
     /// Ends a request. Without an answer to remember, a retransmission is executed again.
     fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>);
     fn served(&self);
-    fn may_repeat(&self) -> bool;
+    fn may_repeat(&self, session: u64) -> bool;
 }
 
 impl std::fmt::Debug for Responder {
@@ -99,7 +99,7 @@ impl Responder {
     /// Whether the request may have been executed before, because the server was short of memory for sessions.
     #[must_use]
     pub fn may_be_repeated(&self) -> bool {
-        self.is_put && self.server.may_repeat()
+        self.is_put && self.server.may_repeat(self.session)
     }
 
     fn send_either(mut self, answer: Cow<'_, Answer>) {
@@ -256,8 +256,8 @@ impl<S: Socket> Answering for Serving<S> {
         self.sessions.borrow_mut().ended(session, id, answer);
     }
 
-    fn may_repeat(&self) -> bool {
-        self.sessions.borrow().may_repeat()
+    fn may_repeat(&self, session: u64) -> bool {
+        self.sessions.borrow().may_repeat(session)
     }
 
     fn served(&self) {

@@ -70,7 +70,8 @@ pub(crate) struct Sessions {
     /// Remembered answers plus puts in progress, over all sessions.
     answers: usize,
     swept: Instant,
-    evicted: Option<Instant>,
+    /// When sessions were evicted. If they are too many to list, `None` stands for all.
+    evicted: BTreeMap<Option<u64>, Instant>,
     pub(crate) sessions_gauge: Gauge,
     pub(crate) answers_gauge: Gauge,
     /// Its peak is the most answers that any one session has held.
@@ -91,7 +92,7 @@ impl Sessions {
             sessions_max,
             answers: 0,
             swept: Instant::now(),
-            evicted: None,
+            evicted: BTreeMap::new(),
             sessions_gauge: Gauge::new(sessions_max),
             answers_gauge: Gauge::new(ANSWERS_MAX),
             answers_of_one_gauge: Gauge::new(ANSWERS_PER_SESSION_MAX),
@@ -99,8 +100,8 @@ impl Sessions {
     }
 
     /// Whether a duplicate may pass for a new request, because its session was evicted.
-    pub(crate) fn may_repeat(&self) -> bool {
-        self.evicted.is_some_and(|evicted| evicted.elapsed() < CHANNEL_LIFE)
+    pub(crate) fn may_repeat(&self, session: u64) -> bool {
+        self.evicted.contains_key(&Some(session)) || self.evicted.contains_key(&None)
     }
 
     /// Notes a message from `session`, which acknowledges all answers below `oldest`.
@@ -196,10 +197,12 @@ impl Sessions {
             silent_by_machine.entry(session.machine).or_default().push((session.last_seen, name));
         }
         let Some(mut silent) = silent_by_machine.into_values().max_by_key(Vec::len) else { return };
-        self.evicted = Some(Instant::now());
+
         silent.sort_unstable();
         silent.truncate(silent.len().div_ceil(SHARE_FORGOTTEN));
         for (_, name) in silent {
+            self.evicted
+                .insert(Some(name).filter(|_| self.evicted.len() < self.sessions_max), Instant::now());
             self.answers -= self.sessions.remove(&name).map_or(0, |session| session.len());
         }
     }
@@ -227,6 +230,7 @@ impl Sessions {
             return;
         }
         self.swept = now;
+        self.evicted.retain(|_, evicted| now - *evicted < CHANNEL_LIFE);
         self.sessions.retain(|_, session| now - session.last_seen < CHANNEL_LIFE || session.underway > 0);
         self.answers = self.sessions.values().map(Session::len).sum();
     }

@@ -58,8 +58,8 @@ impl<T: Store> Replica<T> {
         });
     }
 
-    /// Reads a page of the registers that were `due` before `until`, and returns the `wanted` names and the next cursor.
-    /// A cursor of `None` means the start as an argument, and the end as a result.
+    /// Reads a page of the registers that were `due` before `until`, and returns the `wanted` names and the next
+    /// cursor. A cursor of `None` means the start as an argument, and the end as a result.
     pub async fn due_registers(
         self: &Rc<Self>,
         (due, until): (Due, WallMs),
