@@ -56,10 +56,10 @@ pub fn http(to: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]
     stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
     let has_host = headers.iter().any(|(name, _)| *name == "host");
     let host = if has_host { String::new() } else { format!("host: {to}\r\n") };
+    let is_chunked = headers.iter().any(|(name, _)| *name == "transfer-encoding");
     let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let len = body.len();
-    let head =
-        format!("{request} HTTP/1.1\r\n{host}{headers}connection: close\r\ncontent-length: {len}\r\n\r\n");
+    let len = if is_chunked { String::new() } else { format!("content-length: {}\r\n", body.len()) };
+    let head = format!("{request} HTTP/1.1\r\n{host}{headers}connection: close\r\n{len}\r\n");
     // The front end may refuse a long request before it has read everything.
     let _ = stream.write_all(&[head.as_bytes(), body].concat());
     let mut answer = Vec::new();

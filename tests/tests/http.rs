@@ -44,6 +44,17 @@ fn keys_and_values_of_any_bytes_go_in_and_come_out_at_every_front_end() {
     assert_eq!(get(front_ends[1], "/v1/keys/long").body, long);
     let refused = put(front_ends[0], "/v1/keys/long", &vec![b'v'; 100_001]);
     assert_eq!((refused.status, refused.json()["kind"].as_str()), (413, Some("too_long")), "{refused:?}");
+
+    let too_long = [&b"186a1\r\n"[..], &long, b"v\r\n0\r\n\r\n"].concat();
+    for path in ["/v1/keys/chunks", "/v1/registers/1/chunks"] {
+        let good = b"2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
+        for (chunks, status) in [(&good[..], 204), (b"1\r\nx\r\nzz\r\n", 400), (&too_long, 413)] {
+            let answer =
+                http(front_ends[0], &format!("PUT {path}"), &[("transfer-encoding", "chunked")], chunks);
+            assert_eq!(answer.status, status, "{path}: {answer:?}");
+        }
+        assert_eq!(get(front_ends[0], path).body, b"abc");
+    }
 }
 
 #[test]
@@ -186,8 +197,8 @@ fn the_description_fits_the_running_front_end() {
     let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     let description = get(front_ends[0], "/openapi.json").json();
     for (path, methods) in description["paths"].as_object().unwrap() {
-        let path = path.replace("{key}", "k");
-        for method in ["get", "put", "delete"] {
+        let path = path.replace("{key}", "k").replace("{db}", "1");
+        for method in ["get", "put", "post", "delete"] {
             let request = format!("{} {path}", method.to_uppercase());
             let is_known = !matches!(http(front_ends[0], &request, &[], b"").status, 405);
             assert_eq!(is_known, methods.get(method).is_some(), "{request}");

@@ -89,6 +89,13 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
         "document.getElementById('verdict').textContent.startsWith('All owners hold the same record.')",
     );
 
+    client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("blue").await.unwrap();
+    page.value("document.getElementById('db').value = '3'");
+    page.value("document.getElementById('form').requestSubmit()");
+    page.wait_for("document.getElementById('owners').textContent.includes('string of 4')");
+    assert_eq!(page.value("location.search + location.hash"), "?db=3#color");
+    page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
+
     let killed = fleet.address(2);
     let row = format!(
         "[...document.querySelectorAll('.servers li')].find(row => row.textContent.includes('{killed}'))"
@@ -109,6 +116,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
         page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
     }
     assert_eq!(page.value("document.querySelector('h1').textContent"), "1 of 3 servers is down");
+    page.wait_for("document.querySelector('#registers .busy')?.textContent.includes('2 of 3 servers')");
     assert_eq!(page.value("!errors"), serde_json::json!([]));
 
     // The page outlives the server that it came from.

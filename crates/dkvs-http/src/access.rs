@@ -21,7 +21,9 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
         "/metrics" | "/v1/ring" => Some(Role::Read),
-        path if path.starts_with("/v1/keys/") => Some(if is_read { Role::Read } else { Role::Write }),
+        path if path.starts_with("/v1/keys/") || path.starts_with("/v1/registers/") => {
+            Some(if is_read { Role::Read } else { Role::Write })
+        }
         _ => Some(Role::Admin),
     }
 }
@@ -78,6 +80,9 @@ mod tests {
             (&Method::HEAD, "/v1/keys/k", Some(Role::Read)),
             (&put, "/v1/keys/k", Some(Role::Write)),
             (&delete, "/v1/keys/a/b", Some(Role::Write)),
+            (&get, "/v1/registers/1", Some(Role::Read)),
+            (&get, "/v1/registers/1/k", Some(Role::Read)),
+            (&Method::POST, "/v1/registers/1/k", Some(Role::Write)),
             (&get, "/v1/status", Some(Role::Admin)),
             (&get, "/v1/explain/k", Some(Role::Admin)),
             (&get, "/v1/new", Some(Role::Admin)),

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dkvs_metrics::{Budget, Outcome, Permit};
 use hyper::body::{Body, Frame, SizeHint};
-use serde_json::json;
+use serde_json::{Value as Json_, json};
 
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
@@ -18,17 +18,41 @@ pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
 /// Values are sent in chunks of this size, so that a slow client's response holds its permit to the end.
 const PIECE_LEN: usize = 64 << 10;
 
-/// Reports a failure in JSON. `kind` is the same word as in the answers of `dkvs-client --json`.
+/// A response, with the outcome to count in the metrics.
+pub(crate) type Early = (Outcome, Response);
+
+/// The body of a failure. `kind` is the same word as in the answers of `dkvs-client --json`.
+pub(crate) fn failure(kind: &str, error: &str) -> Json<Json_> {
+    Json(json!({ "ok": false, "error": error, "kind": kind }))
+}
+
 pub(crate) fn failed(status: StatusCode, kind: &str, error: &str) -> Response {
-    let mut answer = (status, Json(json!({ "ok": false, "error": error, "kind": kind }))).into_response();
+    let mut answer = (status, failure(kind, error)).into_response();
     if status == StatusCode::SERVICE_UNAVAILABLE {
         answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
     answer
 }
 
+pub(crate) fn refused(status: StatusCode, kind: &str, reason: &str) -> Early {
+    (Outcome::Refused, failed(status, kind, reason))
+}
+
+pub(crate) fn usage(reason: &str) -> Early {
+    refused(StatusCode::BAD_REQUEST, "usage", reason)
+}
+
+pub(crate) fn no_value() -> Early {
+    (Outcome::NotFound, failed(StatusCode::NOT_FOUND, "not_found", "the key has no value"))
+}
+
+pub(crate) fn no_capacity() -> Early {
+    let reason = "other requests have taken the memory for values; try again";
+    refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason)
+}
+
 /// Maps a client library error to a response. The status code tells whether anything was written; see docs/http.md.
-pub(crate) fn error(error: &dkvs::Error) -> (Outcome, Response) {
+pub(crate) fn error(error: &dkvs::Error) -> Early {
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
     let (outcome, status, kind) = match error {
         Usage(_) => (Outcome::Refused, StatusCode::BAD_REQUEST, "usage"),
@@ -55,18 +79,22 @@ pub(crate) fn add_context(answer: &mut Response, context: &dkvs::Context) {
     }
 }
 
-/// A response body that holds a permit for its bytes until it is sent.
-pub(crate) struct Value {
-    rest: Bytes,
-    _permit: Permit,
+/// A 200 with a stored value.
+pub(crate) fn with_value(value: Bytes, budget: &Budget) -> Result<Early, Early> {
+    with_body("application/octet-stream", value, budget)
 }
 
-impl Value {
-    /// Returns `None` if the budget is exhausted.
-    pub(crate) fn new(value: Bytes, budget: &Budget) -> Option<Self> {
-        let permit = budget.try_take(value.len())?;
-        Some(Self { rest: value, _permit: permit })
-    }
+/// A 200 whose body counts against `budget` until it is sent.
+pub(crate) fn with_body(kind: &'static str, body: Bytes, budget: &Budget) -> Result<Early, Early> {
+    let permit = budget.try_take(body.len()).ok_or_else(no_capacity)?;
+    let body = axum::body::Body::new(Value { rest: body, _permit: permit });
+    Ok((Outcome::Ok, ([(header::CONTENT_TYPE, kind)], body).into_response()))
+}
+
+/// A response body that holds a permit for its bytes.
+struct Value {
+    rest: Bytes,
+    _permit: Permit,
 }
 
 impl Body for Value {

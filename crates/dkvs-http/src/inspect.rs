@@ -7,20 +7,23 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
 use axum::http::Uri;
 use axum::response::Response;
+use bytes::Bytes;
 use dkvs::{
     Client, Dot, HintReport, KeyReport, Liveness, Partition, Peer, Position, RequestsReport, Ring,
     ServerHealth, ServerIndex, SiblingReport, SiblingState, Status,
 };
-use futures::future::join_all;
+use futures::future::{join, join_all};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::answer::error;
-use crate::keys::key_in;
-use crate::{FrontEnd, json};
+use crate::answer::Early;
+use crate::request::{database, key_in, settings};
+use crate::{FrontEnd, inspect_registers, json};
 
 /// `/v1/ring` omits the virtual nodes if there are more than this, which no screen could show.
 const NODES_SHOWN_MAX: usize = 16_384;
@@ -42,14 +45,22 @@ fn ms(time: Duration) -> u64 {
 
 /// Queries all servers concurrently, with a short timeout.
 pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value> {
-    let (ring, reports) = front_end.client.health(STATUS_TIME_MAX).await;
-    let change = if ring.is_changing() { change(&front_end.client).await } else { Value::Null };
-    let servers = ring.servers().indices().zip(&reports);
-    let servers: Vec<Value> = servers.map(|(server, report)| server_json(&ring, server, report)).collect();
+    let client = &front_end.client;
+    let registers = inspect_registers::statuses(client, STATUS_TIME_MAX);
+    let ((ring, reports), mut registers) = join(client.health(STATUS_TIME_MAX), registers).await;
+    let change = if ring.is_changing() { change(client).await } else { Value::Null };
+    let server = |(server, report)| {
+        let mut json = server_json(&ring, server, report);
+        json["registers"] = registers.remove(&ring.servers()[server].name).into();
+        json
+    };
+    let servers: Vec<Value> = ring.servers().indices().zip(&reports).map(server).collect();
     Json(json!({
         "ok": reports.iter().any(|report| report.status.is_ok()),
         "ring": ring.id().to_string(),
         "change": change,
+        "has_registers": client.has_registers(),
+        "redis_db0": client.redis_db0().name(),
         "servers": servers,
     }))
 }
@@ -212,13 +223,27 @@ fn ring_json(client: &Client) -> String {
 
 // --------------------------------------------------------------------------------------------------- explain
 
+#[derive(Debug, Deserialize)]
+pub(crate) struct Explaining {
+    /// If present, the key is a register of this database.
+    db: Option<String>,
+}
+
+pub(crate) async fn explain(
+    State(front_end): State<Arc<FrontEnd>>,
+    uri: Uri,
+    query: Result<Query<Explaining>, QueryRejection>,
+) -> Result<Json<Value>, Response> {
+    let answer = |(_, answer): Early| answer;
+    let key = key_in(&uri, "/v1/explain/").map_err(answer)?;
+    Ok(Json(match settings(query).map_err(answer)?.db {
+        Some(db) => inspect_registers::explain(&front_end.client, database(&db).map_err(answer)?, key).await,
+        None => explain_key(&front_end.client, key).await,
+    }))
+}
+
 /// Shows each owner's replica of the key, and the hints that other servers hold for it. Triggers no read repair.
-pub(crate) async fn explain(State(front_end): State<Arc<FrontEnd>>, uri: Uri) -> Response {
-    let key = match key_in(&uri, "/v1/explain/") {
-        Ok(key) => key,
-        Err(wrong) => return error(&wrong).1,
-    };
-    let client = &front_end.client;
+async fn explain_key(client: &Client, key: Bytes) -> Value {
     let ring = client.ring();
     let n = client.quorum(None, None, None).map_or(1, dkvs::Quorum::n);
     let ask = async |server: &ServerIndex| (*server, client.explain(*server, key.clone()).await);
@@ -233,17 +258,14 @@ pub(crate) async fn explain(State(front_end): State<Arc<FrontEnd>>, uri: Uri) ->
     let other = |(server, report): &(ServerIndex, Result<KeyReport, dkvs::Error>)| {
         copy_json(&ring, *server, report, false)
     };
-    json(
-        json!({
-            "ok": owners.iter().any(|(_, report)| report.is_ok()),
-            "position": Position::of_key(&key).to_string(),
-            "partition": Partition::of_key(&key).to_string(),
-            "agree": agree(&owners),
-            "owners": owners.iter().map(owner).collect::<Vec<_>>(),
-            "others": others.iter().filter(may_have_hints).map(other).collect::<Vec<_>>(),
-        })
-        .to_string(),
-    )
+    json!({
+        "ok": owners.iter().any(|(_, report)| report.is_ok()),
+        "position": Position::of_key(&key).to_string(),
+        "partition": Partition::of_key(&key).to_string(),
+        "agree": agree(&owners),
+        "owners": owners.iter().map(owner).collect::<Vec<_>>(),
+        "others": others.iter().filter(may_have_hints).map(other).collect::<Vec<_>>(),
+    })
 }
 
 /// Whether all owners hold the same record; `None` if one did not answer, or its record is corrupt.

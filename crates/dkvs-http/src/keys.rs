@@ -12,24 +12,22 @@
 //! says for a resource without tags, and a conditional or partial write is refused.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use dkvs::{Context, Got, Operation, Put, check_key};
+use dkvs::{Context, Got, Operation, Put};
 use dkvs_metrics::Outcome;
-use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::{Value as Json_, json};
-use tokio::time::Instant;
 
 use crate::FrontEnd;
-use crate::answer::{CONTEXT, Value, add_context, error, failed};
+use crate::answer::{CONTEXT, Early, add_context, error, no_value, refused, usage, with_value};
+use crate::request::{self, check_whole, key_in, settings};
+
+const PREFIX: &str = "/v1/keys/";
 
 /// Query parameters of a get. Unknown ones are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Default, Deserialize)]
@@ -53,43 +51,6 @@ pub(crate) struct Writing {
     ttl: Option<f64>,
 }
 
-/// A response, with the outcome to count in the metrics.
-type Early = (Outcome, Response);
-
-fn refused(status: StatusCode, kind: &str, reason: &str) -> Early {
-    (Outcome::Refused, failed(status, kind, reason))
-}
-
-fn usage(reason: &str) -> Early {
-    refused(StatusCode::BAD_REQUEST, "usage", reason)
-}
-
-/// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
-pub(crate) fn key_in(uri: &Uri, prefix: &str) -> Result<Bytes, dkvs::Error> {
-    let escaped = uri.path().strip_prefix(prefix).unwrap_or_default();
-    let key: Bytes = percent_decode_str(escaped).collect::<Vec<u8>>().into();
-    check_key(&key).map(|()| key)
-}
-
-fn key(uri: &Uri) -> Result<Bytes, Early> {
-    key_in(uri, "/v1/keys/").map_err(|wrong| error(&wrong))
-}
-
-fn settings<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Early> {
-    query.map(|Query(settings)| settings).map_err(|rejection| usage(&rejection.body_text()))
-}
-
-fn answered(
-    front_end: &FrontEnd,
-    operation: Operation,
-    start: Instant,
-    done: Result<Early, Early>,
-) -> Response {
-    let (outcome, answer) = done.unwrap_or_else(|early| early);
-    front_end.requests.answered(operation, outcome, start.elapsed());
-    answer
-}
-
 // ------------------------------------------------------------------------------------------------------- get
 
 pub(crate) async fn get(
@@ -98,9 +59,7 @@ pub(crate) async fn get(
     query: Result<Query<Reading>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let start = Instant::now();
-    let done = try_get(&front_end, &uri, query, &headers).await;
-    answered(&front_end, Operation::Get, start, done)
+    front_end.count(Operation::Get, try_get(&front_end, &uri, query, &headers)).await
 }
 
 async fn try_get(
@@ -109,7 +68,7 @@ async fn try_get(
     query: Result<Query<Reading>, QueryRejection>,
     headers: &HeaderMap,
 ) -> Result<Early, Early> {
-    let (key, settings) = (key(uri)?, settings(query)?);
+    let (key, settings) = (key_in(uri, PREFIX)?, settings(query)?);
     let mut get = front_end.client.get(key);
     if let Some(n) = settings.n {
         get = get.n(n);
@@ -131,14 +90,8 @@ async fn try_get(
         Ok(Some(_)) if is_any(headers, header::IF_NONE_MATCH) == Some(true) => {
             (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
         }
-        Ok(Some(value)) => {
-            let Some(value) = Value::new(value.clone(), &front_end.value_bytes) else {
-                return Err(no_capacity());
-            };
-            let kind = HeaderValue::from_static("application/octet-stream");
-            (Outcome::Ok, ([(header::CONTENT_TYPE, kind)], Body::new(value)).into_response())
-        }
-        Ok(None) => (Outcome::NotFound, failed(StatusCode::NOT_FOUND, "not_found", "the key has no value")),
+        Ok(Some(value)) => with_value(value.clone(), &front_end.value_bytes)?,
+        Ok(None) => no_value(),
         Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(&got))).into_response()),
     };
     add_context(&mut answer, got.context());
@@ -170,14 +123,6 @@ fn siblings(got: &Got) -> Json_ {
     json!({ "ok": true, "siblings": values.len(), "values": values, "context": got.context().to_string() })
 }
 
-fn no_capacity() -> Early {
-    refused(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "refused",
-        "other requests have taken the memory for values; try again",
-    )
-}
-
 // ----------------------------------------------------------------------------------------- put and delete
 
 pub(crate) async fn put(
@@ -185,9 +130,7 @@ pub(crate) async fn put(
     query: Result<Query<Writing>, QueryRejection>,
     request: Request,
 ) -> Response {
-    let start = Instant::now();
-    let done = try_put(&front_end, query, request).await;
-    answered(&front_end, Operation::Put, start, done)
+    front_end.count(Operation::Put, try_put(&front_end, query, request)).await
 }
 
 async fn try_put(
@@ -196,29 +139,14 @@ async fn try_put(
     request: Request,
 ) -> Result<Early, Early> {
     let (head, body) = request.into_parts();
-    let (key, settings) = (key(&head.uri)?, settings(query)?);
+    let (key, settings) = (key_in(&head.uri, PREFIX)?, settings(query)?);
     check_unconditional(&head.headers)?;
     let context = context(front_end, &key, &head.headers)?;
-    let len_max = front_end.value_len_max;
-    let announced = head.headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
-    let too_long = || {
-        let reason = format!("the value has over {len_max} bytes, the most that value_len_max allows");
-        refused(StatusCode::PAYLOAD_TOO_LARGE, "too_long", &reason)
-    };
-    let len = announced.unwrap_or(len_max);
-    if len > len_max {
-        return Err(too_long());
-    }
-    let _permit = front_end.value_bytes.try_take(len).ok_or_else(no_capacity)?;
-    let value = match to_bytes(body, len_max).await {
-        Ok(value) => value,
-        // The other cause is a disconnected client, which sees no response anyway.
-        Err(_) => return Err(too_long()),
-    };
+    let (value, _permit) =
+        request::value(body, &front_end.value_bytes, front_end.value_len_max, "value_len_max").await?;
     let mut put = front_end.client.put(key, value);
-    if let Some(ttl) = settings.ttl {
-        let ttl = Duration::try_from_secs_f64(ttl);
-        put = put.ttl(ttl.map_err(|_| usage("ttl must be a number of seconds, such as 60 or 0.5"))?);
+    if let Some(ttl) = request::ttl(settings.ttl)? {
+        put = put.ttl(ttl);
     }
     write(put, &settings, context).await
 }
@@ -229,9 +157,7 @@ pub(crate) async fn delete(
     query: Result<Query<Writing>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let start = Instant::now();
-    let done = try_delete(&front_end, &uri, query, &headers).await;
-    answered(&front_end, Operation::Delete, start, done)
+    front_end.count(Operation::Delete, try_delete(&front_end, &uri, query, &headers)).await
 }
 
 async fn try_delete(
@@ -240,7 +166,7 @@ async fn try_delete(
     query: Result<Query<Writing>, QueryRejection>,
     headers: &HeaderMap,
 ) -> Result<Early, Early> {
-    let (key, settings) = (key(uri)?, settings(query)?);
+    let (key, settings) = (key_in(uri, PREFIX)?, settings(query)?);
     if settings.ttl.is_some() {
         return Err(usage("a deletion does not expire: leave out ttl"));
     }
@@ -274,15 +200,11 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
     if let Some(name) = ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(has) {
         return Err(usage(&format!(
             "{name} is not supported for writes, because a quorum cannot compare and set; nothing was written. Send \
-             the DKVS-Context of a get instead: the write then replaces only the values of that get"
+             the DKVS-Context of a get instead: the write then replaces only the values of that get. Or use \
+             /v1/registers, which can compare and set"
         )));
     }
-    if let Some(name) = ["Content-Range", "Range"].into_iter().find(has) {
-        return Err(usage(&format!(
-            "{name} is not supported for writes, because they replace the whole value; nothing was written"
-        )));
-    }
-    Ok(())
+    check_whole(headers)
 }
 
 /// The request's causal context. An empty context means that the client has seen no value. Without the header, the

@@ -2,14 +2,15 @@
 //!
 //! ```text
 //!   connection ──> guard ──┬─> keys       get, put and delete, as bytes
-//!   (limits, time)         ├─> inspect    the ring, the servers, one key's copies
+//!   (limits, time)         ├─> registers  the same with ETags and preconditions, and counters
+//!                          ├─> inspect    the ring, the servers, one key's copies
 //!                          ├─> health     probes
 //!                          ├─> metrics    Prometheus
 //!                          └─> page       the live page
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key.
-//! - `keys` maps outcomes to status codes.
+//! - `keys` and `registers` map outcomes to status codes.
 //!
 //! Invariants: every request ends in bounded time, values in flight count against a memory budget, and no input crashes
 //! the process.
@@ -25,9 +26,17 @@ mod access;
 
 mod answer;
 
+mod request;
+
 mod keys;
 
+mod registers;
+
+mod preconditions;
+
 mod inspect;
+
+mod inspect_registers;
 
 mod health;
 
@@ -50,9 +59,10 @@ use dkvs_auth::Keys;
 use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_tls::Tls;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::failed;
+use crate::answer::{Early, failed};
 use crate::page::Page;
 
 /// Budget for the values of all requests in flight. It is raised if two of the longest values would not fit.
@@ -97,6 +107,20 @@ struct FrontEnd {
     ring: Mutex<Option<(RingId, String)>>,
 }
 
+impl FrontEnd {
+    /// Awaits the answer to a request on keys, and counts it in the metrics.
+    async fn count(
+        &self,
+        operation: Operation,
+        answer: impl Future<Output = Result<Early, Early>>,
+    ) -> Response {
+        let start = Instant::now();
+        let (outcome, answer) = answer.await.unwrap_or_else(|early| early);
+        self.requests.answered(operation, outcome, start.elapsed());
+        answer
+    }
+}
+
 /// Serves HTTP clients on `listener` until `stop` is cancelled.
 pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
     let Config { client, servers, front_ends, hosts, value_len_max, credentials, tls, connections_max } =
@@ -109,7 +133,10 @@ pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToke
         credentials,
         value_bytes: Budget::new(VALUE_BYTES_MAX.max(2 * value_len_max)),
         connections: Budget::new(connections_max),
-        requests: Requests::new("http", &[Operation::Get, Operation::Put, Operation::Delete]),
+        requests: Requests::new(
+            "http",
+            &[Operation::Get, Operation::Put, Operation::Delete, Operation::List],
+        ),
         page: Page::new(),
         ring: Mutex::default(),
         client,
@@ -139,6 +166,11 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .route("/v1/ring", get(inspect::ring))
         .route("/v1/explain/{*key}", get(inspect::explain))
         .route("/v1/keys/{*key}", get(keys::get).put(keys::put).delete(keys::delete))
+        .route("/v1/registers/{db}", get(registers::list))
+        .route(
+            "/v1/registers/{db}/{*key}",
+            get(registers::get).put(registers::put).post(registers::post).delete(registers::delete),
+        )
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
         .layer(from_fn_with_state(front_end.clone(), guard::guard))

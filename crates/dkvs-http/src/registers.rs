@@ -1,0 +1,302 @@
+//! `/v1/registers/{db}/{key}`: linearizable reads, compare-and-set and counters. `/v1/registers/{db}` lists the keys.
+//!
+//! ```text
+//!   200, 204 done        202 nobody knows: repeat the request with its DKVS-Operation
+//!   404 no value         412 the precondition is false        503 this request did nothing, try again
+//!   400, 409, 413, 422 change the request
+//! ```
+//!
+//! A request makes at most one change, under one operation id. The proposer checks its precondition in the same step.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use dkvs::register::{
+    Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, VALUE_LEN_MAX,
+};
+use dkvs::{KeyPage, Operation, Partition};
+use dkvs_metrics::Outcome;
+use dkvs_net::Port;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::FrontEnd;
+use crate::answer::{Early, error, failure, no_value, refused, usage, with_body, with_value};
+use crate::preconditions::{Preconditions, Tags, add_etag};
+use crate::request::{self, check_whole, database, settings};
+
+const PREFIX: &str = "/v1/registers/";
+
+/// The header with the id of a change: in a 202, and in the request that repeats the change.
+const OPERATION: HeaderName = HeaderName::from_static("dkvs-operation");
+
+/// About so many records of each server make one page of a listing.
+const PAGE_RECORDS: usize = 1_000;
+
+/// The query of a get or a delete. Unknown parameters are errors, so that a typo cannot go unnoticed.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NoSettings {}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Setting {
+    /// In seconds.
+    ttl: Option<f64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Adding {
+    add: i64,
+    /// In seconds. It applies only to a counter that has no expiry yet.
+    ttl: Option<f64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Listing {
+    /// The `next` of the previous page.
+    from: Option<String>,
+}
+
+/// What the three kinds of changes have in common.
+struct Writing<'a> {
+    front_end: &'a FrontEnd,
+    register: Register,
+    preconditions: Preconditions,
+    /// The id of the change that this request repeats.
+    repeated: Option<OperationId>,
+}
+
+// ----------------------------------------------------------------------------------------------------- reads
+
+pub(crate) async fn get(
+    State(front_end): State<Arc<FrontEnd>>,
+    uri: Uri,
+    query: Result<Query<NoSettings>, QueryRejection>,
+    headers: HeaderMap,
+) -> Response {
+    let answer = async {
+        let (register, NoSettings {}) = (register(&front_end, &uri)?, settings(query)?);
+        let Preconditions { if_match, if_none_match } = Preconditions::parse(&headers)?;
+        let found = register.get().await.map_err(|failed| not_done(&failed))?.ok_or_else(no_value)?;
+        let (outcome, mut answer) = if found.kind != Kind::STRING {
+            rejected(&CommandError::WrongType)
+        } else if if_match.is_some_and(|tags| !tags.contain(found.version)) {
+            conflict(Some(found.version))
+        } else if if_none_match.is_some_and(|tags| tags.contain(found.version)) {
+            (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
+        } else {
+            with_value(found.value, &front_end.value_bytes)?
+        };
+        add_etag(&mut answer, found.version);
+        Ok((outcome, answer))
+    };
+    front_end.count(Operation::Get, answer).await
+}
+
+pub(crate) async fn list(
+    State(front_end): State<Arc<FrontEnd>>,
+    uri: Uri,
+    query: Result<Query<Listing>, QueryRejection>,
+) -> Response {
+    let answer = async {
+        let db = database(uri.path().strip_prefix(PREFIX).unwrap_or_default())?;
+        let from = settings(query)?.from.map_or(Ok(Partition::new(0)), |from| cursor(&from))?;
+        let page = front_end.client.register_keys(db, from, PAGE_RECORDS).await;
+        let KeyPage { keys, next } = page.map_err(|failed| error(&failed))?;
+        let key = |key: Bytes| match str::from_utf8(&key) {
+            Ok(text) => json!({ "key": text }),
+            Err(_) => json!({ "key_base64": BASE64_STANDARD.encode(&key) }),
+        };
+        let keys: Vec<_> = keys.into_iter().map(key).collect();
+        let page = json!({ "ok": true, "keys": keys, "next": next.map(|next| next.to_string()) });
+        with_body("application/json", page.to_string().into(), &front_end.value_bytes)
+    };
+    front_end.count(Operation::List, answer).await
+}
+
+fn cursor(text: &str) -> Result<Partition, Early> {
+    let is_cursor = text.len() == 4 && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    let partition = u16::from_str_radix(text, 16).ok().filter(|_| is_cursor).map(Partition::new);
+    partition
+        .ok_or_else(|| usage("from must be the field next of the previous page: four hexadecimal digits"))
+}
+
+fn register(front_end: &FrontEnd, uri: &Uri) -> Result<Register, Early> {
+    let (db, key) = uri.path().strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+    Ok(front_end.client.register(database(db)?, request::key(key)?))
+}
+
+// --------------------------------------------------------------------------------------------------- changes
+
+pub(crate) async fn put(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Setting>, QueryRejection>,
+    request: Request,
+) -> Response {
+    let answer = async {
+        let (head, body) = request.into_parts();
+        let (writing, ttl) = (Writing::parse(&front_end, &head)?, request::ttl(settings(query)?.ttl)?);
+        let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((VALUE_LEN_MAX, "a register"));
+        let (value, _permit) = request::value(body, &front_end.value_bytes, len_max, limit).await?;
+        let changed = writing.send(writing.register.set(value), ttl).await?;
+        Ok(done(StatusCode::NO_CONTENT, changed.version))
+    };
+    front_end.count(Operation::Put, answer).await
+}
+
+/// Adds to a counter, and answers with the sum.
+pub(crate) async fn post(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<Adding>, QueryRejection>,
+    request: Request,
+) -> Response {
+    let answer = async {
+        let (head, body) = request.into_parts();
+        let (writing, Adding { add, ttl }) = (Writing::parse(&front_end, &head)?, settings(query)?);
+        check_empty(body).await?;
+        let changed = writing.send(writing.register.add(add), request::ttl(ttl)?).await?;
+        Ok(done(changed.result.to_string(), changed.version))
+    };
+    front_end.count(Operation::Put, answer).await
+}
+
+pub(crate) async fn delete(
+    State(front_end): State<Arc<FrontEnd>>,
+    query: Result<Query<NoSettings>, QueryRejection>,
+    head: Parts,
+) -> Response {
+    let answer = async {
+        let (writing, NoSettings {}) = (Writing::parse(&front_end, &head)?, settings(query)?);
+        let had_value = writing.send(writing.register.delete(), None).await?.result;
+        Ok(if had_value { (Outcome::Ok, StatusCode::NO_CONTENT.into_response()) } else { no_value() })
+    };
+    front_end.count(Operation::Delete, answer).await
+}
+
+async fn check_empty(body: Body) -> Result<(), Early> {
+    let reason = "a POST adds the number in ?add=N to a counter, and has no body; to set a value, use PUT";
+    to_bytes(body, 0).await.map(drop).map_err(|_| usage(reason))
+}
+
+impl<'a> Writing<'a> {
+    fn parse(front_end: &'a FrontEnd, Parts { uri, headers, .. }: &Parts) -> Result<Self, Early> {
+        let register = register(front_end, uri)?;
+        check_whole(headers)?;
+        if headers.contains_key("If-Unmodified-Since") {
+            return Err(usage("If-Unmodified-Since is not supported; nothing was written. Use If-Match"));
+        }
+        let id = |id: &HeaderValue| {
+            let id = id.to_str().ok().and_then(|id| id.parse().ok());
+            id.ok_or_else(|| usage("DKVS-Operation is no operation id: send the one of the 202 unchanged"))
+        };
+        let repeated = headers.get(OPERATION).map(id).transpose()?;
+        Ok(Self { front_end, register, preconditions: Preconditions::parse(headers)?, repeated })
+    }
+
+    async fn send<T: 'static>(
+        &self,
+        change: Change<Port, T>,
+        ttl: Option<Duration>,
+    ) -> Result<Changed<T>, Early> {
+        let mut change = match (&self.preconditions.if_match, &self.preconditions.if_none_match) {
+            (None, None) => change,
+            (None, Some(Tags::Any)) => change.if_absent(),
+            (Some(Tags::Any), None) => change.if_present(),
+            (Some(Tags::Versions(versions)), None) => change.if_version(self.choose(versions).await?),
+            (Some(_), Some(_)) | (None, Some(Tags::Versions(_))) => {
+                return Err(usage("If-None-Match must be * for a write, and cannot be used with If-Match"));
+            }
+        };
+        if let Some(ttl) = ttl {
+            change = change.ttl(ttl);
+        }
+        // Drawn last: on a busy key, the older an id is, the likelier is an unknown outcome.
+        let id = self.repeated.unwrap_or_else(|| self.front_end.client.operation_id());
+        change
+            .id(id)
+            .await
+            .map_err(|failed| if failed.is_unknown() { unknown(&failed, id) } else { not_done(&failed) })
+    }
+
+    /// Picks the one version of an `If-Match` that can hold, since a change takes only one.
+    ///
+    /// If none holds, the change is still sent. It may repeat one that has raised the version, and only the proposer
+    /// knows that.
+    async fn choose(&self, versions: &[u64]) -> Result<u64, Early> {
+        if let [only] = versions {
+            return Ok(*only);
+        }
+        let present =
+            self.register.get().await.map_err(|failed| not_done(&failed))?.map(|found| found.version);
+        let matching = present.filter(|present| versions.contains(present));
+        matching.or(versions.first().copied()).ok_or_else(|| conflict(present))
+    }
+}
+
+// --------------------------------------------------------------------------------------------------- answers
+
+fn done(answer: impl IntoResponse, version: u64) -> Early {
+    let mut answer = answer.into_response();
+    add_etag(&mut answer, version);
+    (Outcome::Ok, answer)
+}
+
+fn unknown(cause: &RegisterError, id: OperationId) -> Early {
+    let reason =
+        format!("{cause}. Repeat the request with the header \"DKVS-Operation: {id}\": it counts once");
+    let mut body = failure("unknown", &reason);
+    body["id"] = id.to_string().into();
+    (Outcome::Unknown, (StatusCode::ACCEPTED, [(OPERATION, id.to_string())], body).into_response())
+}
+
+fn not_done(failed: &RegisterError) -> Early {
+    match failed {
+        RegisterError::Conflict { version } => conflict(*version),
+        RegisterError::Rejected(reason) => rejected(reason),
+        RegisterError::Failed(cause) => error(cause),
+        other => refused(StatusCode::SERVICE_UNAVAILABLE, "refused", &other.to_string()),
+    }
+}
+
+/// `present` is the version of the register's value, if it has one.
+fn conflict(present: Option<u64>) -> Early {
+    let state = present.map_or("no value".into(), |version| format!("the ETag \"{version}\""));
+    let reason = format!("the precondition is false, because the register has {state}; nothing was written");
+    let (outcome, mut answer) = refused(StatusCode::PRECONDITION_FAILED, "conflict", &reason);
+    if let Some(version) = present {
+        add_etag(&mut answer, version);
+    }
+    (outcome, answer)
+}
+
+fn rejected(error: &CommandError) -> Early {
+    let (status, kind, reason) = match error {
+        CommandError::WrongType => {
+            (StatusCode::CONFLICT, "rejected", "the value is not a string: use a Redis client")
+        }
+        CommandError::NotInteger => {
+            (StatusCode::CONFLICT, "rejected", "the value is not a 64-bit integer: put one, or delete it")
+        }
+        CommandError::Overflow => {
+            (StatusCode::UNPROCESSABLE_ENTITY, "rejected", "the sum does not fit a signed 64-bit integer")
+        }
+        CommandError::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, "too_long", "the value is too long"),
+        // Only Redis commands cause these.
+        CommandError::NotFloat | CommandError::NotFinite | CommandError::ExpireTime(_) => {
+            return usage(&error.to_string());
+        }
+    };
+    refused(status, kind, &format!("{reason}; nothing was written"))
+}

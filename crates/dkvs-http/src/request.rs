@@ -1,0 +1,84 @@
+//! The parts of a request that quorum keys and registers have in common: key, query, TTL and value.
+
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Query;
+use axum::extract::rejection::QueryRejection;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use bytes::Bytes;
+use dkvs::check_key;
+use dkvs::register::DATABASES;
+use dkvs_metrics::{Budget, Permit};
+use futures::StreamExt;
+use percent_encoding::percent_decode_str;
+
+use crate::answer::{Early, error, no_capacity, refused, usage};
+
+/// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
+pub(crate) fn key_in(uri: &Uri, prefix: &str) -> Result<Bytes, Early> {
+    key(uri.path().strip_prefix(prefix).unwrap_or_default())
+}
+
+pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
+    let key: Bytes = percent_decode_str(escaped).collect::<Vec<u8>>().into();
+    check_key(&key).map(|()| key).map_err(|wrong| error(&wrong))
+}
+
+/// Parses the number of a register namespace.
+pub(crate) fn database(text: &str) -> Result<u8, Early> {
+    let db = text.parse().ok().filter(|db| *db < DATABASES);
+    db.ok_or_else(|| {
+        usage(&format!("the database is {text:?}; it must be a number from 0 to {}", DATABASES - 1))
+    })
+}
+
+pub(crate) fn settings<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Early> {
+    query.map(|Query(settings)| settings).map_err(|rejection| usage(&rejection.body_text()))
+}
+
+pub(crate) fn ttl(seconds: Option<f64>) -> Result<Option<Duration>, Early> {
+    let ttl = seconds.map(Duration::try_from_secs_f64).transpose();
+    ttl.map_err(|_| usage("ttl must be a number of seconds, such as 60 or 0.5"))
+}
+
+/// Refuses partial writes. Ignoring such a header would destroy a value that the client means to keep.
+pub(crate) fn check_whole(headers: &HeaderMap) -> Result<(), Early> {
+    match ["Content-Range", "Range"].into_iter().find(|name| headers.contains_key(*name)) {
+        None => Ok(()),
+        Some(name) => Err(usage(&format!(
+            "{name} is not supported for writes, because they replace the whole value; nothing was written"
+        ))),
+    }
+}
+
+/// Reads the body, which counts against `budget` until the permit is dropped. `limit` names the source of `len_max`.
+pub(crate) async fn value(
+    body: Body,
+    budget: &Budget,
+    len_max: usize,
+    limit: &str,
+) -> Result<(Bytes, Permit), Early> {
+    let too_long = || {
+        let reason = format!("the value has over {len_max} bytes, the most that {limit} allows");
+        refused(StatusCode::PAYLOAD_TOO_LARGE, "too_long", &reason)
+    };
+    let announced = body.size_hint().exact().map(|len| usize::try_from(len).unwrap_or(usize::MAX));
+    let len = announced.unwrap_or(len_max);
+    if len > len_max {
+        return Err(too_long());
+    }
+    let permit = budget.try_take(len).ok_or_else(no_capacity)?;
+    let mut value = Vec::with_capacity(announced.unwrap_or_default());
+    let mut pieces = body.into_data_stream();
+    while let Some(piece) = pieces.next().await {
+        let piece = piece.map_err(|_| {
+            usage("the body ends early, or its chunked encoding is malformed; nothing was written")
+        })?;
+        if value.len() + piece.len() > len_max {
+            return Err(too_long());
+        }
+        value.extend_from_slice(&piece);
+    }
+    Ok((value.into(), permit))
+}
