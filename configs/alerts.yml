@@ -79,6 +79,25 @@ groups:
             It takes its place when all other servers are up and no other disk is being replaced.
             Start the others. If one will not return, use dkvs-client cluster replace --lost.
 
+      - alert: DkvsNoVote
+        expr: dkvs_health{state="no_vote"} == 1
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} does not vote on registers"
+          description: >-
+            Its disk is an older copy or has lost votes, so its registers survive one failure less.
+            Start it on an empty data directory. If this hits a majority, use dkvs-client cluster recover --registers.
+
+      # The servers differ for a while when they are restarted one by one with a new setting.
+      - alert: DkvsDb0Differs
+        expr: dkvs_health{state="db0_differs"} == 1
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} refuses Redis database 0"
+          description: >-
+            Its redis_db0 differs from the mode of the cluster. Give all servers the same redis_db0, and restart them.
+
       - alert: DkvsServerHasLeft
         expr: dkvs_health{state="left"} == 1
         for: 1h
@@ -153,6 +172,30 @@ groups:
           description: >-
             Too few servers answer in time, so reads fail, and the outcome of writes is unknown.
             Start the servers that are down. If all are up, they are overloaded: add servers.
+
+      - alert: DkvsRegisterCommandsFail
+        expr: >-
+          sum by (server) (rate(dkvs_register_commands_total{outcome="unknown"}[5m]))
+          > 0.01 * sum by (server) (rate(dkvs_register_commands_total[5m]))
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "Over 1% of the commands on registers have an unknown outcome at {{ $labels.server }}"
+          description: >-
+            No majority of the owners votes in time. dkvs-client status shows who votes.
+            Start the servers that are down. If all vote, they are overloaded: add servers.
+
+      # The second term catches a command's first refusal, before which it has no sample.
+      - alert: DkvsRedisCommandsRefused
+        expr: >-
+          sum by (command) (increase(dkvs_redis_refused_commands_total[1h]) > 0
+          or (dkvs_redis_refused_commands_total unless dkvs_redis_refused_commands_total offset 1h))
+        labels: { severity: ticket }
+        annotations:
+          summary: "Redis database 0 refuses {{ $labels.command }}"
+          description: >-
+            The command needs registers. Many libraries hide the error, so a lock or a rate limit may not work.
+            Point the application at one of the databases 1 to 15, or start all servers with --redis-db0 atomic.
 
       - alert: DkvsDamagedRecords
         expr: min_over_time(dkvs_damaged_records[1h]) > 0

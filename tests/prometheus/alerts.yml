@@ -22,6 +22,9 @@ tests:
       - { series: 'dkvs_requests_total{door="http", outcome="ok"}', values: '0+1000x120' }
       - { series: 'dkvs_requests_total{door="http", outcome="unknown"}', values: '0+1x120' }
       - { series: 'dkvs_damaged_records{instance="a", server="a"}', values: '0x60 3x30 0x30' }
+      - { series: 'dkvs_register_commands_total{server="a", outcome="done"}', values: '0+1000x120' }
+      - { series: 'dkvs_register_commands_total{server="a", outcome="unknown"}', values: '0+1x120' }
+      - { series: 'dkvs_redis_refused_commands_total{instance="a", command="incr"}', values: '5x120' }
     alert_rule_test:
       - { eval_time: 100m, alertname: DkvsNoMetrics }
       - { eval_time: 100m, alertname: DkvsServerDown }
@@ -33,6 +36,8 @@ tests:
       - { eval_time: 100m, alertname: DkvsCopiesDiffer }
       - { eval_time: 100m, alertname: DkvsDiskFull }
       - { eval_time: 100m, alertname: DkvsRequestsFail }
+      - { eval_time: 100m, alertname: DkvsRegisterCommandsFail }
+      - { eval_time: 100m, alertname: DkvsRedisCommandsRefused }
       - { eval_time: 100m, alertname: DkvsDamagedRecords }
 
   - name: a cluster with every problem
@@ -52,6 +57,10 @@ tests:
       - { series: 'dkvs_requests_total{door="http", outcome="ok"}', values: '0+1000x120' }
       - { series: 'dkvs_requests_total{door="http", outcome="unknown"}', values: '0+20x120' }
       - { series: 'dkvs_damaged_records{instance="a", server="a"}', values: '3x120' }
+      - { series: 'dkvs_register_commands_total{server="a", outcome="done"}', values: '0+1000x120' }
+      - { series: 'dkvs_register_commands_total{server="a", outcome="unknown"}', values: '0+20x120' }
+      - { series: 'dkvs_redis_refused_commands_total{instance="a", command="incr"}', values: '0+1x120' }
+      - { series: 'dkvs_redis_refused_commands_total{instance="a", command="append"}', values: '_x90 1x30' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 100m
@@ -65,6 +74,8 @@ tests:
           - { labels: '{alertname="DkvsCopiesDiffer"}', value: 1 }
           - { labels: '{alertname="DkvsDiskFull"}', value: 1 }
           - { labels: '{alertname="DkvsRequestsFail"}', value: 1 }
+          - { labels: '{alertname="DkvsRegisterCommandsFail"}', value: 1 }
+          - { labels: '{alertname="DkvsRedisCommandsRefused"}', value: 2 }
           - { labels: '{alertname="DkvsDamagedRecords"}', value: 1 }
 
   - name: each health state fires one alert, and filling none
@@ -93,6 +104,10 @@ tests:
       - { series: 'dkvs_takes_writes{instance="j", server="j"}', values: '0x120' }
       - { series: 'dkvs_health{instance="k", server="k", state="disk_full"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="k", server="k"}', values: '0x120' }
+      - { series: 'dkvs_health{instance="l", server="l", state="no_vote"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="l", server="l"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="m", server="m", state="db0_differs"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="m", server="m"}', values: '1x120' }
       - { series: 'dkvs_server_answers{instance="i", server="i"}', values: '0x120' }
       - { series: 'dkvs_commit_age_seconds{instance="j", server="j"}', values: '11x120' }
       - { series: 'dkvs_disk_free_bytes{instance="k", server="k"}', values: '50x120' }
@@ -111,3 +126,5 @@ tests:
           - { labels: '{alertname="DkvsServerHasLeft", server="i"}', value: 1 }
           - { labels: '{alertname="DkvsServerHangs", server="j"}', value: 1 }
           - { labels: '{alertname="DkvsDiskFull", server="k"}', value: 1 }
+          - { labels: '{alertname="DkvsNoVote", server="l"}', value: 1 }
+          - { labels: '{alertname="DkvsDb0Differs", server="m"}', value: 1 }

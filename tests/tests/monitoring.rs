@@ -141,7 +141,20 @@ fn the_requests_of_redis_clients_are_counted_too() {
 #[test]
 fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    // A refused Redis command has a sample only once it has occurred.
+    let redis = SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
+    assert!(fleet.terminate(0).success());
+    fleet.configure(0, &format!("redis = \"{redis}\""));
+    fleet.start(&[0]);
+    let mut client = TcpStream::connect(redis).unwrap();
+    client.write_all(b"INCR n\r\nQUIT\r\n").unwrap();
+    client.read_to_end(&mut Vec::new()).unwrap();
+    let status = || http(front_ends[0], "GET /v1/status", &[], b"").json()["servers"].to_string();
+    let start = std::time::Instant::now();
+    while !status().to_lowercase().contains(r#"[{"command":"incr","count":1}]"#) {
+        assert!(start.elapsed() < dkvs_tests::PATIENCE, "no refused command in {}", status());
+    }
     let metrics = metrics(front_ends[0], "");
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
     let names = |text: &str| -> BTreeSet<String> {
