@@ -37,7 +37,7 @@ async fn redis_front_end(cluster: &Cluster) -> RedisFrontEnd {
 }
 
 /// Commands that need more than the role `read`.
-const WRITES: [&str; 29] = [
+const WRITES: [&str; 31] = [
     "append",
     "decr",
     "decrby",
@@ -62,6 +62,8 @@ const WRITES: [&str; 29] = [
     "pexpire",
     "pexpireat",
     "psetex",
+    "rename",
+    "renamenx",
     "set",
     "setex",
     "setnx",

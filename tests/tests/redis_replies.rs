@@ -7,9 +7,19 @@ use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::skip;
 use dkvs_tests::{Cluster, Plan, eventually, free_ports};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 /// One command on each line. The file explains itself.
 const COMMANDS: &str = include_str!("../clients/replies.txt");
+const ATOMIC_COMMANDS: &str = include_str!("../clients/atomic_replies.txt");
+
+/// Patterns of random commands. `K` stands for a key, `V` for a value, `N` for a small number, `T` for a time.
+const PATTERNS: &str = "GET K|SET K V|SET K V NX|SET K V XX GET|SET K V KEEPTTL|\
+    SET K V GET PXAT T|SETNX K V|GETSET K V|\
+    GETDEL K|GETEX K PXAT T|GETEX K PERSIST|APPEND K V|STRLEN K|SETRANGE K N V|GETRANGE K N N|INCR K|DECRBY K V|\
+    INCRBYFLOAT K V|INCRBYFLOAT K N.N|INCRBYFLOAT K NeN|DEL K K|EXISTS K K|MGET K K|MSET K V K V|PEXPIREAT K T GT|\
+    PEXPIREAT K T LT|PEXPIRETIME K|PERSIST K|RENAME K K|RENAMENX K K|LCS K K IDX";
 
 /// Requests that break the protocol, and some that only look so.
 const ODD_REQUESTS: [&str; 15] = [
@@ -50,18 +60,33 @@ async fn replies_are_those_of_redis_byte_for_byte() {
         }
     };
     for version in [2, 3] {
-        let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
-        for client in &mut clients {
-            client.send(format!("FLUSHALL\r\nHELLO {version}\r\n")).await;
-            assert_eq!(client.reply_bytes().await, b"+OK\r\n");
-            client.reply_bytes().await;
-        }
-        let [theirs, ours] = &mut clients;
-        for line in COMMANDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let command = line.trim_start_matches("! ");
-            theirs.send(format!("{command}\r\n")).await;
-            ours.send(format!("{command}\r\n")).await;
-            compare(command, theirs.reply_bytes().await, ours.reply_bytes().await, command == line);
+        let random = random_commands(version);
+        for (db, commands) in [(0, COMMANDS), (1, COMMANDS), (1, ATOMIC_COMMANDS), (1, &random)] {
+            let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
+            for client in &mut clients {
+                client.send(format!("FLUSHALL\r\nSELECT {db}\r\nHELLO {version}\r\n")).await;
+                assert_eq!([client.reply().await, client.reply().await], ["OK", "OK"]);
+                client.reply_bytes().await;
+            }
+            let [theirs, ours] = &mut clients;
+            // On other processors, Redis has floats of another precision.
+            let is_comparable =
+                |line: &&str| cfg!(target_arch = "x86_64") || !line.starts_with("INCRBYFLOAT");
+            for line in commands
+                .lines()
+                .filter(|line| !line.is_empty() && !line.starts_with('#'))
+                .filter(is_comparable)
+            {
+                let differs = line.starts_with("! ") || (db == 0 && line.starts_with("0! "));
+                let command = line
+                    .trim_start_matches("0! ")
+                    .trim_start_matches("! ")
+                    .replace("SELECT 0", &format!("SELECT {db}"));
+                theirs.send(format!("{command}\r\n")).await;
+                ours.send(format!("{command}\r\n")).await;
+                let request = format!("{command} (database {db}, RESP{version})");
+                compare(&request, theirs.reply_bytes().await, ours.reply_bytes().await, !differs);
+            }
         }
     }
     for request in ODD_REQUESTS {
@@ -69,6 +94,28 @@ async fn replies_are_those_of_redis_byte_for_byte() {
         compare(request, theirs, ours, true);
     }
     assert!(differences.is_empty(), "\n{differences}");
+}
+
+/// Lines of string commands on two keys.
+fn random_commands(seed: u64) -> String {
+    let (mut random, patterns) = (StdRng::seed_from_u64(seed), Vec::from_iter(PATTERNS.split('|')));
+    let mut pick = |choices: &[&'static str]| choices[random.random_range(0..choices.len())];
+    let mut lines = String::new();
+    for _ in 0..300 {
+        for word in pick(&patterns).split(' ') {
+            let numbers = ["0", "1", "3", "7", "12", "-1", "-4", "29"];
+            lines += &match word {
+                "K" => pick(&["x", "y"]).to_owned(),
+                "V" => pick(&["1", "-5", "0.1", "2e-7", "9223372036854775806", "abc", "\"\""]).to_owned(),
+                "T" => pick(&["1", "33177117420000", "33177117420001"]).to_owned(),
+                "N" | "N.N" | "NeN" => word.replacen('N', pick(&numbers), 1).replacen('N', pick(&numbers), 1),
+                word => word.to_owned(),
+            };
+            lines.push(' ');
+        }
+        lines.push('\n');
+    }
+    lines
 }
 
 /// All replies on a connection that the server ends.

@@ -65,18 +65,25 @@ async fn a_pipeline_beyond_the_budget_works_for_a_client_that_reads() {
 
 #[tokio::test]
 async fn clients_that_do_not_read_give_way_to_those_that_do() {
+    tokio::join!(give_way(0), give_way(1));
+}
+
+async fn give_way(db: u8) {
     let cluster = Cluster::start(Plan::of(1)).await;
     let (front_end, metrics) = open(&cluster, 24 * MIB).await;
-    let (library, value) = (cluster.client().await, "v".repeat(MIB));
-    library.put("long", value.clone()).await.unwrap();
-    library.put("short", "v").await.unwrap();
+    let (mut reader, value) = (front_end.connect().await, "v".repeat(MIB));
+    reader
+        .send(format!("SELECT {db}\r\nSET short v\r\n*3\r\n$3\r\nSET\r\n$4\r\nlong\r\n${MIB}\r\n{value}\r\n"))
+        .await;
+    for _ in 0..3 {
+        assert_eq!(reader.reply().await, "OK");
+    }
     let mut stalled = Vec::new();
     for _ in 0..4 {
         let mut client = connect(&front_end).await;
-        client.write_all(format!("MGET{}\r\n", " long".repeat(20)).as_bytes()).await.unwrap();
+        client.write_all(format!("SELECT {db}\r\nMGET{}\r\n", " long".repeat(20)).as_bytes()).await.unwrap();
         stalled.push(client);
     }
-    let mut reader = front_end.connect().await;
     assert_eq!(reader.ask("GET short").await, "v");
     let is_evicted = || metric(&metrics, "redis_evicted_clients") >= 3.0;
     eventually("three evictions", || async { is_evicted().then_some(()) }).await;

@@ -11,7 +11,7 @@ use dkvs_auth::{Role, client_name};
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 
-use crate::config::{Config, DurabilityLevel, LogFormat, TlsChoice};
+use crate::config::{Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
 
 /// Size of a local cluster: the smallest that tolerates a failure with majority quorums.
 const SERVERS_DEFAULT: u16 = 3;
@@ -225,6 +225,11 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) redis: Option<String>,
 
+    /// The kind of keys in Redis database 0. It changes once all servers are set to the other kind, and no key moves
+    /// [default: as the cluster has it; quorum in a new one]
+    #[arg(long, value_enum, value_name = "KIND", help_heading = "Front ends")]
+    pub(crate) redis_db0: Option<Db0Mode>,
+
     /// Let Redis clients delete all keys with FLUSHALL [default: yes for a local cluster, no for one server]
     #[arg(long, action = ArgAction::SetTrue, help_heading = "Front ends")]
     pub(crate) redis_flush: bool,
@@ -272,6 +277,7 @@ impl Flags {
         set_option(&mut config.tls_key, self.tls_key.as_ref());
         set_option(&mut config.tls, self.tls.as_ref());
         set_option(&mut config.redis, self.redis.as_ref());
+        set_option(&mut config.redis_db0, self.redis_db0.as_ref());
         set_option(&mut config.http, self.http.as_ref());
         set(&mut config.http_hosts, Some(&self.http_hosts).filter(|names| !names.is_empty()));
         set(&mut config.durability, self.durability.as_ref());
@@ -458,6 +464,7 @@ mod tests {
             (&["--listen", "0.0.0.0:1"], "--listen is for one server"),
             (&["--insecure"], "--insecure is for one server"),
             (&["--durability", "fsnyc"], "[possible values: fsync, interval, memory]"),
+            (&["--redis-db0", "on"], "[possible values: quorum, atomic]"),
             (&["--log-format", "xml"], "[possible values: human, json]"),
         ];
         for (arguments, expected) in table {

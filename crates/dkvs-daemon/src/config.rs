@@ -14,6 +14,7 @@ use clap::ValueEnum;
 use dkvs_cluster::SiblingLimits;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
+use dkvs_core::membership::view::Db0;
 use dkvs_core::text;
 use dkvs_net::EndpointConfig;
 use dkvs_storage::{DiskConfig, Durability};
@@ -38,6 +39,7 @@ pub(crate) struct Config {
     pub(crate) redis: Option<String>,
     pub(crate) http: Option<String>,
     pub(crate) http_hosts: Vec<String>,
+    pub(crate) redis_db0: Option<Db0Mode>,
     pub(crate) redis_flush: Option<bool>,
     pub(crate) redis_connections_max: usize,
     pub(crate) redis_request_bytes_max: usize,
@@ -112,6 +114,25 @@ impl From<DurabilityLevel> for Durability {
     }
 }
 
+/// `redis_db0`: the kind of keys in Redis database 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Db0Mode {
+    /// Quorum keys: the fastest, but INCR, SET NX and the like are refused
+    Quorum,
+    /// Atomic keys, as in the databases 1 to 15
+    Atomic,
+}
+
+impl From<Db0Mode> for Db0 {
+    fn from(mode: Db0Mode) -> Self {
+        match mode {
+            Db0Mode::Quorum => Self::Quorum,
+            Db0Mode::Atomic => Self::Atomic,
+        }
+    }
+}
+
 /// `tls`: the operator's consent to unencrypted front ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -148,6 +169,7 @@ impl Default for Config {
             redis: None,
             http: None,
             http_hosts: Vec::new(),
+            redis_db0: None,
             redis_flush: None,
             redis_connections_max: redis.connections_max,
             redis_request_bytes_max: redis.request_bytes_max,

@@ -85,7 +85,8 @@ impl Setup {
             Protocol::Redis => {
                 let tls = if is_encrypted { " --tls" } else { "" };
                 let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
-                format!("redis   redis-cli -h {ip} -p {port}{tls}{password}")
+                let db0 = self.redis.db0.map(|mode| format!("  # database 0 is set to {} keys", mode.name()));
+                format!("redis   redis-cli -h {ip} -p {port}{tls}{password}{}", db0.unwrap_or_default())
             }
             Protocol::Http => format!("http    http{}://{address}", if is_encrypted { "s" } else { "" }),
         }
@@ -245,6 +246,8 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
         request_bytes_max: config.redis_request_bytes_max,
         flush: config.redis_flush.unwrap_or(is_local),
+        db0: config.redis_db0.map(Into::into),
+        metrics: settings.redis_metrics.clone(),
         ..dkvs_redis::Config::default()
     }
 }

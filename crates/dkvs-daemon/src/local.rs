@@ -80,6 +80,10 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
             config.quorum = settings.quorum_in(&view)?;
             quorum = config.quorum;
         }
+        if !running.is_empty() {
+            // The servers share one Redis front end, whose refusals `status` must count once.
+            config.refused_commands = Arc::new(Vec::new);
+        }
         let server = Running::start(port, data, Vec::new(), config).await?;
         rows.push(Row { name: entry.name.clone(), listen: server.local_addr(), data_dir, start });
         running.push(server);

@@ -43,6 +43,8 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<Tls>,
     /// Lower than configured if the process has too few file descriptors.
     pub(crate) connections: ConnectionLimits,
+    /// What the Redis front end counts. The servers report its refusals to `status`.
+    pub(crate) redis_metrics: Arc<dkvs_redis::Metrics>,
     endpoint: EndpointConfig,
 }
 
@@ -101,6 +103,7 @@ impl Settings {
             endpoint: endpoint.validated()?,
             tls: tls(&config)?,
             connections: ConnectionLimits::wanted(&config),
+            redis_metrics: Arc::default(),
             config,
         })
     }
@@ -156,7 +159,7 @@ impl Settings {
         let Config { n, r, w, .. } = self.config;
         // Messages show an absolute path, because operators may not know the working directory.
         let data_dir = data_dir.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
-        let tls = self.tls.clone();
+        let (tls, redis_metrics) = (self.tls.clone(), self.redis_metrics.clone());
         Ok(ServerConfig {
             quorum: Quorum::with_defaults(ring.servers().len(), n, r, w)
                 .map_err(|error| anyhow!("the default quorum is impossible: {error}"))?,
@@ -182,6 +185,8 @@ impl Settings {
             },
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
             certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
+            redis_db0: self.config.redis_db0.map(Into::into),
+            refused_commands: Arc::new(move || redis_metrics.refused_commands()),
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })
     }

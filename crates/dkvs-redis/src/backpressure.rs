@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, Error, Get, Got, Put, Socket, Written};
-use dkvs_metrics::{Budget, LenEstimate};
+use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
@@ -31,7 +31,7 @@ const LEN_MIN: usize = BYTES_MAX / 32;
 const UNKNOWN_LEN: usize = BYTES_MAX / 4;
 
 /// Writes up to this length bypass the budget. Even hundreds of them would not exceed it.
-const SHORT_LEN: usize = 32 << 10;
+pub(crate) const SHORT_LEN: usize = 32 << 10;
 
 /// Timeout multiplier for an operation with a long value.
 const TIMEOUTS: u32 = 5;
@@ -53,6 +53,13 @@ pub(crate) struct Backpressure {
     /// When the last value beyond [`SHORT_LEN`] arrived.
     long_at: Mutex<Option<Instant>>,
     replies: Budget,
+}
+
+/// The turn of an operation on a register with a long value. It ends when this is dropped.
+pub(crate) struct Turn {
+    /// The operation's timeout.
+    pub(crate) timeout: Duration,
+    _permit: Permit,
 }
 
 impl Backpressure {
@@ -129,6 +136,22 @@ impl Backpressure {
     pub(crate) async fn put<S: Socket>(self: Arc<Self>, put: Put<S>, len: usize) -> Result<Written, Error> {
         let (_permit, put) = (self.writes.take(len).await, put.timeout(self.timeout));
         persist(|| put.clone().into_future()).await
+    }
+
+    /// Waits until a register's long value of `len` bytes may be read.
+    pub(crate) async fn read_turn(&self, len: usize) -> Result<Turn, Failure> {
+        let permit = self.reads.take(len.max(LEN_MIN)).await;
+        crate::reply_memory::admit(&self.replies).await?;
+        Ok(Turn { timeout: self.timeout, _permit: permit })
+    }
+
+    /// Waits until `len` bytes may be written to a register. Short values need no turn.
+    pub(crate) async fn write_turn(&self, len: usize) -> Option<Turn> {
+        if Self::is_long(len) {
+            Some(Turn { timeout: self.timeout, _permit: self.writes.take(len).await })
+        } else {
+            None
+        }
     }
 
     /// Whether a write of `len` bytes has to go through [`Backpressure::put`].

@@ -45,6 +45,8 @@ pub(crate) struct About {
     pub(crate) library_version: Bytes,
     /// The last command.
     pub(crate) command: &'static str,
+    /// The selected database.
+    pub(crate) db: u8,
     /// The RESP version.
     pub(crate) version: u8,
     /// Length of the current request, set only by `CLIENT INFO` and `CLIENT LIST`.
@@ -78,6 +80,7 @@ impl Clients {
             library: Bytes::new(),
             library_version: Bytes::new(),
             command: "NULL",
+            db: 0,
             version: 2,
             request_len: 0,
             queued: None,
@@ -164,8 +167,9 @@ impl Client {
     /// The `CLIENT LIST` line. It has all of Redis's fields; those without a meaning here are zero.
     pub(crate) fn describe(&self) -> String {
         let about = self.about();
-        let About { name, library, library_version, command, version, request_len, queued, changed, .. } =
-            &*about;
+        let About {
+            name, library, library_version, command, db, version, request_len, queued, changed, ..
+        } = &*about;
         let Self { id, address, local, since, .. } = self;
         let (age, idle) = (since.elapsed().as_secs(), changed.elapsed().as_secs());
         let (flags, multi) = queued.map_or(("N", "-1".into()), |queued| ("x", queued.to_string()));
@@ -174,9 +178,9 @@ impl Client {
         // Writing to a string does not fail.
         let _ = write!(
             line,
-            "age={age} idle={idle} flags={flags} db=0 sub=0 psub=0 ssub=0 multi={multi} qbuf={request_len} qbuf-free=0 \
-             argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={command} \
-             user={} redir=-1 resp={version} lib-name={} lib-ver={}",
+            "age={age} idle={idle} flags={flags} db={db} sub=0 psub=0 ssub=0 multi={multi} \
+             qbuf={request_len} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 \
+             events=r cmd={command} user={} redir=-1 resp={version} lib-name={} lib-ver={}",
             about.user(),
             String::from_utf8_lossy(library),
             String::from_utf8_lossy(library_version),

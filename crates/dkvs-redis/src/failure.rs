@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use dkvs::{Error, QuorumKind, QuorumReport};
+use dkvs_commands::{CommandError, ParseError};
 use dkvs_metrics::Outcome;
 
 use crate::protocol::Reply;
@@ -20,6 +21,7 @@ const UNKNOWN: &str = "UNKNOWN";
 impl Failure {
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
     pub(crate) const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
+    pub(crate) const STOPPING: Self = Self::fixed("ERR the server is stopping");
 
     pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
     pub(crate) const WRONG_CREDENTIAL: Self =
@@ -47,15 +49,16 @@ impl Failure {
         Self::new(format!("NOPERM this user has no permissions to run the '{command}' command"))
     }
 
-    pub(crate) fn expire_time(command: &str) -> Self {
-        Self::other(format_args!("invalid expire time in '{command}' command"))
+    /// An `EXEC` that has run nothing.
+    pub(crate) fn aborted(reason: impl std::fmt::Display) -> Self {
+        Self::new(format!("EXECABORT Transaction discarded because of: {reason}"))
     }
 
-    /// The refusal of a command that needs an atomic read-modify-write.
+    /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub(crate) fn needs_register(command: &str) -> Self {
         Self::other(format_args!(
-            "{command} needs a consistent key: use database 1 once this server has it (database 0 keeps \
-             siblings, and cannot read and change a key in one step)"
+            "{command} needs a consistent key: use database 1 (any of 1 to 15), or start all servers with \
+             --redis-db0 atomic. Database 0 keeps siblings, and cannot read and change a key in one step"
         ))
     }
 
@@ -90,6 +93,18 @@ impl Failure {
 impl From<Failure> for Reply {
     fn from(failure: Failure) -> Self {
         Self::Error(failure.0)
+    }
+}
+
+impl From<CommandError> for Failure {
+    fn from(error: CommandError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
+impl From<ParseError> for Failure {
+    fn from(error: ParseError) -> Self {
+        Self::new(error.to_string())
     }
 }
 

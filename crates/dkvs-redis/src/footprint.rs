@@ -28,7 +28,11 @@ impl Footprint {
         let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let keys: SmallVec<_> = spec.places.keys(arguments).take(KEYS_MAX + 1).map(hash).collect();
         let access = if keys.len() > KEYS_MAX { Access::All } else { access };
-        Self { access, keys, generation: (spec.places.last >= 0).then_some(0) }
+        Self {
+            access,
+            keys,
+            generation: (usize::try_from(spec.places.last) == Ok(spec.places.first)).then_some(0),
+        }
     }
 
     /// Records the generation in which the command would start now.

@@ -4,15 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dkvs::register::{DATABASES, Db0};
+use dkvs::{Client, Socket};
 use dkvs_auth::Keys;
 use dkvs_metrics::Budget;
 use dkvs_tls::Tls;
 use tokio::time::Instant;
 
+use crate::backpressure::Backpressure;
 use crate::clients::Clients;
 use crate::coalesce::{Reads, Writes};
+use crate::databases::Databases;
+use crate::failure::Failure;
 use crate::metrics::Metrics;
-use crate::store::Store;
+use crate::registers::Registers;
+use crate::store::{Cluster, Store};
 
 /// The settings of the Redis front end.
 #[derive(Clone, Debug)]
@@ -31,6 +37,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
     pub flush: bool,
+    /// The mode that database 0 must have. `None` follows the cluster.
+    pub db0: Option<Db0>,
     /// Where the front end counts its requests and connections.
     pub metrics: Arc<Metrics>,
 }
@@ -45,6 +53,7 @@ impl Default for Config {
             credentials: Keys::open(),
             tls: None,
             flush: false,
+            db0: None,
             metrics: Arc::default(),
         }
     }
@@ -54,6 +63,13 @@ pub(crate) struct FrontEnd {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
+    pub(crate) registers: Arc<Registers>,
+    pub(crate) databases: Databases,
+    /// The registers of each database, as `INFO` has last counted them.
+    pub(crate) register_counts: [AtomicU64; DATABASES as usize],
+    /// Held while they are counted.
+    pub(crate) counting: Arc<tokio::sync::Mutex<()>>,
+    /// Memory for replies.
     pub(crate) budget: Budget,
     pub(crate) config: Config,
     pub(crate) clients: Clients,
@@ -67,12 +83,20 @@ pub(crate) struct FrontEnd {
 }
 
 impl FrontEnd {
-    pub(crate) fn new(store: Arc<dyn Store>, budget: Budget, config: Config) -> Self {
+    pub(crate) fn new<S: Socket>(client: Client<S>, config: Config) -> Self {
+        let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
+        let backpressure = Backpressure::new(client.timeout(), budget.clone());
+        let registers = Registers::new(Arc::new(client.clone()), backpressure.clone(), budget.clone());
+        let store: Arc<dyn Store> = Arc::new(Cluster::new(client, backpressure));
         let reads = Reads::new(store.clone(), budget.clone());
         Self {
             writes: Writes::new(store.clone(), reads.clone()),
             reads,
             store,
+            databases: Databases::new(registers.store.clone(), config.db0),
+            registers,
+            register_counts: Default::default(),
+            counting: Arc::default(),
             budget,
             request_bytes: Budget::new(config.request_bytes_max),
             config,
@@ -82,6 +106,18 @@ impl FrontEnd {
             commands_at_tick: AtomicU64::new(0),
             commands_per_s: AtomicU64::new(0),
         }
+    }
+
+    /// Refuses a command that quorum keys cannot run. Many libraries swallow errors, so it is counted and logged too.
+    pub(crate) fn refuse(&self, command: &str) -> Failure {
+        if self.config.metrics.count_refusals(command, 1) == 1 {
+            tracing::warn!(
+                command,
+                "Redis database 0 refuses a command that needs atomic keys: let the client use one of the databases 1 \
+                 to 15, or start all servers with --redis-db0 atomic"
+            );
+        }
+        Failure::needs_register(command)
     }
 
     pub(crate) fn count_commands(&self, commands: u64) {

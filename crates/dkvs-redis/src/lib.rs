@@ -1,13 +1,15 @@
 //! The Redis front end of DKVS: lets Redis clients read and write the keys of a cluster.
 //!
 //! ```text
-//!   client ──> connection ──> commands ──> coalesce ──> store ──> cluster
+//!   client ──> connection ──> commands ─┬─> coalesce ──> store ──> quorum keys   database 0
+//!                 │                     └─> registers ───────────> registers     databases 1 to 15
 //!                 │  protocol: bytes <─> requests and replies
 //!                 └─ session: the state of the connection
 //! ```
-//! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a key leave *siblings*,
-//! of which Redis clients see the latest. Commands that need an atomic read-modify-write, such as `INCR`, are refused.
-//! `docs/redis.md` lists all commands and all differences.
+//! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
+//! *siblings*, of which Redis clients see the latest. Commands that need an atomic read-modify-write, such as `INCR`,
+//! run only on registers, which database 0 can be set to have too. `docs/redis.md` lists all commands and all
+//! differences.
 //!
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.
@@ -18,13 +20,16 @@ mod clients;
 mod coalesce;
 mod commands;
 mod connection;
+mod databases;
 mod failure;
 mod footprint;
 mod front_end;
 mod glob;
 mod metrics;
+mod plan;
 pub mod protocol;
 mod queue;
+mod registers;
 mod reply_memory;
 mod session;
 mod spec;
@@ -37,7 +42,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, Socket};
-use dkvs_metrics::Budget;
 pub use front_end::Config;
 pub use metrics::Metrics;
 use socket2::{SockRef, TcpKeepalive};
@@ -48,7 +52,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::front_end::FrontEnd;
 use crate::session::Session;
-use crate::store::Cluster;
 
 /// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,8 +75,14 @@ pub async fn serve<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
-    let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
-    let front_end = Arc::new(FrontEnd::new(Arc::new(Cluster::new(client, budget.clone())), budget, config));
+    for command in commands::refused_by_quorum_keys() {
+        config.metrics.count_refusals(&command, 0);
+    }
+    let front_end = Arc::new(FrontEnd::new(client, config));
+    // Its task ends when the set is dropped.
+    let mut background = JoinSet::new();
+    let following = front_end.clone();
+    background.spawn(async move { following.databases.follow().await });
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
     let mut key_changes = front_end.config.credentials.changes();

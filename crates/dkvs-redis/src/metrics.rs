@@ -1,7 +1,8 @@
 //! Metrics of the Redis front end.
 
-use std::sync::OnceLock;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dkvs::Operation;
@@ -18,6 +19,8 @@ pub struct Metrics {
     /// Set when the front end starts.
     pub(crate) reply_bytes: OnceLock<Budget>,
     evicted: AtomicU64,
+    /// How often quorum keys have refused each command.
+    refused: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Default for Metrics {
@@ -29,11 +32,29 @@ impl Default for Metrics {
             connections: Budget::new(usize::MAX),
             reply_bytes: OnceLock::new(),
             evicted: AtomicU64::new(0),
+            refused: Mutex::default(),
         }
     }
 }
 
 impl Metrics {
+    /// The commands that database 0 has refused because it has quorum keys, each with how often.
+    #[must_use]
+    pub fn refused_commands(&self) -> Vec<(String, u64)> {
+        let refused = self.refused();
+        refused.iter().filter(|(_, count)| **count > 0).map(|(name, count)| (name.clone(), *count)).collect()
+    }
+
+    /// Adds `count` refusals of a command, and returns their number. Adding none makes the series appear, so that a
+    /// monitor sees the first refusal as an increase.
+    pub(crate) fn count_refusals(&self, command: &str, count: u64) -> u64 {
+        *self.refused().entry(command.to_owned()).and_modify(|sum| *sum += count).or_insert(count)
+    }
+
+    fn refused(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Counts a connection until the result is dropped.
     pub(crate) fn connected(&self) -> Permit {
         self.connections.charge(1)
@@ -65,6 +86,11 @@ impl Source for Metrics {
         ));
         let help = "Redis clients that were disconnected, because they did not read their replies.";
         metrics.push(Metric::new("redis_evicted_clients", help, Value::count(&self.evicted)));
+        let help = "Commands that Redis database 0 has refused, because they need atomic keys.";
+        metrics.extend(self.refused().iter().map(|(command, count)| {
+            Metric::new("redis_refused_commands", help, Value::Counter(to_f64(*count)))
+                .label("command", command)
+        }));
         metrics
     }
 }

@@ -13,6 +13,7 @@ use crate::coalesce::{Edit, Fetched, Updated};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::protocol::Version;
+use crate::registers::Name;
 use crate::store::{Change, Numbers};
 
 /// How many recent writes `WAIT` can recheck. Older ones count with the acknowledgements they had at the time.
@@ -22,11 +23,23 @@ pub(crate) struct Session {
     pub(crate) client: Arc<Client>,
     pub(crate) version: Version,
     pub(crate) keys: Keys,
+    /// The selected database.
+    pub(crate) db: u8,
+    /// Boxed, to keep the task of an idle connection small.
+    pub(crate) watch: Option<Box<Watch>>,
     pub(crate) replies: Replies,
     /// The role of the client's credential. `None` until it authenticates.
     pub(crate) role: Option<Role>,
     /// Whether the connection ends after the present reply.
     pub(crate) is_ending: bool,
+}
+
+/// What the next `EXEC` depends on.
+pub(crate) enum Watch {
+    /// The register must still have this version.
+    Key(Name, u64),
+    /// A `WATCH` has failed, so `EXEC` runs nothing.
+    Failed,
 }
 
 /// The setting of `CLIENT REPLY`.
@@ -40,7 +53,7 @@ pub(crate) enum Replies {
     Skip,
 }
 
-/// Reads and writes keys for one connection.
+/// Reads and writes quorum keys for one connection.
 #[derive(Clone)]
 pub(crate) struct Keys {
     pub(crate) front_end: Arc<FrontEnd>,
@@ -60,13 +73,24 @@ pub(crate) struct Writes {
     pub(crate) keys: VecDeque<(Bytes, usize)>,
     /// The lowest such count among the writes dropped from `keys`.
     pub(crate) fewest_before: Option<usize>,
+    /// Whether the connection has changed a register. A majority of the owners holds such a write.
+    pub(crate) has_registers: bool,
 }
 
 impl Session {
     pub(crate) fn new(client: Arc<Client>, front_end: Arc<FrontEnd>) -> Self {
         let keys =
             Keys { front_end, numbers: Numbers::default(), unsettled: Arc::default(), is_batch: false };
-        Self { client, version: Version::Two, keys, replies: Replies::On, role: None, is_ending: false }
+        Self {
+            client,
+            version: Version::Two,
+            keys,
+            db: 0,
+            watch: None,
+            replies: Replies::On,
+            role: None,
+            is_ending: false,
+        }
     }
 
     /// Whether the client must still authenticate.
@@ -142,6 +166,10 @@ impl Unsettled {
         {
             writes.fewest_before = Some(writes.fewest_before.map_or(acked, |fewest| fewest.min(acked)));
         }
+    }
+
+    pub(crate) fn add_register(&self) {
+        self.lock().has_registers = true;
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Writes> {

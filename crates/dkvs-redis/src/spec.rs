@@ -5,8 +5,10 @@ use dkvs::Operation;
 use dkvs_auth::Role;
 use futures::future::BoxFuture;
 
+use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
+use crate::plan::Plan;
 use crate::protocol::Reply;
 use crate::session::{Keys, Session};
 
@@ -39,8 +41,8 @@ pub(crate) struct Places {
 /// The function that runs a command.
 #[derive(Clone, Copy)]
 pub(crate) enum Run {
-    /// Reads or writes keys.
-    Keys(Access, fn(&Keys, &[Bytes]) -> Result<Running, Failure>),
+    /// Reads or writes keys. The access is that to quorum keys.
+    Keys(Access, Handler),
     /// Needs no keys.
     Session(fn(&mut Session, &FrontEnd, &[Bytes]) -> Answer),
     /// Describes commands.
@@ -48,11 +50,32 @@ pub(crate) enum Run {
     Multi,
     Exec,
     Discard,
+    Watch,
     /// Has subcommands only.
     Subcommand,
-    /// Needs an atomic read-modify-write, and is refused.
-    Register,
+    /// Needs Lua, and is refused.
+    Script,
 }
+
+/// How a command reaches the two kinds of keys.
+#[derive(Clone, Copy)]
+pub(crate) enum Handler {
+    /// The selected database does not matter.
+    Own(Start),
+    /// Works on the whole database, of either kind.
+    Database(fn(&Keys, Keyspace, &[Bytes]) -> Result<Running, Failure>),
+    /// Its plan only reads, so it suits both kinds.
+    Reads(Planner),
+    /// Has a plan for registers, and a function for quorum keys.
+    Both(Planner, Start),
+    /// Has a plan for registers. Quorum keys refuse it.
+    Atomic(Planner),
+    /// Changes registers of the given database one after the other. Quorum keys refuse it.
+    Sequence(fn(&Keys, u8, &[Bytes]) -> Result<Running, Failure>),
+}
+
+pub(crate) type Start = fn(&Keys, &[Bytes]) -> Result<Running, Failure>;
+pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
 
 /// How a command is ordered against the others in its pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +95,11 @@ impl Spec {
     pub(crate) fn takes(&self, arguments: usize) -> bool {
         let arity = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);
         if self.arity < 0 { arguments >= arity } else { arguments == arity }
+    }
+
+    /// Whether quorum keys refuse it.
+    pub(crate) fn needs_register(&self) -> bool {
+        matches!(self.run, Run::Watch | Run::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
     }
 
     /// Checks that a client may run it.
@@ -117,6 +145,7 @@ impl Places {
     pub(crate) const NONE: Self = Self { first: 0, last: 0, step: 0 };
     pub(crate) const FIRST: Self = Self { first: 1, last: 1, step: 1 };
     pub(crate) const SECOND: Self = Self { first: 2, last: 2, step: 1 };
+    pub(crate) const TWO: Self = Self { first: 1, last: 2, step: 1 };
     pub(crate) const ALL: Self = Self { first: 1, last: -1, step: 1 };
     pub(crate) const PAIRS: Self = Self { first: 1, last: -1, step: 2 };
 

@@ -1,4 +1,4 @@
-//! The cluster, as commands see it.
+//! The cluster's quorum keys, as commands see them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,6 @@ use dkvs::{
     Client, Context, Error, Got, Hlc, KeyPage, KeyReport, Partition, Put, Quorum, ServerName, Socket,
     TTL_MAX, WallMs, Written,
 };
-use dkvs_metrics::Budget;
 use futures::future::{BoxFuture, join_all};
 
 use crate::backpressure::Backpressure;
@@ -102,8 +101,8 @@ pub(crate) struct Cluster<S: Socket> {
 }
 
 impl<S: Socket> Cluster<S> {
-    pub(crate) fn new(client: Client<S>, budget: Budget) -> Self {
-        Self { backpressure: Backpressure::new(client.timeout(), budget), client }
+    pub(crate) fn new(client: Client<S>, backpressure: Arc<Backpressure>) -> Self {
+        Self { client, backpressure }
     }
 }
 

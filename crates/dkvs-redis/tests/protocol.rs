@@ -128,6 +128,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         vec(any::<u8>(), 0..20).prop_map(|value| Reply::Bulk(value.into())),
         "\\PC{0,10}".prop_map(Reply::Verbatim),
         Just(Reply::Null),
+        Just(Reply::NullArray),
     ];
     single.prop_recursive(3, 20, 4, |inner| {
         prop_oneof![
@@ -146,7 +147,7 @@ fn in_resp2(reply: &Reply) -> resp2::types::OwnedFrame {
         Reply::Integer(number) => OwnedFrame::Integer(*number),
         Reply::Bulk(value) => OwnedFrame::BulkString(value.to_vec()),
         Reply::Verbatim(text) => OwnedFrame::BulkString(text.as_bytes().to_vec()),
-        Reply::Null => OwnedFrame::Null,
+        Reply::Null | Reply::NullArray => OwnedFrame::Null,
         Reply::Array(replies) | Reply::Set(replies) => {
             OwnedFrame::Array(replies.iter().map(in_resp2).collect())
         }
@@ -169,7 +170,7 @@ fn in_resp3(reply: &Reply) -> resp3::types::OwnedFrame {
             let (data, format) = (text.as_bytes().to_vec(), VerbatimStringFormat::Text);
             OwnedFrame::VerbatimString { data, format, attributes }
         }
-        Reply::Null => OwnedFrame::Null,
+        Reply::Null | Reply::NullArray => OwnedFrame::Null,
         Reply::Array(replies) | Reply::Set(replies) => {
             OwnedFrame::Array { data: replies.iter().map(in_resp3).collect(), attributes }
         }

@@ -11,10 +11,8 @@ use tokio::sync::oneshot;
 use super::waiting::{Outcome, answered, tell};
 use crate::backpressure::len;
 use crate::failure::Failure;
+use crate::reply_memory::{FREE_LEN_MAX, charge};
 use crate::store::{Numbers, Store};
-
-/// Shorter results are not charged to the budget. A connection has only a few hundred of them.
-const FREE_LEN_MAX: usize = 2 * 1024;
 
 /// The result of a read. It counts against the budget until the last command that shares it drops it.
 pub(crate) struct Fetched {
@@ -85,7 +83,6 @@ impl Reads {
     }
 
     fn fetched(&self, got: Got) -> Fetched {
-        let len = len(&got);
-        Fetched { got, _charge: (len > FREE_LEN_MAX).then(|| self.budget.charge(len)) }
+        Fetched { _charge: charge(&self.budget, len(&got)), got }
     }
 }

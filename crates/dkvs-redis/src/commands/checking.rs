@@ -19,18 +19,15 @@ pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'st
             (None, Failure::other(format_args!("unknown subcommand '{name}'. Try {command} HELP.")))
         })?;
     }
-    // Handlers check that arguments come in pairs, but `MSETNX` is refused and has no handler.
-    let has_pairs = spec.name != "msetnx" || arguments.len() % 2 == 1;
-    if spec.takes(arguments.len()) && has_pairs {
-        Ok(spec)
-    } else {
-        Err((Some(spec), Failure::arity(spec.name)))
-    }
+    if spec.takes(arguments.len()) { Ok(spec) } else { Err((Some(spec), Failure::arity(spec.name))) }
 }
 
 /// The error for a command without a handler.
 pub(crate) fn refused(spec: &Spec) -> Failure {
-    Failure::needs_register(&spec.name.to_uppercase())
+    Failure::other(format_args!(
+        "{} is not supported: DKVS runs no scripts. Use MULTI and WATCH on one key of database 1",
+        spec.name.to_uppercase()
+    ))
 }
 
 /// Redis quotes the arguments, up to this length.

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use dkvs_auth::Credential;
+use dkvs_commands::is;
 
-use super::options::is;
 use crate::clients::{Client, DEFAULT_USER};
+use crate::databases;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::protocol::{Reply, Version, integer};
@@ -38,28 +39,19 @@ pub(super) fn quit(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
 /// `RESET`: the state of a new connection. The names of the client library stay.
 pub(super) fn reset(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     (session.version, session.replies, session.role) = (Version::Two, Replies::On, None);
-    session.keys.numbers = Numbers::default();
+    (session.keys.numbers, session.db, session.watch) = (Numbers::default(), 0, None);
     let mut about = session.client.about();
+    about.db = 0;
     (about.name, about.version, about.queued, about.credential) = (Bytes::new(), 2, None, None);
     Ok(Reply::Status("RESET".into()))
 }
 
 /// `SELECT database`
-pub(super) fn select(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    match integer(&arguments[1]) {
-        Some(0) => Ok(Reply::OK),
-        Some(1) => Err(Failure::fixed(
-            "ERR DB index is out of range (0: available, 1: consistent): this server does not have database 1 \
-             yet, use database 0",
-        )),
-        Some(number) if i32::try_from(number).is_err() => Err(Failure::other(format_args!(
-            "value is out of range, value must between {} and {}",
-            i32::MIN,
-            i32::MAX
-        ))),
-        Some(_) => Err(Failure::fixed("ERR DB index is out of range")),
-        None => Err(Failure::NO_INTEGER),
-    }
+pub(super) fn select(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+    // Some clients ignore an error here and go on in database 0. So it succeeds even without registers.
+    session.db = databases::parse(&arguments[1])?;
+    session.client.about().db = session.db;
+    Ok(Reply::OK)
 }
 
 /// `AUTH [user] password`: the password is a credential, and the user its name, or `default`.
@@ -345,7 +337,8 @@ pub(super) fn getredir(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(-1))
 }
 
-/// `UNWATCH`: no key is watched.
-pub(super) fn unwatch(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+/// `UNWATCH`
+pub(super) fn unwatch(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+    session.watch = None;
     Ok(Reply::OK)
 }

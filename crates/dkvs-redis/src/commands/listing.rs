@@ -1,17 +1,23 @@
-//! Commands over the whole keyspace.
+//! Commands over a whole database, of quorum keys or of registers.
 //!
 //! The `SCAN` cursor is the number of the next of the ring's 65,536 partitions. A key's partition depends only on the
 //! key, so a scan can resume at any server and stays correct while keys come and go.
 
-use bytes::Bytes;
-use dkvs::{KeyPage, Partition};
+use std::sync::atomic::Ordering;
 
-use super::options::is;
+use bytes::Bytes;
+use dkvs::register::{DATABASES, Db0};
+use dkvs::{KeyPage, Partition};
+use dkvs_commands::{Command, KeyCommand, Reply as StepReply, is};
+use futures::future::join_all;
+
+use super::running::run_step;
 use super::{all_written, each, start};
+use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::glob;
 use crate::protocol::{Reply, integer};
-use crate::session::{Keys, shown};
+use crate::session::Keys;
 use crate::spec::Running;
 use crate::store::Change;
 
@@ -31,8 +37,11 @@ const KEYS_MAX: usize = 100_000;
 /// Keys that `DBSIZE` counts one by one. If there are more, it estimates the rest.
 const COUNTED_MAX: usize = 10_000;
 
+/// The same for each database of registers in `INFO`, which clients send when they connect.
+const INFO_COUNTED_MAX: usize = 256;
+
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(super) fn scan(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(super) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
     let cursor = match std::str::from_utf8(&arguments[1]) {
         // Redis also treats an empty cursor as 0.
         Ok("") => Some(0),
@@ -63,7 +72,7 @@ pub(super) fn scan(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
         let (mut found, mut records) = (Vec::new(), count);
         for _ in 0..PAGES_MAX {
             let Some(from) = next else { break };
-            let page = keys.front_end.store.keys(from, records).await?;
+            let page = page(&keys, keyspace, from, records).await?;
             next = page.next;
             found.extend(page.keys);
             if found.len() >= count {
@@ -79,17 +88,19 @@ pub(super) fn scan(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
 }
 
 /// `KEYS pattern`
-pub(super) fn keys(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(super) fn keys(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
     let (keys, pattern) = (keys.clone(), arguments[1].clone());
     start(async move {
         if glob::is_plain(&pattern) {
-            let exists = !pattern.is_empty() && shown(&*keys.get(&pattern).await?).is_some();
+            let exists = (keyspace != Keyspace::Quorum || !pattern.is_empty())
+                && run_step(&keys, keyspace, pattern.clone(), Command::Key(KeyCommand::Exists)).await?.0
+                    == StepReply::Integer(1);
             return Ok(Reply::Array(if exists { vec![Reply::Bulk(pattern)] } else { Vec::new() }));
         }
         let mut found = Vec::new();
         let mut next = Some(Partition::new(0));
         while let Some(from) = next {
-            let page = keys.front_end.store.keys(from, PAGE).await?;
+            let page = page(&keys, keyspace, from, PAGE).await?;
             next = page.next;
             found.extend(page.keys.into_iter().filter(|key| glob::matches(&pattern, key)).map(Reply::Bulk));
             if found.len() > KEYS_MAX {
@@ -102,31 +113,52 @@ pub(super) fn keys(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
 }
 
 /// `DBSIZE`: exact up to [`COUNTED_MAX`] keys, then an estimate.
-pub(super) fn dbsize(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
+pub(super) fn dbsize(keys: &Keys, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
     let keys = keys.clone();
-    start(async move {
-        let (mut counted, mut next) = (0, Some(Partition::new(0)));
-        while let Some(from) = next {
-            if counted > COUNTED_MAX {
-                // Keys are spread evenly over the partitions.
-                let estimate = counted as u64 * (1 << 16) / u64::from(from.number()).max(1);
-                return Ok(Reply::Integer(i64::try_from(estimate).unwrap_or(i64::MAX)));
-            }
-            let page = keys.front_end.store.keys(from, PAGE).await?;
-            (counted, next) = (counted + page.keys.len(), page.next);
+    start(async move { Ok(Reply::count(count(&keys, keyspace, COUNTED_MAX).await?)) })
+}
+
+/// Counts up to `counted_max` keys, and estimates the rest.
+async fn count(keys: &Keys, keyspace: Keyspace, counted_max: usize) -> Result<usize, Failure> {
+    let (mut counted, mut next) = (0, Some(Partition::new(0)));
+    while let Some(from) = next {
+        if counted > counted_max {
+            // Keys are spread evenly over the partitions.
+            return Ok(counted.saturating_mul(1 << 16) / usize::from(from.number()).max(1));
         }
-        Ok(Reply::count(counted))
-    })
+        let page = page(keys, keyspace, from, PAGE.min(counted_max + 1)).await?;
+        (counted, next) = (counted + page.keys.len(), page.next);
+    }
+    Ok(counted)
+}
+
+/// Updates the front end's counts of registers. One count runs at a time, and goes on if its caller stops waiting.
+pub(super) async fn count_registers(keys: &Keys) {
+    let (keys, counting) = (keys.clone(), keys.front_end.counting.clone());
+    let store = keys.front_end.registers.store.clone();
+    if let (true, Ok(guard)) = (store.has_registers(), counting.clone().try_lock_owned()) {
+        tokio::spawn(async move {
+            let (keys, first) = (&keys, u8::from(store.redis_db0() == Db0::Quorum));
+            let counts = (first..DATABASES).map(|db| async move {
+                if let Ok(count) = count(keys, Keyspace::Atomic(db), INFO_COUNTED_MAX).await {
+                    keys.front_end.register_counts[usize::from(db)].store(count as u64, Ordering::Relaxed);
+                }
+            });
+            join_all(counts).await;
+            drop(guard);
+        });
+    }
+    drop(counting.lock().await);
 }
 
 /// `RANDOMKEY`
-pub(super) fn randomkey(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
+pub(super) fn randomkey(keys: &Keys, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
     let keys = keys.clone();
     start(async move {
         let start = Partition::new(rand::random());
         let (mut from, mut has_wrapped) = (start, false);
         loop {
-            let KeyPage { keys: found, next } = keys.front_end.store.keys(from, COUNT_DEFAULT).await?;
+            let KeyPage { keys: found, next } = page(&keys, keyspace, from, COUNT_DEFAULT).await?;
             if !found.is_empty() {
                 let chosen = rand::random_range(0..found.len());
                 return Ok(Reply::Bulk(found[chosen].clone()));
@@ -143,8 +175,31 @@ pub(super) fn randomkey(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
     })
 }
 
-/// `FLUSHDB [ASYNC | SYNC]` and `FLUSHALL [ASYNC | SYNC]`: deletes the keys page by page, not atomically.
-pub(super) fn flush(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+/// `FLUSHDB [ASYNC | SYNC]`
+pub(super) fn flushdb(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
+    check_flush(keys, arguments)?;
+    let keys = keys.clone();
+    start(async move { flush(&keys, keyspace).await.map(|()| Reply::OK) })
+}
+
+/// `FLUSHALL [ASYNC | SYNC]`: all databases. While database 0 is atomic, quorum keys are in none.
+pub(super) fn flushall(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    check_flush(keys, arguments)?;
+    let keys = keys.clone();
+    start(async move {
+        let store = &keys.front_end.registers.store;
+        if !store.has_registers() {
+            store.refresh().await;
+        }
+        let db0 = keys.front_end.databases.await_db0().await?;
+        let others = 1..if store.has_registers() { DATABASES } else { 1 };
+        let keyspaces: Vec<_> = others.map(Keyspace::Atomic).chain([db0]).collect();
+        all_written(each(keyspaces, |keyspace| flush(&keys, keyspace)).await)?;
+        Ok(Reply::OK)
+    })
+}
+
+fn check_flush(keys: &Keys, arguments: &[Bytes]) -> Result<(), Failure> {
     match &arguments[1..] {
         [] => {}
         [option] if is(option, "ASYNC") || is(option, "SYNC") => {}
@@ -155,14 +210,33 @@ pub(super) fn flush(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure
             "ERR deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
         ));
     }
-    let keys = keys.clone();
-    start(async move {
-        let mut next = Some(Partition::new(0));
-        while let Some(from) = next {
+    Ok(())
+}
+
+/// Deletes the keys page by page, not atomically.
+async fn flush(keys: &Keys, keyspace: Keyspace) -> Result<(), Failure> {
+    let mut next = Some(Partition::new(0));
+    while let Some(from) = next {
+        next = if keyspace == Keyspace::Quorum {
             let page = keys.front_end.store.keys_with_siblings(from, PAGE).await?;
-            next = page.next;
             all_written(each(page.keys, |key| keys.put(Change::delete(key))).await)?;
-        }
-        Ok(Reply::OK)
+            page.next
+        } else {
+            let page = page(keys, keyspace, from, PAGE).await?;
+            if !page.keys.is_empty() {
+                keys.unsettled.add_register();
+            }
+            all_written(each(page.keys, |key| run_step(keys, keyspace, key, Command::DELETE)).await)?;
+            page.next
+        };
+    }
+    Ok(())
+}
+
+/// A page of the keys that `GET` finds.
+async fn page(keys: &Keys, keyspace: Keyspace, from: Partition, records: usize) -> Result<KeyPage, Failure> {
+    Ok(match keyspace {
+        Keyspace::Quorum => keys.front_end.store.keys(from, records).await?,
+        Keyspace::Atomic(db) => keys.front_end.registers.store.keys(db, from, records).await?,
     })
 }

@@ -3,8 +3,8 @@
 use std::iter;
 
 use bytes::Bytes;
+use dkvs_commands::is;
 
-use super::options::is;
 use crate::protocol::Reply;
 use crate::spec::{Answer, Run, Spec};
 
@@ -24,26 +24,39 @@ const GROUPS: &[(&str, &[Entry])] = &[
 ];
 
 const STRING: &[Entry] = &[
+    ("append", "key value", "Appends to a value. Needs an atomic database"),
+    ("decr", "key", "Subtracts 1 from a number. Needs an atomic database"),
+    ("decrby", "key number", "Subtracts from a number. Needs an atomic database"),
+    ("delifeq", "key value", "Deletes a key if it has this value. Needs an atomic database"),
     ("get", "key", "Gets the last write of a key"),
+    ("getdel", "key", "Gets a value and deletes it. Needs an atomic database"),
     (
         "getex",
         "key [EX seconds|PX milliseconds|EXAT time|PXAT time|PERSIST]",
         "Gets a value and sets its expiry",
     ),
     ("getrange", "key start end", "Gets a part of a value"),
+    ("getset", "key value", "Sets a key, and gets its old value. Needs an atomic database"),
+    ("incr", "key", "Adds 1 to a number. Needs an atomic database"),
+    ("incrby", "key number", "Adds to a number. Needs an atomic database"),
+    ("incrbyfloat", "key number", "Adds to a number with decimals. Needs an atomic database"),
+    ("lcs", "key key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", "Finds what two values have in common"),
     ("mget", "key [key ...]", "Gets several keys side by side"),
     (
         "mset",
         "key value [key value ...]",
         "Sets several keys side by side. Others may see only some of the values",
     ),
+    ("msetnx", "key value [key value ...]", "Is SETNX, and takes only one key. Needs an atomic database"),
     ("psetex", "key milliseconds value", "Sets a key to a value that expires"),
     (
         "set",
-        "key value [EX seconds|PX milliseconds|EXAT time|PXAT time]",
-        "Sets a key. The value is on disk after OK",
+        "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT time|PXAT time|KEEPTTL]",
+        "Sets a key. The value is on disk after OK. NX, XX, GET and KEEPTTL need an atomic database",
     ),
     ("setex", "key seconds value", "Sets a key to a value that expires"),
+    ("setnx", "key value", "Sets a key that has no value. Needs an atomic database"),
+    ("setrange", "key offset value", "Overwrites a part of a value. Needs an atomic database"),
     ("strlen", "key", "Tells the bytes of a value"),
     ("substr", "key start end", "Gets a part of a value"),
     ("dkvs.del", "key context", "Deletes the siblings that the context covers"),
@@ -76,6 +89,8 @@ const GENERIC: &[Entry] = &[
     ("pexpiretime", "key", "Tells when a value expires, in milliseconds since 1970"),
     ("pttl", "key", "Tells after how many milliseconds a value expires. -1: never, -2: no value"),
     ("randomkey", "", "Chooses any key"),
+    ("rename", "key newkey", "Copies a value to another key, and then deletes it. Needs an atomic database"),
+    ("renamenx", "key newkey", "Is RENAME, unless the new key has a value. Needs an atomic database"),
     (
         "scan",
         "cursor [MATCH pattern] [COUNT count] [TYPE type]",
@@ -90,9 +105,14 @@ const GENERIC: &[Entry] = &[
 
 const TRANSACTIONS: &[Entry] = &[
     ("discard", "", "Forgets the commands since MULTI"),
-    ("exec", "", "Runs the commands since MULTI. Others may see them half done"),
+    ("exec", "", "Runs the commands since MULTI. They are one step if all have the same atomic key"),
     ("multi", "", "Collects the next commands until EXEC"),
-    ("unwatch", "", "Does nothing, because WATCH is refused"),
+    ("unwatch", "", "Forgets the watched key"),
+    (
+        "watch",
+        "key [key ...]",
+        "Lets EXEC run only if a key is unchanged. Takes one key of an atomic database",
+    ),
 ];
 
 const CONNECTION: &[Entry] = &[
@@ -121,7 +141,7 @@ const CONNECTION: &[Entry] = &[
     ("ping", "[message]", "Replies PONG, or with the message"),
     ("quit", "", "Closes this connection"),
     ("reset", "", "Brings this connection into its first state"),
-    ("select", "number", "Chooses a database: 0 is the only one"),
+    ("select", "number", "Chooses a database: 0 has quorum keys by default, and 1 to 15 are atomic"),
 ];
 
 const SERVER: &[Entry] = &[
@@ -142,9 +162,9 @@ const SERVER: &[Entry] = &[
     ("config|resetstat", "", "Does nothing: all counters go on"),
     ("config|rewrite", "", "Is refused: the settings are in a file of the server"),
     ("config|set", "setting value [setting value ...]", "Accepts only the present value of a setting"),
-    ("dbsize", "", "Counts all keys. Over 10,000 it is an estimate"),
+    ("dbsize", "", "Counts the keys of the database. Over 10,000 it is an estimate"),
     ("flushall", "[ASYNC|SYNC]", "Deletes all keys, if redis_flush allows it"),
-    ("flushdb", "[ASYNC|SYNC]", "Deletes all keys, if redis_flush allows it"),
+    ("flushdb", "[ASYNC|SYNC]", "Deletes the keys of the database, if redis_flush allows it"),
     ("function", "", "Has commands about functions"),
     ("function|flush", "[ASYNC|SYNC]", "Does nothing: there are no functions"),
     ("function|list", "[LIBRARYNAME pattern] [WITHCODE]", "Lists functions: there are none"),
@@ -189,9 +209,7 @@ fn find(name: &str) -> Option<(&'static str, &'static Entry)> {
 fn describe(spec: &'static Spec) -> (Reply, Reply) {
     let (group, (_, arguments, summary)) = match (find(spec.name), spec.run) {
         (Some(found), _) => found,
-        (None, Run::Register) => {
-            ("generic", &("", "", "Is refused: it has to read and change a key in one step"))
-        }
+        (None, Run::Script) => ("generic", &("", "", "Is refused: DKVS runs no scripts")),
         (None, _) => ("generic", &("", "", "")),
     };
     let text = |name: &str, value: &str| (Reply::text(name), Reply::text(value));
@@ -240,7 +258,7 @@ mod tests {
     #[test]
     fn every_command_is_described_with_the_arguments_that_it_takes() {
         let all = || COMMANDS.iter().flat_map(|command| iter::once(command).chain(command.subcommands));
-        for spec in all().filter(|spec| !matches!(spec.run, Run::Register)) {
+        for spec in all().filter(|spec| !matches!(spec.run, Run::Script)) {
             let (_, (_, arguments, _)) =
                 find(spec.name).unwrap_or_else(|| panic!("{} has no entry", spec.name));
             // As in Redis, QUIT ignores its arguments.

@@ -3,18 +3,23 @@
 mod checking;
 mod connection;
 mod expiry;
+mod lcs;
 mod listing;
 mod manual;
-mod options;
 mod own;
+mod plans;
+mod rename;
+mod running;
 mod server;
 mod table;
 mod values;
 mod waiting;
 
 pub(crate) use checking::{checked, refused};
-pub(crate) use table::COMMANDS;
+pub(crate) use running::begin;
+pub(crate) use table::{COMMANDS, refused_by_quorum_keys};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
 
@@ -36,7 +41,7 @@ fn start_holding<H: Send + 'static>(
 ) -> Result<Running, Failure> {
     let task = tokio::spawn(command);
     Ok(Box::pin(async {
-        let (reply, _held) = task.await.map_err(|_| Failure::fixed("ERR the server is stopping"))??;
+        let (reply, _held) = task.await.map_err(|_| Failure::STOPPING)??;
         Ok(reply)
     }))
 }
@@ -47,6 +52,12 @@ async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
     act: impl Fn(K) -> F,
 ) -> Vec<Result<A, Failure>> {
     stream::iter(keys).map(act).buffered(BESIDE_MAX).collect().await
+}
+
+/// Validates all keys up front, so that a bad key cannot fail a command halfway.
+fn check_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Result<(), Failure> {
+    keys.into_iter()
+        .try_for_each(|key| dkvs::check_key(key).map_err(|error| Failure::from(error).of_key(key)))
 }
 
 /// Collects the results of writes. If only some succeeded, the error says that keys were changed.

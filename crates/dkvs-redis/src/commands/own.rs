@@ -1,10 +1,11 @@
-//! The `DKVS.*` extensions, for programs that merge siblings and choose quorums.
+//! The `DKVS.*` extensions, for programs that merge siblings and choose quorums. They reach quorum keys in
+//! every database.
 
 use bytes::Bytes;
 use dkvs::{Context, KeyReport, Partition, ServerName};
+use dkvs_commands::{CommandError, ParseError};
 
-use super::options::{End, Options};
-use super::start;
+use super::{start, values};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::protocol::{Reply, integer};
@@ -25,16 +26,14 @@ pub(super) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> 
 /// `DKVS.PUT key context value [EX seconds | PX milliseconds | EXAT time | PXAT time]`: replaces the values that
 /// the context covers, and returns a new context.
 pub(super) fn put(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let options = Options::of_set(&arguments[4..])?;
-    if options.reading.is_some() {
-        return Err(Failure::SYNTAX);
-    }
-    let set = Change::set(arguments[1].clone(), arguments[3].clone());
-    let change = match options.end("dkvs.put")? {
-        None => set,
-        Some(End::Later(expiry)) => Change { expires: Some(expiry), ..set },
-        Some(End::Passed) => Change::delete(arguments[1].clone()),
-    };
+    let change = values::change(b"set", &arguments[1], &arguments[3..]).map_err(|error| {
+        if matches!(error, ParseError::Argument(CommandError::ExpireTime(_))) {
+            Failure::fixed("ERR invalid expire time in 'dkvs.put' command")
+        } else {
+            error.into()
+        }
+    });
+    let change = change?.map_err(|_| Failure::SYNTAX)?;
     replace(keys, change, &arguments[2])
 }
 

@@ -2,13 +2,17 @@
 
 use std::fmt::Write;
 use std::iter;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Quorum;
+use dkvs::register::{DATABASES, Db0};
+use dkvs_commands::is;
+use tokio::time::timeout;
 
 use super::connection::REDIS_VERSION;
-use super::options::is;
+use super::listing::count_registers;
 use super::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
@@ -129,9 +133,7 @@ pub(super) fn info(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
             }
         }
         if wants("Keyspace") {
-            let count = count(&keys).await;
-            let line = format!("db0:keys={count},expires=0,avg_ttl=0");
-            add(&mut info, "Keyspace", if count == 0 { "" } else { &line });
+            add(&mut info, "Keyspace", &keyspace(&keys).await);
         }
         Ok(Reply::Verbatim(info))
     })
@@ -207,7 +209,18 @@ fn cpu_times() -> String {
     format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
 }
 
-/// Estimates the number of keys from each server's replica count. A server that does not answer counts as average.
+/// The section `Keyspace`: a field for each database that has keys.
+async fn keyspace(keys: &Keys) -> String {
+    let (quorum_keys, _) = tokio::join!(count(keys), timeout(COUNTING_MAX, count_registers(keys)));
+    let mut counts = keys.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+    if keys.front_end.registers.store.redis_db0() == Db0::Quorum {
+        counts[0] = quorum_keys;
+    }
+    let counts = counts.iter().enumerate().filter(|(_, count)| **count > 0);
+    counts.map(|(db, count)| format!("db{db}:keys={count},expires=0,avg_ttl=0 ")).collect()
+}
+
+/// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
 async fn count(keys: &Keys) -> u64 {
     let store = &keys.front_end.store;
     let copies = store.quorum(keys.numbers).map_or(1, Quorum::n) as u64;
@@ -223,7 +236,7 @@ fn parameters(front_end: &FrontEnd) -> Vec<(&'static str, String)> {
         ("appendonly", "no".into()),
         ("cluster-enabled", "no".into()),
         ("daemonize", "no".into()),
-        ("databases", "1".into()),
+        ("databases", DATABASES.to_string()),
         ("latency-monitor-threshold", "0".into()),
         ("maxclients", front_end.config.connections_max.to_string()),
         ("maxmemory", "0".into()),
@@ -358,7 +371,7 @@ fn find(all: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
 fn describe(command: &Spec) -> Reply {
     let Spec { name, arity, flags, places, run, subcommands } = command;
     let mut flags: Vec<Reply> = flags.iter().map(|flag| Reply::Status((*flag).into())).collect();
-    if matches!(run, Run::Register) && !command.flags.contains(&"write") {
+    if matches!(run, Run::Script) && !command.flags.contains(&"write") {
         flags.push(Reply::Status("write".into()));
     }
     let number = |place: usize| Reply::count(place);

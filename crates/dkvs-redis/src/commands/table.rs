@@ -1,10 +1,11 @@
 //! The command table. docs/redis.md describes the same commands by topic.
 
-use super::{connection, expiry, listing, manual, own, server, values, waiting};
-use crate::spec::{Access, Places, Run, Spec};
+use super::{connection, expiry, lcs, listing, manual, own, plans, rename, server, values, waiting};
+use crate::spec::{Access, Handler, Places, Run, Spec};
 
 use Access::{All, Change, Read, Replace};
-use Run::{Commands, Discard, Exec, Keys, Multi, Register, Session, Subcommand};
+use Handler::{Atomic, Both, Database, Own, Reads, Sequence};
+use Run::{Commands, Discard, Exec, Keys, Multi, Script, Session, Subcommand, Watch};
 
 const READ: &[&str] = &["readonly", "fast"];
 const READ_ALL: &[&str] = &["readonly"];
@@ -16,90 +17,94 @@ const ADMIN: &[&str] = &["admin", "noscript", "loading", "stale"];
 const NONE: Places = Places::NONE;
 const FIRST: Places = Places::FIRST;
 const SECOND: Places = Places::SECOND;
+const TWO: Places = Places::TWO;
 const EACH: Places = Places::ALL;
 const PAIRS: Places = Places::PAIRS;
 
 /// Sorted by name.
 pub(crate) static COMMANDS: &[Spec] = &[
     with("acl", -2, ACL, Subcommand),
-    spec("append", 3, WRITE_NEW, FIRST, Register),
+    spec("append", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
     spec("auth", -2, TALK, NONE, Session(connection::auth)),
     with("client", -2, CLIENT, Subcommand),
     spec("cluster", -2, TALK, NONE, Session(server::cluster)),
     with("command", -1, COMMAND, Commands(server::commands)),
     with("config", -2, CONFIG, Subcommand),
-    spec("dbsize", 1, READ, NONE, Keys(All, listing::dbsize)),
-    spec("decr", 2, WRITE_NEW, FIRST, Register),
-    spec("decrby", 3, WRITE_NEW, FIRST, Register),
-    spec("del", -2, WRITE, EACH, Keys(Change, values::del)),
-    spec("delifeq", 3, WRITE, FIRST, Register),
+    spec("dbsize", 1, READ, NONE, Keys(All, Database(listing::dbsize))),
+    spec("decr", 2, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("decrby", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("del", -2, WRITE, EACH, Keys(Change, Both(plans::del, values::del))),
+    spec("delifeq", 3, WRITE, FIRST, Keys(Change, Atomic(plans::one))),
     spec("discard", 1, TALK, NONE, Discard),
-    spec("dkvs.del", 3, WRITE, FIRST, Keys(Change, own::del)),
-    spec("dkvs.explain", 2, READ, FIRST, Keys(Read, own::explain)),
-    spec("dkvs.get", 2, READ, FIRST, Keys(Read, own::get)),
-    spec("dkvs.put", -4, WRITE_NEW, FIRST, Keys(Change, own::put)),
+    spec("dkvs.del", 3, WRITE, FIRST, Keys(Change, Own(own::del))),
+    spec("dkvs.explain", 2, READ, FIRST, Keys(Read, Own(own::explain))),
+    spec("dkvs.get", 2, READ, FIRST, Keys(Read, Own(own::get))),
+    spec("dkvs.put", -4, WRITE_NEW, FIRST, Keys(Change, Own(own::put))),
     spec("dkvs.quorum", -1, TALK, NONE, Session(own::quorum)),
     spec("echo", 2, TALK, NONE, Session(connection::echo)),
-    spec("eval", -3, WRITE_NEW, NONE, Register),
-    spec("eval_ro", -3, READ_ALL, NONE, Register),
-    spec("evalsha", -3, WRITE_NEW, NONE, Register),
-    spec("evalsha_ro", -3, READ_ALL, NONE, Register),
+    spec("eval", -3, WRITE_NEW, NONE, Script),
+    spec("eval_ro", -3, READ_ALL, NONE, Script),
+    spec("evalsha", -3, WRITE_NEW, NONE, Script),
+    spec("evalsha_ro", -3, READ_ALL, NONE, Script),
     spec("exec", 1, TALK, NONE, Exec),
-    spec("exists", -2, READ, EACH, Keys(Read, values::exists)),
-    spec("expire", -3, WRITE, FIRST, Keys(Change, expiry::expire)),
-    spec("expireat", -3, WRITE, FIRST, Keys(Change, expiry::expireat)),
-    spec("expiretime", 2, READ, FIRST, Keys(Read, expiry::expiretime)),
-    spec("flushall", -1, WRITE, NONE, Keys(All, listing::flush)),
-    spec("flushdb", -1, WRITE, NONE, Keys(All, listing::flush)),
+    spec("exists", -2, READ, EACH, Keys(Read, Reads(plans::exists))),
+    spec("expire", -3, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::expire))),
+    spec("expireat", -3, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::expire))),
+    spec("expiretime", 2, READ, FIRST, Keys(Read, Reads(plans::one))),
+    spec("flushall", -1, WRITE, NONE, Keys(All, Own(listing::flushall))),
+    spec("flushdb", -1, WRITE, NONE, Keys(All, Database(listing::flushdb))),
     with("function", -2, FUNCTION, Subcommand),
-    spec("get", 2, READ, FIRST, Keys(Read, values::get)),
-    spec("getdel", 2, WRITE, FIRST, Register),
-    spec("getex", -2, WRITE, FIRST, Keys(Change, expiry::getex)),
-    spec("getrange", 4, READ_ALL, FIRST, Keys(Read, values::getrange)),
-    spec("getset", 3, WRITE_NEW, FIRST, Register),
+    spec("get", 2, READ, FIRST, Keys(Read, Both(plans::one, values::get))),
+    spec("getdel", 2, WRITE, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("getex", -2, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::getex))),
+    spec("getrange", 4, READ_ALL, FIRST, Keys(Read, Reads(plans::one))),
+    spec("getset", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
     spec("hello", -1, TALK, NONE, Session(connection::hello)),
-    spec("incr", 2, WRITE_NEW, FIRST, Register),
-    spec("incrby", 3, WRITE_NEW, FIRST, Register),
-    spec("incrbyfloat", 3, WRITE_NEW, FIRST, Register),
-    spec("info", -1, TALK, NONE, Keys(All, server::info)),
-    spec("keys", 2, READ_ALL, NONE, Keys(All, listing::keys)),
+    spec("incr", 2, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("incrby", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("incrbyfloat", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("info", -1, TALK, NONE, Keys(All, Own(server::info))),
+    spec("keys", 2, READ_ALL, NONE, Keys(All, Database(listing::keys))),
     with("latency", -2, LATENCY, Subcommand),
+    spec("lcs", -3, READ_ALL, TWO, Keys(Read, Reads(lcs::lcs))),
     with("memory", -2, MEMORY, Subcommand),
-    spec("mget", -2, READ, EACH, Keys(Read, values::mget)),
+    spec("mget", -2, READ, EACH, Keys(Read, Both(plans::mget, values::mget))),
     with("module", -2, MODULE, Subcommand),
-    spec("mset", -3, WRITE_NEW, PAIRS, Keys(Change, values::mset)),
-    spec("msetnx", -3, WRITE_NEW, PAIRS, Register),
+    spec("mset", -3, WRITE_NEW, PAIRS, Keys(Change, Both(plans::mset, values::mset))),
+    spec("msetnx", -3, WRITE_NEW, PAIRS, Keys(Change, Atomic(plans::msetnx))),
     spec("multi", 1, TALK, NONE, Multi),
     with("object", -2, OBJECT, Subcommand),
-    spec("persist", 2, WRITE, FIRST, Keys(Change, expiry::persist)),
-    spec("pexpire", -3, WRITE, FIRST, Keys(Change, expiry::pexpire)),
-    spec("pexpireat", -3, WRITE, FIRST, Keys(Change, expiry::pexpireat)),
-    spec("pexpiretime", 2, READ, FIRST, Keys(Read, expiry::pexpiretime)),
+    spec("persist", 2, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::persist))),
+    spec("pexpire", -3, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::expire))),
+    spec("pexpireat", -3, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::expire))),
+    spec("pexpiretime", 2, READ, FIRST, Keys(Read, Reads(plans::one))),
     spec("ping", -1, TALK, NONE, Session(connection::ping)),
-    spec("psetex", 4, WRITE_NEW, FIRST, Keys(Replace, values::psetex)),
-    spec("pttl", 2, READ, FIRST, Keys(Read, expiry::pttl)),
+    spec("psetex", 4, WRITE_NEW, FIRST, Keys(Replace, Both(plans::one, values::set))),
+    spec("pttl", 2, READ, FIRST, Keys(Read, Reads(plans::one))),
     spec("quit", -1, TALK, NONE, Session(connection::quit)),
-    spec("randomkey", 1, READ_ALL, NONE, Keys(All, listing::randomkey)),
+    spec("randomkey", 1, READ_ALL, NONE, Keys(All, Database(listing::randomkey))),
+    spec("rename", 3, WRITE, TWO, Keys(Change, Sequence(rename::rename))),
+    spec("renamenx", 3, WRITE, TWO, Keys(Change, Sequence(rename::renamenx))),
     spec("reset", 1, TALK, NONE, Session(connection::reset)),
     spec("role", 1, TALK, NONE, Session(server::role)),
-    spec("scan", -2, READ_ALL, NONE, Keys(All, listing::scan)),
-    spec("script", -2, TALK, NONE, Register),
+    spec("scan", -2, READ_ALL, NONE, Keys(All, Database(listing::scan))),
+    spec("script", -2, TALK, NONE, Script),
     spec("select", 2, TALK, NONE, Session(connection::select)),
-    spec("set", -3, WRITE_NEW, FIRST, Keys(Replace, values::set)),
-    spec("setex", 4, WRITE_NEW, FIRST, Keys(Replace, values::setex)),
-    spec("setnx", 3, WRITE_NEW, FIRST, Register),
-    spec("setrange", 4, WRITE_NEW, FIRST, Register),
+    spec("set", -3, WRITE_NEW, FIRST, Keys(Replace, Both(plans::one, values::set))),
+    spec("setex", 4, WRITE_NEW, FIRST, Keys(Replace, Both(plans::one, values::set))),
+    spec("setnx", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
+    spec("setrange", 4, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
     with("slowlog", -2, SLOWLOG, Subcommand),
-    spec("strlen", 2, READ, FIRST, Keys(Read, values::strlen)),
-    spec("substr", 4, READ_ALL, FIRST, Keys(Read, values::getrange)),
+    spec("strlen", 2, READ, FIRST, Keys(Read, Reads(plans::one))),
+    spec("substr", 4, READ_ALL, FIRST, Keys(Read, Reads(plans::one))),
     spec("time", 1, TALK, NONE, Session(server::now)),
-    spec("touch", -2, READ, EACH, Keys(Read, values::exists)),
-    spec("ttl", 2, READ, FIRST, Keys(Read, expiry::ttl)),
-    spec("type", 2, READ, FIRST, Keys(Read, values::type_of)),
-    spec("unlink", -2, WRITE, EACH, Keys(Change, values::del)),
+    spec("touch", -2, READ, EACH, Keys(Read, Reads(plans::exists))),
+    spec("ttl", 2, READ, FIRST, Keys(Read, Reads(plans::one))),
+    spec("type", 2, READ, FIRST, Keys(Read, Reads(plans::one))),
+    spec("unlink", -2, WRITE, EACH, Keys(Change, Both(plans::del, values::del))),
     spec("unwatch", 1, TALK, NONE, Session(connection::unwatch)),
-    spec("wait", 3, TALK, NONE, Keys(All, waiting::wait)),
-    spec("watch", -2, TALK, EACH, Register),
+    spec("wait", 3, TALK, NONE, Keys(All, Own(waiting::wait))),
+    spec("watch", -2, TALK, EACH, Watch),
 ];
 
 const ACL: &[Spec] = &[
@@ -155,7 +160,7 @@ const LATENCY: &[Spec] = &[
 
 const MEMORY: &[Spec] = &[
     spec("memory|help", 2, TALK, NONE, Commands(server::help)),
-    spec("memory|usage", -3, READ_ALL, SECOND, Keys(Read, values::memory_usage)),
+    spec("memory|usage", -3, READ_ALL, SECOND, Keys(Read, Reads(plans::memory_usage))),
 ];
 
 const MODULE: &[Spec] = &[
@@ -164,11 +169,11 @@ const MODULE: &[Spec] = &[
 ];
 
 const OBJECT: &[Spec] = &[
-    spec("object|encoding", 3, READ_ALL, SECOND, Keys(Read, values::encoding)),
-    spec("object|freq", 3, READ_ALL, SECOND, Keys(Read, values::freq)),
+    spec("object|encoding", 3, READ_ALL, SECOND, Keys(Read, Reads(plans::encoding))),
+    spec("object|freq", 3, READ_ALL, SECOND, Keys(Read, Reads(plans::freq))),
     spec("object|help", 2, TALK, NONE, Commands(server::help)),
-    spec("object|idletime", 3, READ_ALL, SECOND, Keys(Read, values::idletime)),
-    spec("object|refcount", 3, READ_ALL, SECOND, Keys(Read, values::refcount)),
+    spec("object|idletime", 3, READ_ALL, SECOND, Keys(Read, Reads(plans::idletime))),
+    spec("object|refcount", 3, READ_ALL, SECOND, Keys(Read, Reads(plans::refcount))),
 ];
 
 const SLOWLOG: &[Spec] = &[
@@ -190,6 +195,12 @@ const fn spec(
 
 const fn with(name: &'static str, arity: i32, subcommands: &'static [Spec], run: Run) -> Spec {
     Spec { name, arity, flags: TALK, places: NONE, run, subcommands }
+}
+
+/// The commands that quorum keys refuse, as the metrics name them.
+pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
+    let commands = COMMANDS.iter().filter(|spec| spec.needs_register()).map(|spec| spec.name);
+    commands.chain(values::READING_SETS).map(str::to_uppercase)
 }
 
 /// Case-insensitive lookup.

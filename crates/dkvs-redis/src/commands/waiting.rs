@@ -2,7 +2,7 @@
 //!
 //! A write is acknowledged once W owners hold it. Redis does not count the primary, so `WAIT` reports one less. If the
 //! client wants more, the front end reads each key with R set to that many owners. Read repair brings them up to date,
-//! and the read completes once they agree.
+//! and the read completes once they agree. A change of a register counts as held by a majority.
 
 use std::time::Duration;
 
@@ -38,7 +38,10 @@ pub(super) fn wait(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
     Ok(Box::pin(async move {
         let copies = keys.front_end.store.quorum(keys.numbers)?.n();
         let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;
-        let Writes { keys: written, fewest_before } = std::mem::take(&mut *keys.unsettled.lock());
+        let Writes { keys: written, fewest_before, has_registers } =
+            std::mem::take(&mut *keys.unsettled.lock());
+        let majority = keys.front_end.store.quorum(Numbers::default())?.n() / 2 + 1;
+        let fewest_before = fewest_before.into_iter().chain(has_registers.then_some(majority)).min();
         let confirmed = each(written, |(key, acked)| {
             let keys = &keys;
             async move {

@@ -6,13 +6,14 @@ use tokio::time::Instant;
 use super::io::WRITE_LEN;
 use super::pipeline::UnderWay;
 use super::{Connection, End};
-use crate::commands::{COMMANDS, checked, refused};
+use crate::commands::{COMMANDS, begin, checked, refused};
+use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::footprint::Footprint;
 use crate::protocol::Reply;
 use crate::queue::Queue;
 use crate::session::Replies;
-use crate::spec::{Answer, Run, Spec};
+use crate::spec::{Access, Answer, Handler, Run, Spec};
 
 impl Connection {
     /// Starts a command, which may still be in flight when this returns.
@@ -32,17 +33,15 @@ impl Connection {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
-        match (&mut self.queue, spec.run) {
-            (Some(_), Run::Register) if spec.name == "watch" => {
+        match (&self.queue, spec.run) {
+            (Some(_), Run::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
             }
-            (Some(_), Run::Register) => self.reject(Some(spec), refused(spec)).await,
+            (Some(_), Run::Script) => self.reject(Some(spec), refused(spec)).await,
             (Some(queue), Run::Keys(..) | Run::Session(_) | Run::Commands(_) | Run::Subcommand)
                 if !matches!(spec.name, "quit" | "reset") =>
             {
-                queue.push(spec, arguments).map_err(End::Protocol)?;
-                self.session.client.about().queued = Some(queue.commands.len());
-                self.answer(Ok(Reply::Status("QUEUED".into()))).await
+                self.enqueue(spec, queue.db, arguments).await
             }
             _ => {
                 if spec.name == "reset" {
@@ -53,17 +52,30 @@ impl Connection {
         }
     }
 
+    /// Queues a command for `EXEC`, unless its database `db` would refuse it.
+    async fn enqueue(&mut self, spec: &'static Spec, db: u8, arguments: Vec<Bytes>) -> Result<(), End> {
+        match self.keyspace_of(spec, db).await {
+            Ok(Keyspace::Quorum) if spec.needs_register() => {
+                let failure = self.session.keys.front_end.refuse(&spec.name.to_uppercase());
+                return self.reject(Some(spec), failure).await;
+            }
+            Ok(_) => {}
+            Err(failure) => return self.reject(Some(spec), failure).await,
+        }
+        if let Some(queue) = &mut self.queue {
+            queue.push(spec, arguments).map_err(End::Protocol)?;
+            self.session.client.about().queued = Some(queue.commands.len());
+        }
+        self.answer(Ok(Reply::Status("QUEUED".into()))).await
+    }
+
     /// Rejects a command. Inside `MULTI`, that also makes `EXEC` abort.
     async fn reject(&mut self, spec: Option<&'static Spec>, failure: Failure) -> Result<(), End> {
         let is_exec = spec.is_some_and(|spec| matches!(spec.run, Run::Exec));
         let failure = match &mut self.queue {
             _ if is_exec => {
-                self.queue = None;
-                let text = failure.into_text();
-                Failure::new(format!(
-                    "EXECABORT Transaction discarded because of: {}",
-                    text.trim_start_matches("ERR ")
-                ))
+                self.end_multi();
+                Failure::aborted(failure.into_text().trim_start_matches("ERR "))
             }
             Some(queue) => {
                 queue.is_broken = true;
@@ -74,13 +86,43 @@ impl Connection {
         self.answer(Err(failure)).await
     }
 
-    async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
+    /// The keys of database `db`.
+    pub(super) async fn keyspace(&mut self, db: u8) -> Result<Keyspace, Failure> {
+        if db != 0 {
+            return Ok(Keyspace::Atomic(db));
+        }
+        let databases = &self.session.keys.front_end.databases;
+        let db0 = match self.db0.take().or_else(|| databases.db0().map(Ok)) {
+            Some(db0) => db0,
+            None => Box::pin(databases.await_db0()).await,
+        };
+        self.db0.insert(db0).clone()
+    }
+
+    /// The keys that a command works on while `db` is selected.
+    async fn keyspace_of(&mut self, spec: &Spec, db: u8) -> Result<Keyspace, Failure> {
+        let is_selected = matches!(spec.run, Run::Keys(_, handler) if !matches!(handler, Handler::Own(_)));
+        if is_selected { self.keyspace(db).await } else { Ok(Keyspace::Quorum) }
+    }
+
+    /// Forgets the watched key, and returns the commands since `MULTI`.
+    pub(super) fn end_multi(&mut self) -> Option<Queue> {
+        (self.session.watch, self.session.client.about().queued) = (None, None);
+        self.queue.take()
+    }
+
+    pub(super) async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         match spec.run {
-            Run::Keys(access, start) => {
+            Run::Keys(access, handler) => {
                 let begun = Instant::now();
-                let mut footprint = Footprint::new(spec, access, &arguments);
+                let keyspace = self.keyspace_of(spec, self.session.db).await;
+                // Commands on a register are not coalesced here, so only waiting keeps their order.
+                let is_ordered = matches!(keyspace, Ok(Keyspace::Atomic(_))) && access != Access::All;
+                let mut footprint =
+                    Footprint::new(spec, if is_ordered { Access::Change } else { access }, &arguments);
                 self.make_way(&mut footprint).await?;
-                let running = start(&self.session.keys, &arguments);
+                let running = keyspace
+                    .and_then(|keyspace| begin(&self.session.keys, spec, handler, keyspace, &arguments));
                 let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
                 let version = self.wants_reply().then_some(self.session.version);
                 self.under_way.push_back(UnderWay { spec, footprint, running, begun, version });
@@ -93,51 +135,34 @@ impl Connection {
                 self.answer(answer).await
             }
             Run::Commands(run) => self.answer(run(COMMANDS, &arguments)).await,
-            Run::Register | Run::Subcommand => self.answer(Err(refused(spec))).await,
+            Run::Script | Run::Subcommand => self.answer(Err(refused(spec))).await,
             Run::Multi if self.queue.is_some() => {
                 self.answer(Err(Failure::fixed("ERR MULTI calls can not be nested"))).await
             }
             Run::Multi => {
-                self.queue = Some(Queue::default());
+                self.queue = Some(Queue::new(self.session.db));
                 self.session.client.about().queued = Some(0);
                 self.answer(Ok(Reply::OK)).await
             }
+            Run::Discard if self.queue.is_none() => {
+                self.answer(Err(Failure::fixed("ERR DISCARD without MULTI"))).await
+            }
             Run::Discard => {
-                let answer = match self.queue.take() {
-                    Some(_) => Ok(Reply::OK),
-                    None => Err(Failure::fixed("ERR DISCARD without MULTI")),
-                };
-                self.session.client.about().queued = None;
+                self.end_multi();
+                self.answer(Ok(Reply::OK)).await
+            }
+            // Boxed, to keep the future of other commands small.
+            Run::Watch => {
+                self.settle().await?;
+                let answer = Box::pin(self.watch(&arguments[1..])).await;
                 self.answer(answer).await
             }
-            Run::Exec => self.exec().await,
+            Run::Exec => Box::pin(self.exec()).await,
         }
-    }
-
-    /// Runs the commands queued since `MULTI`. Their replies form one array.
-    async fn exec(&mut self) -> Result<(), End> {
-        self.session.client.about().queued = None;
-        let Some(queue) = self.queue.take() else {
-            return self.answer(Err(Failure::fixed("ERR EXEC without MULTI"))).await;
-        };
-        if queue.is_broken {
-            let text = "EXECABORT Transaction discarded because of previous errors.";
-            return self.answer(Err(Failure::fixed(text))).await;
-        }
-        self.settle().await?;
-        if self.wants_reply() {
-            self.output.begin_array(queue.commands.len());
-        }
-        self.session.keys.is_batch = true;
-        for (spec, arguments) in queue.commands {
-            Box::pin(self.execute(spec, arguments)).await?;
-        }
-        self.session.keys.is_batch = false;
-        self.settle().await
     }
 
     /// Appends a reply that is ready.
-    async fn answer(&mut self, answer: Answer) -> Result<(), End> {
+    pub(super) async fn answer(&mut self, answer: Answer) -> Result<(), End> {
         self.settle().await?;
         if self.wants_reply() {
             self.output.push(&answer.unwrap_or_else(Reply::from), self.session.version);
@@ -149,7 +174,7 @@ impl Connection {
     }
 
     /// Whether the client wants the reply to this command (`CLIENT REPLY`).
-    fn wants_reply(&mut self) -> bool {
+    pub(super) fn wants_reply(&mut self) -> bool {
         let (wants, next) = match self.session.replies {
             Replies::On => (true, Replies::On),
             Replies::Off => (false, Replies::Off),

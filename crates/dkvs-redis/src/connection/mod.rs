@@ -4,12 +4,15 @@
 //!   socket ──> io ──> dispatch ──> pipeline ──> io ──> socket
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
+//! [`transaction`] runs `WATCH` and `EXEC`.
 
 mod dispatch;
 
 mod io;
 
 mod pipeline;
+
+mod transaction;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use self::pipeline::UnderWay;
 use crate::buffers::{Backlog, Output};
 use crate::clients::State;
+use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::protocol::{Decoder, ProtocolError};
@@ -43,6 +47,8 @@ pub(crate) struct Connection {
     session: Session,
     /// The commands since `MULTI`.
     queue: Option<Queue>,
+    /// The keys of database 0. The requests that arrive together see one mode, and wait for it only once.
+    db0: Option<Result<Keyspace, Failure>>,
     under_way: VecDeque<UnderWay>,
     /// Decaying maximum of recent reply lengths, which limits the pipeline's depth.
     value_len: usize,
@@ -77,6 +83,7 @@ impl Connection {
             request_bytes: session.keys.front_end.request_bytes.empty_permit(),
             session,
             queue: None,
+            db0: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
         }
@@ -116,6 +123,7 @@ impl Connection {
     /// Runs all requests that have arrived, and writes their replies.
     async fn run_arrived(&mut self) -> Result<(), End> {
         let mut commands = 0;
+        self.db0 = None;
         loop {
             self.decoder.set_strangers(self.session.is_strangers());
             match self.decoder.decode(&mut self.input) {

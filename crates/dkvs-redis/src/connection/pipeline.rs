@@ -108,7 +108,7 @@ impl Connection {
     }
 }
 
-fn outcome(answer: &Answer) -> Outcome {
+pub(super) fn outcome(answer: &Answer) -> Outcome {
     match answer {
         Ok(Reply::Null) => Outcome::NotFound,
         Ok(_) => Outcome::Ok,

@@ -15,7 +15,7 @@ use std::io;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::inline::words;
-use super::number::integer;
+use super::integer;
 
 /// The longest inline command or length header, in bytes, as in Redis.
 const LINE_LEN_MAX: usize = 64 * 1024;

@@ -5,9 +5,8 @@
 
 mod decoder;
 mod inline;
-mod number;
 mod reply;
 
 pub use decoder::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX};
-pub(crate) use number::integer;
+pub(crate) use dkvs_commands::integer;
 pub use reply::{Reply, Version};

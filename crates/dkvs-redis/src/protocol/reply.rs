@@ -29,6 +29,8 @@ pub enum Reply {
     Verbatim(String),
     /// No value.
     Null,
+    /// No list. The same as `Null` in version 3.
+    NullArray,
     /// A list.
     Array(Vec<Reply>),
     /// Pairs. A flat array of keys and values in version 2.
@@ -56,7 +58,7 @@ impl Reply {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Status(text) | Self::Error(text) => text.len(),
-            Self::Integer(_) | Self::Null => 0,
+            Self::Integer(_) | Self::Null | Self::NullArray => 0,
             Self::Bulk(value) => value.len(),
             Self::Verbatim(text) => text.len(),
             Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::len).sum(),
@@ -79,7 +81,8 @@ impl Reply {
                 out.put_slice(b"\r\n");
             }
             (Self::Null, Version::Two) => out.put_slice(b"$-1\r\n"),
-            (Self::Null, Version::Three) => out.put_slice(b"_\r\n"),
+            (Self::NullArray, Version::Two) => out.put_slice(b"*-1\r\n"),
+            (Self::Null | Self::NullArray, Version::Three) => out.put_slice(b"_\r\n"),
             (Self::Array(replies), _) | (Self::Set(replies), Version::Two) => {
                 all(out, b'*', replies, version);
             }

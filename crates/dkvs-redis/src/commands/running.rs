@@ -1,0 +1,127 @@
+//! Starts a command in the keyspace of the selected database.
+
+use bytes::Bytes;
+use dkvs::register::Value;
+use dkvs_commands::{Command, Reply as StepReply, Slot};
+use futures::future::Either;
+use futures::{StreamExt, stream};
+
+use super::{BESIDE_MAX, all_written, each, start, start_holding};
+use crate::coalesce::Fetched;
+use crate::databases::Keyspace;
+use crate::failure::Failure;
+use crate::plan::{Plan, Step};
+use crate::registers::{Charged, Name};
+use crate::reply_memory::Gathered;
+use crate::session::{Keys, shown};
+use crate::spec::{Handler, Running, Spec};
+use crate::time;
+
+/// Starts a command, whether or not the result is polled.
+pub(crate) fn begin(
+    keys: &Keys,
+    spec: &Spec,
+    handler: Handler,
+    keyspace: Keyspace,
+    arguments: &[Bytes],
+) -> Result<Running, Failure> {
+    match (handler, keyspace) {
+        (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(keys, arguments),
+        (Handler::Database(start), _) => start(keys, keyspace, arguments),
+        (Handler::Atomic(plan), Keyspace::Quorum) => {
+            // Another database would not cure a mistake in the arguments.
+            plan(arguments)?;
+            Err(keys.front_end.refuse(&spec.name.to_uppercase()))
+        }
+        (Handler::Sequence(_), Keyspace::Quorum) => Err(keys.front_end.refuse(&spec.name.to_uppercase())),
+        (Handler::Sequence(start), Keyspace::Atomic(db)) => start(keys, db, arguments),
+        (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
+            run(keys, keyspace, plan(arguments)?)
+        }
+    }
+}
+
+/// Runs the steps of a plan concurrently. On quorum keys they must be reads.
+fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
+    let is_read = plan.is_read();
+    if !is_read {
+        keys.unsettled.add_register();
+    }
+    if plan.steps.len() > 1 {
+        return if is_read {
+            read_all(keys.clone(), keyspace, plan)
+        } else {
+            write_all(keys.clone(), keyspace, plan)
+        };
+    }
+    let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
+    let step = run_step(keys, keyspace, key, command);
+    let mut gathered = (count > 1).then(|| Gathered::new(&keys.front_end.budget));
+    let finished = async move {
+        let (reply, charge) = step.await?;
+        if let Some(gathered) = &mut gathered {
+            gathered.add(reply.carried_len(), count).await?;
+        }
+        Ok((finish(&[reply])?, (charge, gathered)))
+    };
+    match keyspace {
+        // The read is under way, and needs no task.
+        Keyspace::Quorum => Ok(Box::pin(async { Ok(finished.await?.0) })),
+        Keyspace::Atomic(_) => start_holding(finished),
+    }
+}
+
+fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
+    start_holding(async move {
+        let (mut gathered, mut replies) =
+            (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
+        let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
+        let read = |Step { key, command, .. }| run_step(&keys, keyspace, key, command);
+        let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);
+        while let Some(read) = reads.next().await {
+            let (reply, _) = read?;
+            gathered.add(reply.carried_len(), counts[replies.len()]).await?;
+            replies.push(reply);
+        }
+        Ok((finish(&replies)?, gathered))
+    })
+}
+
+fn write_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
+    // A bad key must not fail the command halfway. A register's key may be empty.
+    super::check_keys(steps.iter().map(|step| &step.key).filter(|key| !key.is_empty()))?;
+    start(async move {
+        let write = |Step { key, command, .. }| {
+            let written = run_step(&keys, keyspace, key.clone(), command);
+            async move { written.await.map(|(reply, _)| reply).map_err(|failure| failure.of_key(&key)) }
+        };
+        finish(&all_written(each(steps, write).await)?)
+    })
+}
+
+/// Runs a command on one key. For a quorum key it must be a read, and starts before the future is polled.
+pub(super) fn run_step(
+    keys: &Keys,
+    keyspace: Keyspace,
+    key: Bytes,
+    command: Command,
+) -> impl Future<Output = Result<Charged<StepReply>, Failure>> + use<> {
+    match keyspace {
+        Keyspace::Quorum => {
+            let got = keys.get(&key);
+            Either::Left(async move { Ok((command.run(&mut slot(&*got.await?)), None)) })
+        }
+        Keyspace::Atomic(db) => {
+            let registers = keys.front_end.registers.clone();
+            // Boxed, to keep the future of a quorum read small.
+            Either::Right(Box::pin(async move { registers.run(Name { db, key }, command).await }))
+        }
+    }
+}
+
+/// A quorum key as commands see it.
+fn slot(got: &Fetched) -> Slot {
+    let value =
+        shown(got).map(|(bytes, version)| Value { expires: version.expires, ..Value::string(bytes.clone()) });
+    Slot::new(value, time::now().unsigned_abs())
+}

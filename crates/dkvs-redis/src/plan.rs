@@ -1,0 +1,98 @@
+//! A Redis command as commands on single keys.
+//!
+//! A plan says what to run and how to make the reply, but not where. Its steps run concurrently on registers, in order
+//! within a transaction, or on the results of quorum reads.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use dkvs_commands::{Class, Command, Reply as StepReply};
+use smallvec::{SmallVec, smallvec};
+
+use crate::failure::Failure;
+use crate::protocol::Reply;
+
+pub(crate) struct Plan {
+    /// No two have the same key.
+    pub(crate) steps: SmallVec<[Step; 1]>,
+    pub(crate) finish: Finish,
+}
+
+pub(crate) struct Step {
+    pub(crate) key: Bytes,
+    pub(crate) command: Command,
+    /// How often the command names the key.
+    pub(crate) count: usize,
+}
+
+/// Makes the reply from those of the steps.
+pub(crate) type Finish = Box<dyn FnOnce(&[StepReply]) -> Result<Reply, Failure> + Send>;
+
+/// A command's keys without duplicates, because two reads of one key could see different values.
+pub(crate) struct Distinct {
+    pub(crate) names: Vec<Bytes>,
+    /// How often each name occurs in the command.
+    pub(crate) counts: Vec<usize>,
+    /// For each key of the command, its index in `names`.
+    pub(crate) places: Vec<usize>,
+}
+
+impl Plan {
+    /// A plan of one step.
+    pub(crate) fn one(
+        key: &Bytes,
+        command: Command,
+        finish: impl FnOnce(&StepReply) -> Result<Reply, Failure> + Send + 'static,
+    ) -> Self {
+        let steps = smallvec![Step { key: key.clone(), command, count: 1 }];
+        Self { steps, finish: Box::new(|replies| finish(&replies[0])) }
+    }
+
+    /// Runs `command` once on each key. `finish` gets a reply for each of `keys`, in their order.
+    pub(crate) fn each(
+        keys: &[Bytes],
+        command: &Command,
+        finish: impl FnOnce(Vec<&StepReply>) -> Result<Reply, Failure> + Send + 'static,
+    ) -> Self {
+        let Distinct { names, counts, places } = Distinct::of(keys);
+        let step = |(key, count)| Step { key, command: command.clone(), count };
+        Self {
+            steps: names.into_iter().zip(counts).map(step).collect(),
+            finish: Box::new(move |replies| finish(places.iter().map(|place| &replies[*place]).collect())),
+        }
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        self.steps.iter().all(|step| step.command.class() == Class::Read)
+    }
+}
+
+impl Distinct {
+    pub(crate) fn of(keys: &[Bytes]) -> Self {
+        let (mut names, mut counts, mut known) = (Vec::new(), Vec::new(), HashMap::with_capacity(keys.len()));
+        let place = |key| {
+            let place = *known.entry(key).or_insert_with(|| {
+                names.push(Bytes::clone(key));
+                counts.push(0);
+                names.len() - 1
+            });
+            counts[place] += 1;
+            place
+        };
+        let places = keys.iter().map(place).collect();
+        Self { names, counts, places }
+    }
+}
+
+/// A step's reply in the types of the protocol.
+pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
+    Ok(match reply {
+        StepReply::Ok => Reply::OK,
+        StepReply::Nil | StepReply::Whole(None) => Reply::Null,
+        StepReply::Integer(number) => Reply::Integer(*number),
+        StepReply::Bulk(bytes) => Reply::Bulk(bytes.clone()),
+        StepReply::Whole(Some(value)) => Reply::Bulk(value.bytes.clone()),
+        StepReply::Kind(kind) => Reply::Status(kind.map_or("none", |kind| kind.name()).into()),
+        StepReply::Error(error) => return Err((*error).into()),
+    })
+}

@@ -1,0 +1,98 @@
+//! Runs commands on registers, within the front end's memory limits.
+//!
+//! Reads and short changes go straight to the cluster, where the proposer coalesces them. Other changes are
+//! [transactions]. Long values wait for the same [`Backpressure`] as those of quorum keys. A read learns from its first
+//! request whether its value is long, so short values never queue behind long ones.
+
+mod store;
+
+mod transactions;
+
+use std::sync::Arc;
+
+use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
+use dkvs_metrics::{Budget, LenEstimate, Permit};
+
+pub(crate) use self::store::{Name, RegisterStore};
+pub(crate) use self::transactions::Commands;
+use self::transactions::Waiting;
+use crate::backpressure::{Backpressure, SHORT_LEN};
+use crate::failure::Failure;
+use crate::reply_memory;
+
+/// Reads a value if it is short, and otherwise its length.
+#[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
+const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
+
+pub(crate) struct Registers {
+    pub(crate) store: Arc<dyn RegisterStore>,
+    backpressure: Arc<Backpressure>,
+    /// The budget of replies.
+    budget: Budget,
+    waiting: Waiting,
+    /// The length of the values that recent transactions have found.
+    transacted_len: LenEstimate,
+}
+
+/// A result that counts against the budget of replies until it is dropped.
+pub(crate) type Charged<A> = (A, Option<Permit>);
+
+impl Registers {
+    pub(crate) fn new(
+        store: Arc<dyn RegisterStore>,
+        backpressure: Arc<Backpressure>,
+        budget: Budget,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store,
+            backpressure,
+            budget,
+            waiting: Waiting::default(),
+            transacted_len: LenEstimate::new(0),
+        })
+    }
+
+    /// Runs a command of any class.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        name: Name,
+        command: Command,
+    ) -> Result<Charged<Reply>, Failure> {
+        if command.is_too_long() {
+            return Err(CommandError::TooLong.into());
+        }
+        let reply = match command.class() {
+            Class::Read if returns_value(&command) => self.read_value(&name, &command).await?,
+            Class::Read | Class::Short => {
+                let turn = self.backpressure.write_turn(command.carried_len()).await;
+                self.store.run(&name, &command, turn.as_ref().map(|turn| turn.timeout)).await?
+            }
+            Class::Long => {
+                let (replies, charge) = self.transact(name, vec![(command, 1)], None).await?;
+                let reply = replies.and_then(|mut replies| replies.pop());
+                return Ok((reply.expect("without a watch, each command has a reply"), charge));
+            }
+        };
+        let charge = reply_memory::charge(&self.budget, reply.carried_len());
+        Ok((reply, charge))
+    }
+
+    async fn read_value(&self, name: &Name, command: &Command) -> Result<Reply, Failure> {
+        let len = match self.store.run(name, &FETCH_SHORT, None).await? {
+            // Reading a value does not depend on the time.
+            Reply::Whole(value) => return Ok(command.run(&mut Slot::new(value, 0))),
+            Reply::Integer(len) => usize::try_from(len).unwrap_or(0),
+            other @ (Reply::Ok | Reply::Nil | Reply::Bulk(_) | Reply::Error(_) | Reply::Kind(_)) => {
+                return Ok(other);
+            }
+        };
+        let turn = self.backpressure.read_turn(len).await?;
+        Ok(self.store.run(name, command, Some(turn.timeout)).await?)
+    }
+}
+
+/// Whether the reply to a read may be as long as the value.
+fn returns_value(command: &Command) -> bool {
+    use StringCommand::{Get, GetEx, GetRange};
+    matches!(command, Command::Fetch | Command::String(Get | GetRange(..) | GetEx(Ok(Lifetime::Keep))))
+}

@@ -1,0 +1,268 @@
+//! The atomic databases of the Redis front end, where they go beyond one connection or differ from Redis.
+//! `redis_replies` compares the rest with a real Redis.
+
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::register::{Db0, VALUE_LEN_MAX};
+use dkvs::{Client, ClientConfig};
+use dkvs_redis::Config;
+use dkvs_tests::processes::{Process, binary};
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually, free_ports};
+use futures::future::join_all;
+
+fn patient() -> ClientConfig {
+    ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() }
+}
+
+async fn select(front_end: &RedisFrontEnd, db: u8) -> RawClient {
+    let mut client = front_end.connect().await;
+    assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
+    client
+}
+
+/// Sends commands between semicolons as one pipeline, and returns the last reply.
+async fn last(client: &mut RawClient, commands: &str) -> String {
+    client.send(commands.replace("; ", "\r\n") + "\r\n").await;
+    let mut reply = String::new();
+    for _ in commands.split("; ") {
+        reply = client.reply().await;
+    }
+    reply
+}
+
+/// Rows of commands and the last reply. A reply that ends in `…` is a prefix.
+async fn check(client: &mut RawClient, table: &[(&str, &str)]) {
+    for (commands, expected) in table {
+        let reply = last(client, commands).await;
+        let is_right =
+            expected.strip_suffix('…').map_or(reply == *expected, |start| reply.starts_with(start));
+        assert!(is_right, "{commands:.200} gave {reply:.300}");
+    }
+}
+
+/// Adds 1 to the key `n`, in one of four ways. Returns the sum.
+async fn increment(client: &mut RawClient, way: usize) -> usize {
+    let sum = match way % 4 {
+        0 => client.ask("INCR n").await,
+        1 => client.ask("INCRBYFLOAT n 1.0").await,
+        // Nobody may see the number in between.
+        2 => last(client, "MULTI; INCRBY n 1000001; DECRBY n 1000000; EXEC").await,
+        _ => loop {
+            let sum = last(client, "WATCH n; GET n").await.parse().unwrap_or(0) + 1;
+            match last(client, &format!("MULTI; SET n {sum}; GET n; EXEC")).await {
+                conflict if conflict == "nil" => {}
+                replies => break replies,
+            }
+        },
+    };
+    sum.trim_end_matches(']').rsplit(' ').next().unwrap().parse().unwrap_or_else(|_| panic!("{sum}"))
+}
+
+#[tokio::test]
+async fn many_connections_through_several_front_ends_count_exactly() {
+    const CONNECTIONS: usize = 24;
+    const INCREMENTS: usize = 10;
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = join_all((0..3).map(|_| RedisFrontEnd::open(&cluster))).await;
+    let count = |connection: usize| {
+        let front_end = &front_ends[connection % 3];
+        async move {
+            let (mut client, mut sums) = (select(front_end, 1).await, Vec::new());
+            let is_leader = client.ask(&format!("SET leader {connection} NX")).await == "OK";
+            for _ in 0..INCREMENTS {
+                sums.push(increment(&mut client, connection).await);
+            }
+            (usize::from(is_leader), sums)
+        }
+    };
+    let (leaders, sums): (Vec<_>, Vec<_>) = join_all((0..CONNECTIONS).map(count)).await.into_iter().unzip();
+    let mut sums = sums.concat();
+    sums.sort_unstable();
+    assert_eq!(sums, Vec::from_iter(1..=CONNECTIONS * INCREMENTS));
+    assert_eq!(leaders.iter().sum::<usize>(), 1);
+}
+
+#[tokio::test]
+async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = select(&front_end, 1).await;
+    let appends =
+        (0..10).map(|digit| format!("APPEND p {digit}; INCR q{digit}; ")).collect::<String>() + "GET p";
+    let table = [
+        (&*appends, "0123456789"),
+        ("MSETNX a 1 b 2", "ERR MSETNX takes one key here…"),
+        ("WATCH a b", "ERR WATCH takes one key here…"),
+        ("MULTI; SET a 1; EXEC", "EXECABORT Transaction discarded because of: a WATCH has failed"),
+        (
+            "WATCH a; MULTI; SET a 1; SET b 1; EXEC",
+            "EXECABORT Transaction discarded because of: after WATCH…",
+        ),
+        ("WATCH a; MULTI; SET b 1; EXEC", "EXECABORT…"),
+        ("WATCH a; MULTI; SELECT 2; SET a 1; EXEC", "EXECABORT…"),
+        ("EXISTS a b", "0"),
+        ("EVAL \"return 1\" 0", "ERR EVAL is not supported…"),
+        ("SET lock me; DELIFEQ lock you", "0"),
+        ("DELIFEQ lock me", "1"),
+        ("SETRANGE a 4096 x; LCS a a", "ERR Insufficient memory…"),
+        ("SETRANGE a 1048576 x", "ERR string exceeds maximum allowed size…"),
+        ("SETRANGE a 1048575 x; RENAME a long; STRLEN long", "1048576"),
+        (&format!("MGET{}", " long".repeat(257)), "ERR the values have more than…"),
+        (&format!("MULTI; SETRANGE long 0 x; MGET{}; EXEC", " long".repeat(257)), "EXECABORT…"),
+        ("GETRANGE long 0 0", "\0"),
+        (&format!("MSET b 1 {} 2", "k".repeat(32_769)), "ERR…"),
+        // A majority holds the writes, whatever the client asks for.
+        ("WAIT 2 0", "1"),
+    ];
+    check(&mut client, &table).await;
+    let too_long = "v".repeat(VALUE_LEN_MAX + 1);
+    let words = ["MSET", "b", "1", "c", &too_long].map(|word| format!("${}\r\n{word}\r\n", word.len()));
+    client.send(format!("*5\r\n{}", words.concat())).await;
+    assert!(client.reply().await.starts_with("ERR string exceeds maximum allowed size"));
+    assert_eq!(client.ask("EXISTS b c").await, "0");
+    assert_eq!(client.ask("GETDEL long").await.len(), VALUE_LEN_MAX);
+}
+
+#[tokio::test]
+async fn each_database_has_its_own_keys() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (library, mut client) = (cluster.client().await, front_end.connect().await);
+    let table = [
+        ("SET a quorum; SELECT 15; MSET a 15 b 15; SELECT 1; SET a 1 EX 100; GET a", "1"),
+        ("DKVS.PUT b \"\" quorum; KEYS *", "[a]"),
+        ("SELECT 0; MGET a b", "[quorum, quorum]"),
+        ("SELECT 15; DBSIZE", "2"),
+    ];
+    check(&mut client, &table).await;
+    assert!(client.ask("CLIENT INFO").await.contains(" db=15 "));
+    assert_eq!(library.register(15, "b").get().await.unwrap().unwrap().value, "15");
+    eventually("INFO to count the keys", || async {
+        let info = front_end.connect().await.ask("INFO keyspace").await;
+        ["\ndb0:keys=2,", "\ndb1:keys=1,", "\ndb15:keys=2,"].iter().all(|db| info.contains(db)).then_some(())
+    })
+    .await;
+    let table = [("FLUSHDB; DBSIZE", "0"), ("SELECT 1; SET b 1; PEXPIRE b 1000; SCAN 0 MATCH b", "[0, [b]]")];
+    check(&mut client, &table).await;
+    cluster.advance_clocks(2_000);
+    let table =
+        [("MGET a b", "[1, nil]"), ("KEYS *", "[a]"), ("FLUSHALL; GET a", "nil"), ("SELECT 0; DBSIZE", "0")];
+    check(&mut client, &table).await;
+}
+
+#[tokio::test]
+async fn without_a_majority_a_change_is_never_acknowledged() {
+    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let hasty = ClientConfig { timeout: Duration::from_millis(300), ..ClientConfig::default() };
+    let hasty = RedisFrontEnd::open_with(&cluster, hasty, Config::default()).await;
+    let patient = RedisFrontEnd::open(&cluster).await;
+    let mut client = select(&patient, 1).await;
+    assert_eq!(client.ask("INCR n").await, "1");
+    let owners = cluster.owners("n", 3);
+    cluster.kill(owners[1]);
+    assert_eq!(client.ask("INCR n").await, "2");
+    cluster.kill(owners[2]);
+    let error = select(&hasty, 1).await.ask("INCR n").await;
+    cluster.restart(owners[1]).await;
+    cluster.restart(owners[2]).await;
+    let outcomes: &[&str] = match error.split(' ').next() {
+        Some("UNKNOWN") => &["2", "3"],
+        Some("TRYAGAIN" | "CLUSTERDOWN") => &["2"],
+        _ => panic!("{error}"),
+    };
+    assert!(outcomes.contains(&&*client.ask("GET n").await), "after {error}");
+}
+
+#[tokio::test]
+async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
+    let plan = Plan { configure: |config| config.redis_db0 = Some(Db0::Atomic), ..Plan::of(3) };
+    let cluster = Cluster::start(plan).await;
+    let open =
+        |db0| RedisFrontEnd::open_with(&cluster, patient(), Config { db0, flush: true, ..Config::default() });
+    let (set, against) = (open(Some(Db0::Atomic)).await, open(Some(Db0::Quorum)).await);
+    let mut client = eventually("an atomic database 0", || async {
+        let mut client = set.connect().await;
+        (client.ask("INCR n").await == "1").then_some(client)
+    })
+    .await;
+    let library = cluster.client().await;
+    library.put("n", "quorum").await.unwrap();
+    // This one has not been told, and must not begin with quorum keys.
+    let following = open(None).await;
+    assert_eq!(following.connect().await.ask("INCR n").await, "2");
+    assert_eq!(library.register(0, "n").get().await.unwrap().unwrap().value, "2");
+    assert_eq!(last(&mut client, "FLUSHALL; GET n").await, "nil");
+    assert!(client.ask("DKVS.GET n").await.ends_with(", [quorum]]"));
+
+    let cure = "ERR database 0 has atomic keys in this cluster, but this server is set to quorum: start all…";
+    eventually("the view to arrive", || async {
+        against.connect().await.ask("GET n").await.starts_with("ERR").then_some(())
+    })
+    .await;
+    let table = [("SET n 1", cure), ("MULTI; GET n", cure), ("DISCARD; SELECT 1; INCR n", "1")];
+    check(&mut against.connect().await, &table).await;
+}
+
+#[tokio::test]
+async fn quorum_keys_count_what_they_refuse() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let config = Config::default();
+    let metrics = Arc::clone(&config.metrics);
+    let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
+    let cures = "ERR INCR needs a consistent key: use database 1 (any of 1 to 15), or start all servers with \
+                 --redis-db0 atomic…";
+    let table = [
+        ("INCR n", cures),
+        ("MULTI; SET n 1; INCR n; EXEC", "EXECABORT…"),
+        ("SET n 1 EX 10 NX", "ERR SET NX needs…"),
+        ("SET n 1 GET NX XX", "ERR syntax error"),
+        ("WATCH n", "ERR WATCH needs…"),
+        ("RENAME n m", "ERR RENAME needs…"),
+        ("EXISTS n", "0"),
+    ];
+    check(&mut front_end.connect().await, &table).await;
+    let counts = [("INCR", 2), ("RENAME", 1), ("SET NX", 1), ("WATCH", 1)];
+    assert_eq!(metrics.refused_commands(), counts.map(|(name, count)| (name.to_owned(), count)));
+}
+
+#[tokio::test]
+async fn a_new_cluster_has_the_database_0_of_its_flag_from_the_first_command() {
+    for (mode, expected, refusals) in [("atomic", "nil", 0), ("quorum", "ERR GETDEL needs", 2)] {
+        let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let arguments = format!("--memory --base-port 0 --http off --redis {address} --redis-db0 {mode}");
+        let mut command = Command::new(binary("dkvs-server"));
+        let server =
+            Process::start(command.args(arguments.split(' ')).current_dir(&directory), Stdio::piped());
+        let server = server.expect("the server starts");
+        for _ in 0..2 {
+            // On a busy machine the servers may miss the front end's timeout.
+            let reply = eventually("a reply that is no timeout", || async {
+                let reply = RawClient::connect(address).await.ask("GETDEL n").await;
+                Some(reply).filter(|reply| {
+                    !["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN"].iter().any(|code| reply.starts_with(code))
+                })
+            });
+            let reply = reply.await;
+            assert!(reply.starts_with(expected), "{mode}: {reply}");
+        }
+
+        let library =
+            Client::connect_with(&format!("127.0.0.1:{}", server.base_port()), patient()).await.unwrap();
+        let reported = eventually("the status of all servers", || async {
+            let mut reported = 0;
+            for server in library.ring().servers().indices() {
+                let status = library.register_status(server).await.ok()??;
+                reported += status.refused_commands.iter().map(|(_, count)| count).sum::<u64>();
+            }
+            Some(reported)
+        });
+        assert_eq!(reported.await, refusals);
+        let log = server.end_with("TERM").stderr;
+        assert_eq!(log.matches("refuses a command").count(), usize::from(refusals > 0), "{log}");
+    }
+}
