@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dkvs::cluster::MemberState;
 use dkvs::{Client, ClientConfig, ServerIndex};
@@ -11,7 +11,9 @@ use dkvs_tests::fleet::Fleet;
 use dkvs_tests::many::{client, delete_all, key, put_all};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::RawClient;
-use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, TestClient, eventually, free_ports};
+use dkvs_tests::{
+    Cluster, PATIENCE, Plan, SILENCE_MAX, TestClient, eventually, eventually_within, free_ports,
+};
 
 const KEYS: usize = 30;
 
@@ -35,6 +37,25 @@ async fn empty(cluster: &mut Cluster, server: ServerIndex) {
 async fn serves_nobody(cluster: &Cluster, server: ServerIndex) {
     eventually("the server to serve nobody", async || (!cluster.standing(server).await.1).then_some(()))
         .await;
+}
+
+/// Waits until the hints and the records of all servers, counted together, meet a condition.
+async fn stores_reach(cluster: &Cluster, what: &str, is_met: impl Fn(usize, usize) -> bool) {
+    let start = Instant::now();
+    let counts = |keyspace| -> Vec<usize> {
+        cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).collect()
+    };
+    eventually_within(2 * PATIENCE, what, async || {
+        let (hints, records) = (counts(Keyspace::Hints), counts(Keyspace::Records));
+        let is_met = is_met(hints.iter().sum(), records.iter().sum());
+        let is_in_time = is_met || start.elapsed() < PATIENCE;
+        assert!(
+            is_in_time,
+            "waited in vain for {what}: the servers have {hints:?} hints, {records:?} records"
+        );
+        is_met.then_some(())
+    })
+    .await;
 }
 
 /// The command `cluster replace --lost X X`.
@@ -149,19 +170,21 @@ async fn hints_from_a_change_that_was_aborted_make_no_extra_copies() {
     let view = client.cluster().await.unwrap().view;
     let heavier = dkvs::cluster::weight(view.goal(), &cluster.ring().servers()[down].name, 256).unwrap();
     let epoch = client.change(view.epoch, Some(heavier), &BTreeSet::new()).await.unwrap();
+    // Owners that have not heard of the change yet take puts by the old layout, and keep no hints for the new one.
+    for server in cluster.servers().into_iter().filter(|&server| server != down) {
+        eventually("a server to enter the change", async || {
+            let (view, serves) = cluster.standing(server).await;
+            (view.epoch == epoch && serves).then_some(())
+        })
+        .await;
+    }
     put_all(&client, 0..100, "v").await;
-    let count = |cluster: &Cluster, keyspace| -> usize {
-        cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).sum()
-    };
-    eventually("hints for most keys", async || (count(&cluster, Keyspace::Hints) > 90).then_some(())).await;
+    stores_reach(&cluster, "hints for most keys", |hints, _| hints > 90).await;
     client.change(epoch, None, &BTreeSet::new()).await.unwrap();
 
     cluster.restart(down).await;
     cluster.settle().await;
-    eventually("three copies of each key", async || {
-        (count(&cluster, Keyspace::Hints) == 0 && count(&cluster, Keyspace::Records) == 300).then_some(())
-    })
-    .await;
+    stores_reach(&cluster, "three copies of each key", |hints, records| (hints, records) == (0, 300)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
