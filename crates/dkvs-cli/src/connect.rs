@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs::register::Db0;
 use dkvs::{
-    Client, ClientConfig, Context, Credential, Durability, Get, Keys, OwnerReport, Put, Quorum, QuorumKind,
-    ServerList, servers,
+    Client, ClientConfig, Context, Credential, Durability, Get, KeyPage, Keys, OwnerReport, Partition, Put,
+    Quorum, QuorumKind, ServerList, servers,
 };
 
 use crate::args::Common;
@@ -30,6 +31,9 @@ const CONNECT_DEFAULT: &str = "127.0.0.1:1234";
 
 /// Longest servers file. The largest ring fits, with a comment on every line.
 const SERVERS_LEN_MAX: u64 = 1 << 20;
+
+/// Records that servers scan for a page of keys. Such a page takes a few milliseconds.
+const PAGE_RECORDS: usize = 4_096;
 
 /// A client, with the options of the command line applied.
 pub(crate) struct Cluster {
@@ -47,6 +51,17 @@ impl Cluster {
         let durability = common.durability.map(Durability::from).unwrap_or_default();
         let (timeout, value_len_max) = (common.timeout, config(common).value_len_max);
         Ok(Self { client, durability, timeout, value_len_max })
+    }
+
+    /// Opens the cluster for the registers of a database, or without one for quorum keys.
+    pub(crate) async fn open_for(common: &Common, db: Option<u8>) -> Result<Self, Failure> {
+        let Some(db) = db else { return Self::open(common).await };
+        // Registers have no N, R or W to choose.
+        let cluster = Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await?;
+        if db == 0 && cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() == Db0::Quorum {
+            note("--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get");
+        }
+        Ok(cluster)
     }
 
     pub(crate) fn put(&self, key: &Bytes, value: Bytes) -> Put {
@@ -72,6 +87,18 @@ impl Cluster {
     /// Copies of each key.
     pub(crate) fn n(&self) -> usize {
         self.client.quorum(None, None, None).map_or(1, Quorum::n)
+    }
+}
+
+/// Lists a page of the registers of a database, or without one of the quorum keys.
+pub(crate) async fn key_page(
+    client: &Client,
+    db: Option<u8>,
+    from: Partition,
+) -> Result<KeyPage, dkvs::Error> {
+    match db {
+        Some(db) => client.register_keys(db, from, PAGE_RECORDS).await,
+        None => client.keys(from, PAGE_RECORDS).await,
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bytes::Bytes;
+use dkvs::register::{CommandError, OperationId, RegisterError};
 use dkvs::{Got, QuorumKind, QuorumReport, Role};
 
 use crate::printable::{counted, escaped};
@@ -18,6 +19,10 @@ pub(crate) enum Exit {
     /// No quorum, no server answered, or the cluster is unhealthy.
     Unavailable = 3,
     Other = 4,
+    /// The condition of a register's change does not hold.
+    Conflict = 5,
+    /// A register's change may have been made. Repeating it is safe only with its id.
+    Unknown = 6,
     /// Ctrl-C, as shells report it.
     Interrupted = 130,
 }
@@ -40,6 +45,21 @@ pub(crate) enum Failure {
     /// A key that the operation has to read has no value. Nothing was written.
     #[error("not found: {}{hint}", escaped(key))]
     SourceNotFound { key: Bytes, hint: &'static str },
+    /// The register has no value.
+    #[error("not found")]
+    NoRegister,
+    /// The condition of a change does not hold. `version` is that of the register's value, if it has one.
+    #[error("conflict: the register has {}; nothing was changed", present(*version))]
+    Conflict { version: Option<u64> },
+    /// The change does not suit the register's value.
+    #[error("{0}; nothing was changed")]
+    Rejected(CommandError),
+    /// Too few acceptors answered, and no smaller quorum would help. Nothing was changed.
+    #[error("{0}. Registers need a majority of their servers")]
+    NoMajority(QuorumReport),
+    /// A register's change may have been made.
+    #[error("{reason}. The outcome is unknown: repeat the command with --id {id}, and it counts once")]
+    UnknownOutcome { reason: String, id: OperationId },
     /// The requested part lies outside the value. Nothing was written.
     #[error("POS {pos}, LEN {len} is not inside the value, which has {value_len} bytes")]
     OutOfRange { pos: i64, len: u64, value_len: usize },
@@ -152,6 +172,10 @@ fn with_advice(error: &dkvs::Error) -> String {
     error.to_string()
 }
 
+fn present(version: Option<u64>) -> String {
+    version.map_or_else(|| "no value".into(), |version| format!("a value, with version {version}"))
+}
+
 fn imported_before(keys: u64) -> String {
     match keys {
         0 => "Nothing was imported".into(),
@@ -181,16 +205,42 @@ impl From<dkvs::Error> for Failure {
     }
 }
 
+impl From<RegisterError> for Failure {
+    fn from(error: RegisterError) -> Self {
+        match error {
+            RegisterError::Conflict { version } => Self::Conflict { version },
+            RegisterError::Rejected(error) => Self::Rejected(error),
+            RegisterError::Failed(error) => Self::of_registers(error),
+            error => Self::NotChanged(error.to_string()),
+        }
+    }
+}
+
 impl Failure {
+    /// As `from`, without the advice to use a smaller `-r`.
+    pub(crate) fn of_registers(error: dkvs::Error) -> Self {
+        if let dkvs::Error::Unavailable(report) = &error
+            && report.kind == QuorumKind::Read
+        {
+            return Self::NoMajority(report.clone());
+        }
+        error.into()
+    }
+
     /// A word for programs, and the exit status.
     pub(crate) fn class(&self) -> (&'static str, Exit) {
         match self {
             Self::Client(error) => client_class(error),
             Self::Ring { error, .. } | Self::Stopped { error, .. } => client_class(error),
             Self::Usage(_) => ("usage", Exit::Usage),
-            Self::NotFound(_) | Self::SourceNotFound { .. } => ("not_found", Exit::NotFound),
+            Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {
+                ("not_found", Exit::NotFound)
+            }
+            Self::Conflict { .. } => ("conflict", Exit::Conflict),
+            Self::Rejected(_) => ("rejected", Exit::Other),
+            Self::UnknownOutcome { .. } => ("unknown", Exit::Unknown),
             Self::WrongValues(_) => ("wrong_value", Exit::Other),
-            Self::NoRing { .. } | Self::NobodyAnswered | Self::NothingMeasured => {
+            Self::NoRing { .. } | Self::NoMajority(_) | Self::NobodyAnswered | Self::NothingMeasured => {
                 ("unavailable", Exit::Unavailable)
             }
             Self::Unhealthy(_) => ("unhealthy", Exit::Unavailable),

@@ -1,8 +1,8 @@
 //! The body of `dkvs-client`: runs one operation, prints its result, and reports the outcome as an exit status.
 //!
 //! ```text
-//!   args ──> connect ──> ops | bulk | inspect | cluster | bench ──> output
-//!   input    a ring      the cluster                         OK, FAIL, tables; the exit status
+//!   args ──> connect ──> ops | register | bulk | inspect | cluster | bench ──> output
+//!   input    a ring      the cluster                                           OK, FAIL, tables; the exit status
 //! ```
 //!
 //! A mistake in the command is found before anything is sent. It is a usage error: a message on stderr, status 2, and
@@ -15,6 +15,8 @@ mod input;
 mod connect;
 
 mod ops;
+
+mod register;
 
 mod inspect;
 
@@ -81,6 +83,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
     let operation = async {
         match &args.op {
             Op::Data(op) => ops::run(op, common, out).await,
+            Op::Register(op) => register::run(op, common, out).await,
             Op::Inspect(op) => inspect::run(op, common, out).await,
             Op::Bulk(op) => bulk::run(op, common, out).await,
             Op::Cluster(op) => cluster::run(op, common, out).await,

@@ -158,6 +158,11 @@ impl<W: Write> Output<W> {
                 }
             }
             Failure::SourceNotFound { .. }
+            | Failure::NoRegister
+            | Failure::Conflict { .. }
+            | Failure::Rejected(_)
+            | Failure::NoMajority(_)
+            | Failure::UnknownOutcome { .. }
             | Failure::OutOfRange { .. }
             | Failure::TooLong { .. }
             | Failure::NoRing { .. }
@@ -190,8 +195,9 @@ impl<W: Write> Output<W> {
         }
         let shown = match self.format {
             Format::Json => {
-                let seen = got.map(SeenJson::of);
-                self.json(&FailJson { ok: false, error: &error, kind, seen, held: HeldJson::of(failure) })
+                let (seen, held) = (got.map(SeenJson::of), HeldJson::of(failure));
+                let register = RegisterJson::of(failure);
+                self.json(&FailJson { ok: false, error: &error, kind, seen, held, register })
             }
             Format::Text => self.bytes(b"FAIL\n"),
             Format::Raw => Ok(()),
@@ -241,7 +247,7 @@ impl<W: Write> Output<W> {
         io::copy(source, &mut self.stdout).map(drop).map_err(Failure::Stdout)
     }
 
-    fn ok_value(&mut self, value: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn ok_value(&mut self, value: &[u8]) -> Result<(), Failure> {
         self.bytes(b"OK ")?;
         if self.is_terminal {
             self.bytes(for_terminal(value).as_bytes())?;
@@ -361,6 +367,26 @@ struct FailJson<'a> {
     seen: Option<SeenJson<'a>>,
     #[serde(flatten)]
     held: Option<HeldJson>,
+    #[serde(flatten)]
+    register: Option<RegisterJson>,
+}
+
+/// What a program needs to try a register's change again.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum RegisterJson {
+    Conflict { version: Option<u64> },
+    Unknown { id: String },
+}
+
+impl RegisterJson {
+    fn of(failure: &Failure) -> Option<Self> {
+        if let Failure::Conflict { version } = failure {
+            return Some(Self::Conflict { version: *version });
+        }
+        let Failure::UnknownOutcome { id, .. } = failure else { return None };
+        Some(Self::Unknown { id: id.to_string() })
+    }
 }
 
 /// The state of a server that refused a put because the key has too many siblings.
@@ -415,13 +441,13 @@ impl<'a> SiblingJson<'a> {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum ValueJson<'a> {
+pub(crate) enum ValueJson<'a> {
     Text { value: &'a str, encoding: &'static str },
     Hex { value_hex: String, encoding: &'static str },
 }
 
 impl<'a> ValueJson<'a> {
-    fn of(value: &'a [u8]) -> Self {
+    pub(crate) fn of(value: &'a [u8]) -> Self {
         match text_or_hex(value) {
             Ok(value) => Self::Text { value, encoding: "utf8" },
             Err(value_hex) => Self::Hex { value_hex, encoding: "hex" },

@@ -10,7 +10,7 @@ use dkvs::{Bytes, Ring, ServerName};
 use dkvs_cluster::ServerConfig;
 use dkvs_tests::Plan;
 use tempfile::TempDir;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 
 /// Time limit for a run of the client, far more than it needs.
 const PATIENCE: &str = "30s";
@@ -53,8 +53,7 @@ impl Cluster {
     ) -> Self {
         let mut plan = Plan { initial, silent: (count - up).into(), configure, ..Plan::from(count) };
         plan.servers.iter_mut().for_each(|entry| entry.nodes = 4);
-        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let servers = runtime.block_on(dkvs_tests::Cluster::start(plan));
+        let servers = runtime().block_on(dkvs_tests::Cluster::start(plan));
         let (ring, directory) =
             (Arc::new(Ring::new(servers.ring().servers().clone())), TempDir::new().expect("a directory"));
         std::fs::write(directory.path().join("servers.txt"), ring.servers().to_string()).expect("a file");
@@ -69,7 +68,18 @@ impl Cluster {
 
     /// Kills the last server.
     pub(crate) fn stop_last(&mut self) {
-        self.servers.kill(self.ring.servers().indices().last().expect("a server"));
+        self.stop(self.names.len() - 1);
+    }
+
+    /// Kills the server at this place in `names`.
+    pub(crate) fn stop(&mut self, place: usize) {
+        self.servers.kill(self.servers.servers()[place]);
+    }
+
+    /// Starts a killed server with its data.
+    pub(crate) fn restart(&mut self, place: usize) {
+        let server = self.servers.servers()[place];
+        runtime().block_on(self.servers.restart(server));
     }
 
     /// Runs the client with these arguments, separated by spaces.
@@ -103,6 +113,10 @@ impl Cluster {
         let mut keys = (0..).map(|number| format!("key{number}"));
         keys.find(|key| self.ring.servers()[first(key)].name == *name).expect("a key")
     }
+}
+
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
 /// The client binary, in this directory and with an empty environment.

@@ -18,6 +18,8 @@ mod bench;
 
 mod bulk;
 
+mod registers;
+
 mod redis;
 
 #[cfg(target_os = "linux")]

@@ -76,6 +76,32 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
 }
 
 #[test]
+fn with_a_database_strings_become_registers() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    let cluster = Cluster::start();
+    // Two spaces make an empty key.
+    for command in
+        ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 1048576 x", "HSET cart a 3"]
+    {
+        redis.ask(command);
+    }
+    let import = format!("import --db 4 {}", redis.url(0));
+    let first = cluster.run(&import);
+    assert!(first.code == 0 && first.text().starts_with("OK 3 keys in "), "{first:?}");
+    assert!(first.stderr.contains("whose values have more than 1048576 bytes: long\n"), "{first:?}");
+    assert!(first.stderr.contains("which have the type hash: cart\n"), "{first:?}");
+    cluster.run("keys --count").is(0, "0\n", "");
+    cluster.run("register add --db 4 visits").is(0, "OK 42\n", "");
+
+    let again = cluster.run(&format!("{import} --json")).json();
+    assert_eq!((&again["written"], &again["known"]), (&1.into(), &2.into()), "{again}");
+    cluster.run("register get --db 4 visits").is(0, "OK 41\n", "");
+    let expires = cluster.run("register get --db 4 --json lock").json()["expires_ms"].as_u64();
+    let theirs = redis.ask("PEXPIRETIME lock").trim().parse().expect("a time");
+    assert!(expires.is_some_and(|ours| ours.abs_diff(theirs) < 60_000), "{expires:?}, {theirs}");
+}
+
+#[test]
 fn a_redis_that_refuses_says_why() {
     let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());

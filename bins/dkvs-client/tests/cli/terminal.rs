@@ -129,6 +129,8 @@ fn the_prompt_completes_operations_options_keys_and_files() {
     // With these two among the candidates, Tab would complete nothing.
     cluster.run_args(["put", "long\x1b[2J", "red"]).is(0, "OK\n", "");
     cluster.file("val\x1b[2J", b"");
+    assert_eq!(cluster.run("register set --db 2 other-lock mine").code, 0);
+    assert_eq!(cluster.run("register set other-counter seven").code, 0);
     cluster.file("value.txt", b"from a file");
     let Some(mut terminal) = Terminal::start(&cluster, "--raw") else { return };
     for (typed, answer) in [
@@ -137,6 +139,8 @@ fn the_prompt_completes_operations_options_keys_and_files() {
         ("put other @val\t\r", ""),
         ("get --sib\t--jso\toth\t\r", "--raw and --json cannot be used together"),
         ("get ot\t\r", "from a file"),
+        ("reg\tg\tot\t\r", "seven"),
+        ("REGISTER --db 2 GET ot\t\r", "mine"),
     ] {
         terminal.until("dkvs> ");
         terminal.types(typed);

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
 
 use super::bytes;
+use super::numbers::database;
 use super::redis_url::RedisUrl;
 
 const KEYS_HELP: &str = "\
@@ -17,13 +18,16 @@ that are not text appear as \\x0a, and a backslash as \\\\. --raw prints the byt
 
 Examples:
   dkvs-client keys user:
-  dkvs-client keys --count";
+  dkvs-client keys --count
+  dkvs-client keys --db 1";
 
 const EXPORT_HELP: &str = "\
 The file has a line of JSON for each key:
   {\"key\":\"color\",\"value\":\"green\",\"written\":[1766076778123,0],\"expires\":1766080000000}
   {\"key\":\"cart\",\"siblings\":[{\"value\":\"apples\",...},{\"value\":\"pears\",...}]}
-docs/cli.md explains the fields.
+  {\"db\":1,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
+docs/cli.md explains the fields. The last example is a register. Registers need a majority of their
+servers; if there is none, an export with -r 1 leaves them out, and says so.
 
 The export grows in FILE.partial, which becomes FILE at the end. After an interruption, run the
 same command again: within an hour it goes on with FILE.partial, and later it begins anew.
@@ -40,12 +44,13 @@ const IMPORT_HELP: &str = "\
 From a file of 'dkvs-client export':
   Values keep their times, expiries and siblings. Nothing is replaced: if the cluster has another
   value of a key, both stay as siblings. A key that was deleted gets its value back.
+  A register is written only if it has no value, and gets a higher version than in the file.
   A line needs only \"key\" and \"value\", so other programs can write such files too.
 
 From a running Redis or Valkey:
   Copies strings with their expiries, and counts the keys of other types. The value in Redis
   replaces the one in the cluster. A second run does not delete keys that Redis has lost since.
-  Any node of a Redis Cluster stands for all its masters.
+  Any node of a Redis Cluster stands for all its masters. With --db the strings become registers.
 
 After an interruption, run the same command again. Importing a line twice changes nothing: the
 import reads the keys that the cluster has already, and goes on with the others.
@@ -55,6 +60,7 @@ Examples:
   dkvs-client import backup.jsonl.gz
   zstd -dc backup.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379/0
+  dkvs-client import --db 1 redis://127.0.0.1:6379/0
   dkvs-client import redis://:PASSWORD@HOST:6379";
 
 /// Operations on all keys.
@@ -69,8 +75,11 @@ pub(crate) enum BulkOp {
         /// Print only the number of keys
         #[arg(long)]
         count: bool,
+        /// List the registers of this database, 0 to 15, instead of the keys of put and get
+        #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+        db: Option<u8>,
     },
-    /// Write all keys and values to a file
+    /// Write all keys and registers, with their values, to a file
     #[command(after_help = EXPORT_HELP)]
     Export {
         /// The file to write, or - for stdout
@@ -84,6 +93,9 @@ pub(crate) enum BulkOp {
         #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
         #[arg(value_parser = OsStringValueParser::new().try_map(Source::read))]
         source: Source,
+        /// Copy from Redis into the registers of this database, 0 to 15
+        #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+        db: Option<u8>,
     },
 }
 

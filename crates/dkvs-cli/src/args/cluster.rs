@@ -27,15 +27,20 @@ docs/operations.md has an example for each.";
 
 const LOST_HELP: &str = "\
 The disk of the server is lost, or the server will never return. The change does not wait for it then. Writes that only \
-this server had are lost";
+this server had are lost. If half or more of the copies of a register are lost, it may go back to an \
+older value";
 
 const RECOVER_HELP: &str = "\
 Use it only if half of the servers or more will never return. Other commands need the votes of more than half of the \
 servers, and this one needs none. So if a lost server still runs, there will be two clusters, and each takes writes that \
-the other never sees. Writes that only lost servers had are lost.
+the other never sees. Writes that only lost servers had are lost, and registers may go back to older values.
 
-Example:
-  dkvs-client cluster recover --lost 10.0.0.1 4000 --lost 10.0.0.2 4000 --yes";
+Use --registers if the servers run, but half of them or more no longer vote on registers, because their disks were \
+put back or are damaged. All then vote with what they hold, so registers may go back to older values.
+
+Examples:
+  dkvs-client cluster recover --lost 10.0.0.1 4000 --lost 10.0.0.2 4000 --yes
+  dkvs-client cluster recover --registers --yes";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = CLUSTER_HELP, subcommand_value_name = "COMMAND", subcommand_help_heading = "Commands")]
@@ -124,9 +129,13 @@ For a new disk in the same server, name it twice:
     #[command(after_help = RECOVER_HELP)]
     Recover {
         /// A server that will never return; repeat the option for each
-        #[arg(long, num_args = 2, value_names = ["IP", "PORT"], required = true, action = clap::ArgAction::Append)]
+        #[arg(long, num_args = 2, value_names = ["IP", "PORT"], action = clap::ArgAction::Append)]
+        #[arg(required_unless_present = "registers")]
         lost: Vec<String>,
-        /// Confirm that the lost servers are off
+        /// Keep all servers, and let them vote on registers again, with what they hold
+        #[arg(long, conflicts_with = "lost")]
+        registers: bool,
+        /// Confirm that the lost servers are off, and that registers may go back
         #[arg(long)]
         yes: bool,
     },

@@ -9,6 +9,8 @@ pub(crate) mod cluster;
 
 mod data;
 
+pub(crate) mod register;
+
 pub(crate) mod bulk;
 
 pub(crate) mod redis_url;
@@ -26,10 +28,11 @@ use clap_complete::Shell;
 use dkvs::{Durability, Quorum};
 
 use self::bench::BenchOp;
-use self::bulk::BulkOp;
+use self::bulk::{BulkOp, Source};
 use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
-use self::numbers::{count, timeout};
+use self::numbers::{count, database, timeout};
+use self::register::RegisterOp;
 use crate::failure::Failure;
 use crate::input;
 
@@ -56,6 +59,8 @@ Exit status:
   3    too few servers answered; a write may have taken effect, and stderr says so.
        After status: the cluster has a problem, and the last line on stderr names it
   4    any other failure
+  5    the condition of a register command does not hold; nothing was changed
+  6    the outcome of a register command is unknown; stderr tells how to repeat it
   130  interrupted by Ctrl-C
 
 Without OP, dkvs-client opens a prompt on a terminal.
@@ -65,7 +70,8 @@ Examples:
   dkvs-client get -r 1 color
   dkvs-client put --sloppy cart '3 apples'
   dkvs-client put -n 3 -w 3 photo @photo.jpg && dkvs-client get --raw photo > copy.jpg
-  dkvs-client substr color -3 2 middle";
+  dkvs-client substr color -3 2 middle
+  dkvs-client register add visits";
 
 /// The command line client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]
@@ -161,6 +167,8 @@ impl From<DurabilityLevel> for Durability {
 pub(crate) enum Op {
     #[command(flatten)]
     Data(DataOp),
+    /// Count, lock, or compare and set: read and change a register, a key that is atomic
+    Register(RegisterOp),
     #[command(flatten)]
     Bulk(BulkOp),
     #[command(flatten)]
@@ -195,6 +203,9 @@ pub(crate) enum InspectOp {
         /// The key to look at
         #[arg(value_parser = bytes())]
         key: Bytes,
+        /// Look at the register in this database, 0 to 15: each acceptor's promise, ballot and version
+        #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+        db: Option<u8>,
     },
 }
 
@@ -230,6 +241,7 @@ fn without_effect(op: &str) -> &'static [&'static str] {
     match op {
         "put" | "delete" => &["r"],
         "get" | "find" => &["w", "durability"],
+        "register" => &["n", "r", "w", "durability", "sloppy", "strict"],
         "keys" => &["w", "durability", "sloppy", "strict"],
         "export" => &["w", "durability", "sloppy", "strict", "raw"],
         "import" | "bench" => &["raw"],
@@ -286,7 +298,7 @@ impl Args {
         if sloppy && strict {
             return usage("--sloppy and --strict cannot be used together".into());
         }
-        let has_raw = matches!(&self.op, Op::Data(_) | Op::Bulk(BulkOp::Keys { .. }));
+        let has_raw = matches!(&self.op, Op::Data(_) | Op::Register(_) | Op::Bulk(BulkOp::Keys { .. }));
         if raw && !has_raw {
             return usage(format!("--raw does not apply to {}", self.op.name()));
         }
@@ -300,9 +312,15 @@ impl Args {
         }
         match &self.op {
             Op::Data(op) => op.keys().into_iter().try_for_each(|key| Ok(dkvs::check_key(key)?)),
-            Op::Inspect(InspectOp::Ring { key: Some(key) } | InspectOp::Explain { key }) => {
+            Op::Inspect(InspectOp::Ring { key: Some(key) } | InspectOp::Explain { key, db: None }) => {
                 Ok(dkvs::check_key(key)?)
             }
+            Op::Inspect(InspectOp::Explain { key, db: Some(_) }) => Ok(register::check_key(key)?),
+            Op::Register(op) => Ok(register::check_key(op.command.key())?),
+            Op::Bulk(BulkOp::Import { source: Source::File(_) | Source::Stdin, db: Some(_) }) => usage(
+                "--db applies only to an import from Redis: in a file, each register names its database"
+                    .into(),
+            ),
             Op::Bench(op) => op.check(),
             Op::Cluster(op) => op.check(),
             Op::Bulk(_) => Ok(()),
@@ -342,6 +360,7 @@ impl Op {
             Self::Bulk(BulkOp::Keys { .. }) => "keys",
             Self::Bulk(BulkOp::Export { .. }) => "export",
             Self::Bulk(BulkOp::Import { .. }) => "import",
+            Self::Register(_) => "register",
             Self::Bench(_) => "bench",
             Self::Cluster(_) => "cluster",
             Self::Manual(ManualOp::Completions { .. }) => "completions",
@@ -376,6 +395,7 @@ mod tests {
         for (op, shown, hidden) in [
             ("get", "-r <R>", "-w <W>"),
             ("put", "-w <W>", "-r <R>"),
+            ("register set", "--db <DB>", "-w <W>"),
             ("cluster abort", "--connect", "--sloppy"),
             ("man", "--help", "--connect"),
         ] {
@@ -471,6 +491,16 @@ mod tests {
             ("--sloppy get k --strict", "--sloppy and --strict cannot be used together"),
             ("--raw status", "--raw does not apply to status"),
             ("get --raw --siblings k", "--raw shows one value"),
+            ("register", "Usage:"),
+            ("register get --db 16 k", "it must be a whole number from 0 to 15"),
+            ("keys --db -1", "it must be a whole number from 0 to 15"),
+            ("register add k 1.5", "invalid value '1.5' for '[AMOUNT]'"),
+            ("register set --if-absent --if-version 7 k v", "cannot be used with"),
+            ("register delete --if-version x k", "as 'register get --with-version' prints it"),
+            ("register delete --id x k", "invalid value 'x' for '--id <HEX>'"),
+            ("import --db 1 all.jsonl", "--db applies only to an import from Redis"),
+            ("cluster recover --yes", "--lost <IP> <PORT>"),
+            ("cluster recover --registers --lost 10.0.0.4 4000", "cannot be used with"),
             ("cluster", "Usage:"),
             ("cluster add 10.0.0.4", "<PORT>"),
             ("cluster add 10.0.0.4 x", "PORT is \"x\"; allowed are whole numbers from 1 to 65535"),

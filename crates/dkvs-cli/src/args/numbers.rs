@@ -3,6 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use dkvs::register::DATABASES;
+
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -19,6 +21,19 @@ pub(super) fn count<T: FromStr + PartialOrd + From<u8>>(text: &str) -> Result<T,
 
 pub(super) fn length(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "it must be a whole number, at least 0".into())
+}
+
+pub(super) fn amount(text: &str) -> Result<i64, String> {
+    text.parse().map_err(|_| format!("it must be a whole number from {} to {}", i64::MIN, i64::MAX))
+}
+
+pub(super) fn database(text: &str) -> Result<u8, String> {
+    let db = text.parse().ok().filter(|db| *db < DATABASES);
+    db.ok_or_else(|| format!("it must be a whole number from 0 to {}", DATABASES - 1))
+}
+
+pub(super) fn version(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_| "it must be a whole number, as 'register get --with-version' prints it".into())
 }
 
 pub(super) fn timeout(text: &str) -> Result<Duration, String> {

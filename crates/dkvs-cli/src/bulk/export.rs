@@ -1,26 +1,47 @@
-//! `export`: writes all keys with their siblings, one line for each.
+//! `export`: writes all keys with their siblings, then the registers of each database, one line for each.
+//!
+//! The first line names the format, so the export first looks for registers. Without any, older clients can read it.
 
 use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use dkvs::{Bytes, Got, Partition};
+use dkvs::register::DATABASES;
+use dkvs::{Bytes, Partition};
 use futures::StreamExt;
+use futures::future::try_join_all;
 use futures::stream::FuturesOrdered;
 use serde::Serialize;
 
 use super::line::Origin;
+use super::partial::Cursor;
 use super::target::Target;
 use super::window::Window;
-use super::{PARTITIONS, line, now_ms, pages, persist};
+use super::{PARTITIONS, line, may_pass, now_ms, pages, persist, plain};
+use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped};
 
+/// A cluster, and what there is to export.
+pub(super) struct Export {
+    cluster: Cluster,
+    /// The databases that have registers. `None` if the export goes on without a majority, and cannot tell.
+    databases: Option<Vec<u8>>,
+}
+
+/// The line of a key that has been read.
+struct Read {
+    line: Vec<u8>,
+    has_siblings: bool,
+}
+
+#[derive(Default)]
 struct Exported {
     keys: u64,
     with_siblings: u64,
+    registers: u64,
     time: Duration,
 }
 
@@ -30,34 +51,39 @@ struct ExportedJson {
     /// Keys that this run has written. An interrupted run before may have written others.
     keys: u64,
     with_siblings: u64,
+    /// Registers among the keys. `null` if they were left out.
+    registers: Option<u64>,
     has_resumed: bool,
     /// When the first run began, in milliseconds since the Unix epoch.
     started: u64,
     seconds: f64,
 }
 
-pub(super) async fn to_stdout(cluster: &Cluster, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) async fn to_stdout(export: &Export, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let is_on_terminal = out.is_terminal();
-    let origin = Origin::of(&cluster.client.ring(), now_ms());
-    let exported = export(cluster, origin, Partition::new(0), is_on_terminal, |line| out.bytes(line)).await?;
+    let exported =
+        export.run(&export.origin(now_ms()), Cursor::FIRST, is_on_terminal, |line| out.bytes(line)).await?;
     out.finish()?;
     note(&exported.in_words(false));
     Ok(())
 }
 
 pub(super) async fn to_file(
-    cluster: &Cluster,
+    export: &Export,
     path: &Path,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let now = now_ms();
-    let origin = Origin::of(&cluster.client.ring(), now);
+    let origin = export.origin(now);
     let (mut target, place) = Target::open(path, &origin)?;
     let (has_resumed, started) = (place.len > 0, place.started.unwrap_or(now));
     if has_resumed {
-        let percent = u64::from(place.from.number()) * 100 / PARTITIONS;
+        let part = match place.from.db {
+            None => format!("{}% of the keys", u64::from(place.from.partition.number()) * 100 / PARTITIONS),
+            Some(db) => format!("the keys, and registers up to database {db}"),
+        };
         note(&format!(
-            "going on with {}, which has {percent}% of the keys, from an export that began {}. It may lack changes \
+            "going on with {}, which has {part}, from an export that began {}. It may lack changes \
              since then; remove it to begin anew",
             target.partial().display(),
             ago(now.saturating_sub(started)),
@@ -65,7 +91,7 @@ pub(super) async fn to_file(
     }
     let can_go_on = target.can_go_on();
     let exported = tokio::select! {
-        exported = export(cluster, origin, place.from, false, |line| target.write(line)) => exported,
+        exported = export.run(&origin, place.from, false, |line| target.write(line)) => exported,
         _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on }),
     };
     // Keep the lines of a failed export too: the next run resumes after them.
@@ -75,11 +101,12 @@ pub(super) async fn to_file(
     match out.format() {
         Format::Text | Format::Raw => out.text(format_args!("OK {}\n", exported.in_words(has_resumed))),
         Format::Json => {
-            let Exported { keys, with_siblings, time } = exported;
+            let Exported { keys, with_siblings, registers, time } = exported;
             out.json(&ExportedJson {
                 ok: true,
                 keys,
                 with_siblings,
+                registers: export.databases.is_some().then_some(registers),
                 has_resumed,
                 started,
                 seconds: time.as_secs_f64(),
@@ -96,28 +123,94 @@ fn ago(ms: u64) -> String {
     }
 }
 
-/// Passes the lines of an export to `write`, from this partition on.
-async fn export(
-    cluster: &Cluster,
-    origin: Origin,
-    from: Partition,
-    is_hidden: bool,
-    mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<Exported, Failure> {
-    let begun = Instant::now();
-    let mut progress = Progress::new(Some(PARTITIONS)).hidden_if(is_hidden);
-    let (mut keys, mut with_siblings) = (0, 0);
-    if from == Partition::new(0) {
-        write(&line::start(origin))?;
+impl Export {
+    pub(super) async fn open(common: &Common) -> Result<Self, Failure> {
+        let cluster = Cluster::open(common).await?;
+        // `-r 1` saves the keys of a cluster that has lost its majority.
+        let accepts_minority = common.r.is_some_and(|r| 2 * r <= cluster.n());
+        let databases = match databases_in_use(&cluster).await {
+            Ok(databases) => Some(databases),
+            Err(error) if accepts_minority && may_pass(&error) => {
+                note(&format!("this export leaves out all registers, because they need a majority: {error}"));
+                None
+            }
+            Err(error) => {
+                if cluster.client.has_registers() && may_pass(&error) {
+                    note(
+                        "registers need a majority of their servers; 'export -r 1' saves the other keys without them",
+                    );
+                }
+                return Err(error.into());
+            }
+        };
+        Ok(Self { cluster, databases })
     }
-    let mut pages = pages(cluster, vec![from..=Partition::new(u16::MAX)]);
-    let (mut waiting, mut done) = (Vec::new().into_iter(), u64::from(from.number()));
+
+    fn origin(&self, started: u64) -> Origin {
+        let has_registers = self.databases.as_ref().is_some_and(|databases| !databases.is_empty());
+        Origin::of(&self.cluster.client.ring(), started, has_registers)
+    }
+
+    /// Passes the lines of the export to `write`, from this cursor on.
+    async fn run(
+        &self,
+        origin: &Origin,
+        from: Cursor,
+        is_hidden: bool,
+        mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<Exported, Failure> {
+        let (begun, mut exported) = (Instant::now(), Exported::default());
+        let databases: Vec<_> =
+            [None].into_iter().chain(self.databases.iter().flatten().copied().map(Some)).collect();
+        let mut progress = Progress::new(Some(PARTITIONS * databases.len() as u64)).hidden_if(is_hidden);
+        if from == Cursor::FIRST {
+            write(&line::start(origin))?;
+        }
+        for (before, db) in (0..).zip(databases).filter(|(_, db)| *db >= from.db) {
+            let start = from.max(Cursor { db, ..Cursor::FIRST });
+            let take = |Read { line, has_siblings }, done| {
+                exported.keys += 1;
+                exported.with_siblings += u64::from(has_siblings);
+                exported.registers += u64::from(db.is_some());
+                progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
+                write(&line)
+            };
+            read_all(&self.cluster, start, take).await?;
+        }
+        write(&line::end())?;
+        Ok(Exported { time: begun.elapsed(), ..exported })
+    }
+}
+
+async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs::Error> {
+    let (client, timeout) = (&cluster.client, cluster.timeout());
+    // A list of servers from a file does not tell whether the cluster has registers.
+    persist(timeout, || client.refresh()).await?;
+    if !client.has_registers() {
+        return Ok(Vec::new());
+    }
+    let in_use = |db| {
+        persist(timeout, move || async move {
+            Ok(client.register_key_stream(db).next().await.transpose()?.map(|_| db))
+        })
+    };
+    Ok(try_join_all((0..DATABASES).map(in_use)).await?.into_iter().flatten().collect())
+}
+
+/// Reads the keys of one database in order. `take` gets each, and the number of partitions that are listed.
+async fn read_all(
+    cluster: &Cluster,
+    Cursor { db, partition }: Cursor,
+    mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut pages = pages(cluster, db, vec![partition..=Partition::new(u16::MAX)]);
+    let (mut waiting, mut done) = (Vec::new().into_iter(), u64::from(partition.number()));
     let (mut under_way, mut window) = (FuturesOrdered::new(), Window::new());
     loop {
         while window.has_capacity(under_way.len())
             && let Some(key) = waiting.next()
         {
-            under_way.push_back(read(cluster, key));
+            under_way.push_back(read(cluster, db, key));
         }
         if waiting.len() == 0 {
             // While requests are in flight, take the next page only if it has already arrived.
@@ -129,33 +222,34 @@ async fn export(
                 continue;
             }
         }
-        let Some(read) = under_way.next().await else { break };
-        let (key, got) = read?;
-        window.saw(got.siblings().iter().flatten().map(Bytes::len).sum());
-        // A key without a value was deleted since its page was read.
-        if let Some(line) = line::of_key(&key, &got) {
-            write(&line)?;
-            keys += 1;
-            with_siblings += u64::from(got.siblings().len() > 1);
+        let Some(read) = under_way.next().await else { return Ok(()) };
+        if let Some(read) = read? {
+            window.saw(read.line.len());
+            take(read, done)?;
         }
-        progress.update(done, || format!("{} keys", grouped(keys)));
     }
-    write(&line::end())?;
-    Ok(Exported { keys, with_siblings, time: begun.elapsed() })
 }
 
-async fn read(cluster: &Cluster, key: Bytes) -> Result<(Bytes, Got), Failure> {
-    let got = persist(cluster.timeout(), || cluster.get(&key)).await?;
-    Ok((key, got))
+/// `None` if the key was deleted since its page was read.
+async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Option<Read>, Failure> {
+    let Some(db) = db else {
+        let got = persist(cluster.timeout(), || cluster.get(&key)).await?;
+        return Ok(line::of_key(&key, &got).map(|line| Read { line, has_siblings: got.siblings().len() > 1 }));
+    };
+    let register = cluster.client.register(db, key.clone());
+    let got = persist(cluster.timeout(), async || register.get().await.map_err(plain)).await;
+    let got = got.map_err(Failure::of_registers)?;
+    Ok(got.map(|got| Read { line: line::of_register(db, &key, &got), has_siblings: false }))
 }
 
 impl Exported {
     fn in_words(&self, has_resumed: bool) -> String {
         let more = if has_resumed { " more" } else { "" };
-        let siblings = match self.with_siblings {
-            0 => String::new(),
-            count => format!(", {} of them with siblings,", grouped(count)),
-        };
-        format!("{}{more} keys{siblings} in {:.1} s", grouped(self.keys), self.time.as_secs_f64())
+        let parts = [(self.with_siblings, "with siblings"), (self.registers, "registers")];
+        let parts = parts.iter().filter(|(count, _)| *count > 0);
+        let parts: String =
+            parts.map(|(count, what)| format!(", {} of them {what}", grouped(*count))).collect();
+        let comma = if parts.is_empty() { "" } else { "," };
+        format!("{}{more} keys{parts}{comma} in {:.1} s", grouped(self.keys), self.time.as_secs_f64())
     }
 }

@@ -14,9 +14,9 @@ use futures::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::line::{Line, Value};
+use super::line::{Holds, Line};
 use super::now_ms;
-use super::restore::{Restored, restore};
+use super::restore::{Restored, restore, restore_register};
 use super::window::Window;
 use crate::args::Common;
 use crate::args::bulk::Source;
@@ -39,9 +39,13 @@ const REFUSED_SHOWN: u64 = 10;
 #[derive(Default, Serialize)]
 struct Imported {
     ok: bool,
-    /// Keys in the file.
+    /// Keys in the file, registers included.
     keys: u64,
     written: u64,
+    /// Registers among the written keys.
+    registers: u64,
+    /// Registers that had a value already.
+    registers_skipped: u64,
     /// Keys whose values became siblings of values that the cluster already had.
     beside: u64,
     known: u64,
@@ -122,7 +126,7 @@ async fn import(
         };
         for (number, line) in (first..).zip(lines.split_inclusive(|&byte| byte == b'\n')) {
             last_number = number;
-            let (key, values) = match line.strip_prefix(BOM.as_bytes()).unwrap_or(line).trim_ascii() {
+            let (key, holds) = match line.strip_prefix(BOM.as_bytes()).unwrap_or(line).trim_ascii() {
                 b"" => continue,
                 line => match Line::read(line) {
                     Ok(Line::Start { .. }) => {
@@ -133,7 +137,7 @@ async fn import(
                         ends += 1;
                         continue;
                     }
-                    Ok(Line::Key { key, values }) => (key, values),
+                    Ok(Line::Key { key, holds }) => (key, holds),
                     Err(reason) => break 'file Some((number, reason)),
                 },
             };
@@ -143,7 +147,7 @@ async fn import(
             {
                 imported.add(restored, &progress)?;
             }
-            under_way.push(restore_key(cluster, key, values));
+            under_way.push(restore_key(cluster, key, holds));
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
     };
@@ -179,9 +183,12 @@ fn unreadable(error: &io::Error) -> String {
 async fn restore_key(
     cluster: &Cluster,
     key: dkvs::Bytes,
-    values: Vec<Value>,
+    holds: Holds,
 ) -> (dkvs::Bytes, Result<Restored, dkvs::Error>) {
-    let restored = restore(cluster, &key, values, now_ms()).await;
+    let restored = match holds {
+        Holds::Siblings(values) => restore(cluster, &key, values, now_ms()).await,
+        Holds::Register(register) => restore_register(cluster, &key, register, now_ms()).await,
+    };
     (key, restored)
 }
 
@@ -199,6 +206,11 @@ impl Imported {
                 self.written += 1;
                 self.beside += 1;
             }
+            Ok(Restored::Register) => {
+                self.written += 1;
+                self.registers += 1;
+            }
+            Ok(Restored::Taken) => self.registers_skipped += 1,
             Ok(Restored::Known) => self.known += 1,
             Ok(Restored::Expired) => self.expired += 1,
             Ok(Restored::Deleted) => self.deleted += 1,
@@ -226,8 +238,10 @@ impl Imported {
     fn in_words(&self) -> String {
         let mut text = format!("{} keys in {:.1} s", grouped(self.written), self.seconds);
         for (count, words) in [
+            (self.registers, "of them are registers"),
             (self.beside, "now have siblings, because the cluster had other values"),
             (self.known, "were there already"),
+            (self.registers_skipped, "registers were skipped, because they have a value"),
             (self.expired, "have expired"),
             (self.deleted, "were skipped, because an import does not delete"),
             (self.refused, "were refused"),

@@ -1,4 +1,4 @@
-//! `keys`: lists all keys, or those with a prefix.
+//! `keys`: lists the quorum keys or the registers of a database: all, or those with a prefix.
 //!
 //! Keys are placed by hash, so keys with a common prefix are spread over the ring. The client always scans all keys,
 //! and prints each page as it arrives.
@@ -21,6 +21,7 @@ const RANGES: u16 = 4;
 
 pub(super) async fn run(
     cluster: &Cluster,
+    db: Option<u8>,
     prefix: &[u8],
     only_count: bool,
     out: &mut Output<impl Write>,
@@ -28,7 +29,7 @@ pub(super) async fn run(
     let is_on_terminal = out.is_terminal() && !only_count;
     let mut progress = Progress::new(Some(PARTITIONS)).hidden_if(is_on_terminal);
     let (mut found, mut done) = (0, 0);
-    let mut pages = pages(cluster, ranges());
+    let mut pages = pages(cluster, db, ranges());
     while let Some(page) = pages.recv().await {
         let page = page?;
         for key in page.keys.iter().filter(|key| key.starts_with(prefix)) {

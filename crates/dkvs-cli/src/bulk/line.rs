@@ -4,6 +4,7 @@
 //!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
+//!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!
@@ -15,11 +16,17 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use dkvs::register::{DATABASES, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
 use serde::{Deserialize, Serialize};
 
-/// The version of the format.
-const FORMAT: u32 = 1;
+use crate::args::register;
+
+/// The format of an export without registers, which every release reads.
+const FORMAT_KEYS: u32 = 1;
+
+/// The format that adds registers.
+const FORMAT_REGISTERS: u32 = 2;
 
 /// The low bits of a timestamp, which hold its counter. The milliseconds are above them.
 const COUNTER_BITS: u32 = 16;
@@ -30,17 +37,40 @@ const EXPIRES_MIN: WallMs = 100_000_000_000;
 /// Appended to the error for a malformed line.
 const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color","value":"green"}"#;
 
+const NO_VALUE: &str = r#"it has no "value" and no "value_base64""#;
+
+const NO_DB: &str = r#""type" and "version" belong to a register, which needs "db" too"#;
+
 /// A line of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
     Start(Origin),
-    Key { key: Bytes, values: Vec<Value> },
+    Key { key: Bytes, holds: Holds },
     End,
 }
 
-/// The cluster and the time of an export.
+/// The content of a key's line.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Holds {
+    Siblings(Vec<Value>),
+    Register(RegisterLine),
+}
+
+/// A register that holds a string.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct RegisterLine {
+    pub(super) db: u8,
+    pub(super) value: Bytes,
+    /// 0 in files of other programs.
+    pub(super) version: u64,
+    pub(super) expires: Option<WallMs>,
+}
+
+/// The format, the cluster and the time of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
+    #[serde(rename = "dkvs_export")]
+    pub(super) format: u32,
     pub(super) ring: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) servers: Vec<String>,
@@ -50,9 +80,10 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) fn of(ring: &Ring, started: WallMs) -> Self {
+    pub(super) fn of(ring: &Ring, started: WallMs, has_registers: bool) -> Self {
+        let format = if has_registers { FORMAT_REGISTERS } else { FORMAT_KEYS };
         let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
-        Self { ring: ring.id().to_string(), servers, started: Some(started) }
+        Self { format, ring: ring.id().to_string(), servers, started: Some(started) }
     }
 
     /// Whether both are the same cluster. Membership may have changed, as long as one server remains.
@@ -79,13 +110,6 @@ pub(super) enum Content {
 }
 
 #[derive(Serialize, Deserialize)]
-struct StartJson {
-    dkvs_export: u32,
-    #[serde(flatten)]
-    origin: Origin,
-}
-
-#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EndJson {
     dkvs_export_end: bool,
@@ -107,14 +131,18 @@ impl<'a> KeyText<'a> {
     }
 }
 
-/// The fields of both a key and a sibling. A key with one value has that value's fields inline.
+/// The fields of a key, a sibling and a register. A key with one value has that value's fields inline.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct FieldsJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u64>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     key: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
+    #[serde(rename = "type", borrow, skip_serializing_if = "Option::is_none")]
+    kind: Option<Cow<'a, str>>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     value: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -124,14 +152,16 @@ struct FieldsJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     written: Option<(WallMs, u16)>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<WallMs>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     siblings: Vec<FieldsJson<'a>>,
 }
 
 /// The first line of an export.
-pub(super) fn start(origin: Origin) -> Vec<u8> {
-    line(&StartJson { dkvs_export: FORMAT, origin })
+pub(super) fn start(origin: &Origin) -> Vec<u8> {
+    line(origin)
 }
 
 /// Whether `bytes` may be a prefix of the first line.
@@ -156,6 +186,22 @@ pub(super) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
     let KeyText { key, key_base64 } = KeyText::of(key);
     (fields.key, fields.key_base64) = (key.map(Cow::Borrowed), key_base64);
     Some(line(&fields))
+}
+
+/// The line of a register.
+pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Vec<u8> {
+    let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(&got.value));
+    line(&FieldsJson {
+        db: Some(db.into()),
+        key: key.map(Cow::Borrowed),
+        key_base64,
+        kind: Some(got.kind.name().into()),
+        value: value.map(Cow::Borrowed),
+        value_base64,
+        version: Some(got.version),
+        expires: got.expires,
+        ..FieldsJson::default()
+    })
 }
 
 fn sibling(version: &Version) -> FieldsJson<'_> {
@@ -184,14 +230,15 @@ impl Line {
             if let Ok(EndJson { dkvs_export_end: true }) = serde_json::from_slice(line) {
                 return Ok(Self::End);
             }
-            let start: StartJson = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if start.dkvs_export != FORMAT {
-                let format = start.dkvs_export;
+            let origin: Origin = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+            if !matches!(origin.format, FORMAT_KEYS | FORMAT_REGISTERS) {
                 return Err(format!(
-                    "the file has format {format}, and this dkvs-client knows {FORMAT}: use a newer one"
+                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} and {FORMAT_REGISTERS}: use a \
+                     newer one",
+                    origin.format
                 ));
             }
-            return Ok(Self::Start(start.origin));
+            return Ok(Self::Start(origin));
         }
         // Serde would also take an array for the fields in their order.
         if !line.trim_ascii_start().starts_with(b"{") {
@@ -201,30 +248,57 @@ impl Line {
             .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
         let key = bytes(fields.key.take(), fields.key_base64.take(), "key")?
             .ok_or("it has no \"key\" and no \"key_base64\"")?;
+        if let Some(db) = fields.db.take() {
+            register::check_key(&key).map_err(|error| error.to_string())?;
+            return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
+        }
         dkvs::check_key(&key).map_err(|error| error.to_string())?;
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
             vec![fields.value()?]
+        } else if fields.kind.is_some() || fields.version.is_some() {
+            return Err(NO_DB.into());
         } else if fields.value.is_some() || fields.value_base64.is_some() || fields.expires.is_some() {
             return Err("it has \"siblings\", so \"value\" and \"expires\" belong into each of them".into());
         } else {
             siblings.into_iter().map(FieldsJson::value).collect::<Result<_, _>>()?
         };
-        Ok(Self::Key { key, values })
+        Ok(Self::Key { key, holds: Holds::Siblings(values) })
     }
 }
 
 impl FieldsJson<'_> {
+    fn register(mut self, db: u64) -> Result<RegisterLine, String> {
+        let known = u8::try_from(db).ok().filter(|db| *db < DATABASES);
+        let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", DATABASES - 1))?;
+        if let Some(kind) = self.kind.take().filter(|kind| Kind::named(kind) != Some(Kind::STRING)) {
+            return Err(format!("\"type\" is {kind:?}, and this dkvs-client imports only \"string\""));
+        }
+        let version = self.version.take().unwrap_or(0);
+        if !self.siblings.is_empty() || self.deleted || self.written.is_some() {
+            return Err(
+                "it has \"db\", and a register has no \"siblings\", \"deleted\" or \"written\"".into()
+            );
+        }
+        let Value { content: Content::Value(value), expires, .. } = self.value()? else {
+            return Err(NO_VALUE.into());
+        };
+        Ok(RegisterLine { db, value, version, expires })
+    }
+
     fn value(self) -> Result<Value, String> {
-        let Self { key, key_base64, value, value_base64, deleted, written, expires, siblings } = self;
-        if key.is_some() || key_base64.is_some() || !siblings.is_empty() {
-            return Err("a sibling has a \"key\" or \"siblings\" of its own".into());
+        let Self { db, key, key_base64, value, value_base64, deleted, written, expires, siblings, .. } = self;
+        if db.is_some() || key.is_some() || key_base64.is_some() || !siblings.is_empty() {
+            return Err("a sibling has a \"db\", a \"key\" or \"siblings\" of its own".into());
+        }
+        if self.kind.is_some() || self.version.is_some() {
+            return Err(NO_DB.into());
         }
         let content = match (bytes(value, value_base64, "value")?, deleted, expires) {
             (Some(value), false, _) => Content::Value(value),
             (None, true, None) => Content::Deleted,
             (None, false, Some(_)) => Content::Expired,
-            (None, false, None) => return Err("it has no \"value\" and no \"value_base64\"".into()),
+            (None, false, None) => return Err(NO_VALUE.into()),
             (Some(_), true, _) | (None, true, Some(_)) => {
                 return Err("\"deleted\" does not go with \"value\" or \"expires\"".into());
             }
@@ -284,6 +358,11 @@ fn mistake(line: &[u8], error: &serde_json::Error) -> String {
     if !object["expires"].is_null() && !object["expires"].is_u64() {
         return "\"expires\" must be a whole number of milliseconds since 1970".into();
     }
+    if let Some(name) =
+        ["db", "version"].iter().find(|name| !object[name].is_null() && !object[name].is_u64())
+    {
+        return format!("\"{name}\" must be a whole number, at least 0");
+    }
     if error.is_eof() {
         "the object does not end in this line: the file is cut off, or indented (jq -c . undoes that)".into()
     } else if text.contains("}\r{") {
@@ -322,8 +401,8 @@ mod tests {
 
     fn key(text: &str) -> Result<(Bytes, Vec<Value>), String> {
         match Line::read(text.as_bytes())? {
-            Line::Key { key, values } => Ok((key, values)),
-            line @ (Line::Start { .. } | Line::End) => panic!("{line:?}"),
+            Line::Key { key, holds: Holds::Siblings(values) } => Ok((key, values)),
+            line @ (Line::Start { .. } | Line::Key { .. } | Line::End) => panic!("{line:?}"),
         }
     }
 
@@ -371,7 +450,15 @@ mod tests {
             (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
             (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
-            (r#"{"dkvs_export":2,"ring":""}"#, "the file has format 2"),
+            (r#"{"dkvs_export":3,"ring":""}"#, "the file has format 3"),
+            (r#"{"db":16,"key":"k","value":"v"}"#, "must be from 0 to 15"),
+            (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "imports only \"string\""),
+            (r#"{"db":"1","key":"k","value":"v"}"#, "\"db\" must be a whole number"),
+            (r#"{"db":1,"key":"k","value":"v","version":-7}"#, "\"version\" must be a whole number"),
+            (r#"{"db":1,"key":"k","value":"v","expires":1966080000}"#, "looks like seconds"),
+            (r#"{"db":1,"key":"k","expires":3}"#, "no \"value\""),
+            (r#"{"db":1,"key":"k","deleted":true}"#, "a register has no"),
+            (r#"{"key":"k","value":"v","version":7}"#, "needs \"db\" too"),
         ] {
             let wrong = Line::read(line.as_bytes()).unwrap_err();
             assert!(wrong.contains(part), "{line}: {wrong}");
@@ -387,8 +474,8 @@ mod tests {
 
     #[test]
     fn the_first_and_the_last_line_are_read_back() {
-        let origin = Origin { ring: "ab".into(), servers: vec!["a:1".into()], started: Some(7) };
-        assert_eq!(Line::read(&start(origin.clone())), Ok(Line::Start(origin)));
+        let origin = Origin { format: 2, ring: "ab".into(), servers: vec!["a:1".into()], started: Some(7) };
+        assert_eq!(Line::read(&start(&origin)), Ok(Line::Start(origin)));
         assert_eq!(Line::read(&end()), Ok(Line::End));
     }
 }

@@ -4,10 +4,12 @@
 //!   keys     pages ──────────────────────> stdout
 //!   export   pages ──> gets ──> line ────> file
 //!   import   file  ──> line ──> restore ──> get, then puts of the missing values
-//!            redis ──────────────────────> get, then a put if the value differs
+//!            redis ───────────> replace ──> get, then a put if the value differs
 //! ```
 //!
-//! They may run for hours while servers restart, so each request is retried for some seconds before it fails. Each can
+//! Registers take the same paths. Where a function has `db: Option<u8>`, `None` means the quorum keys.
+//!
+//! All may run for hours while servers restart, so each request is retried for some seconds before it fails. Each can
 //! be interrupted and run again without duplicating a value in the file or in the cluster.
 
 mod line;
@@ -26,6 +28,8 @@ mod restore;
 
 mod import;
 
+mod replace;
+
 mod redis;
 
 use std::io::Write;
@@ -33,20 +37,20 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
+use dkvs::register::RegisterError;
 use dkvs::{Bytes, KeyPage, Partition};
 use tokio::sync::mpsc;
 
+use self::export::Export;
+use self::replace::Destination;
 use crate::args::Common;
 use crate::args::bulk::{BulkOp, Source};
-use crate::connect::Cluster;
+use crate::connect::{Cluster, key_page};
 use crate::failure::Failure;
 use crate::output::Output;
 
 /// The number of partitions.
 const PARTITIONS: u64 = 1 << 16;
-
-/// Records that servers scan for a page of keys. Such a page takes a few milliseconds.
-const PAGE_RECORDS: usize = 4_096;
 
 /// How long a request is retried, as a multiple of `--timeout`. A quorum may be missing while a server restarts.
 const RETRY_TIMEOUTS: u32 = 10;
@@ -56,20 +60,21 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     match op {
-        BulkOp::Keys { prefix, count } => {
+        BulkOp::Keys { prefix, count, db } => {
             out.begin_list();
-            let cluster = Cluster::open(common).await?;
-            keys::run(&cluster, prefix.as_deref().unwrap_or_default(), *count, out).await
+            let cluster = Cluster::open_for(common, *db).await?;
+            keys::run(&cluster, *db, prefix.as_deref().unwrap_or_default(), *count, out).await
         }
         BulkOp::Export { file } if file == Path::new("-") => {
             out.begin_list();
-            export::to_stdout(&Cluster::open(common).await?, out).await
+            export::to_stdout(&Export::open(common).await?, out).await
         }
-        BulkOp::Export { file } => export::to_file(&Cluster::open(common).await?, file, out).await,
-        BulkOp::Import { source: Source::Redis(url) } => {
-            redis::run(&Cluster::open(common).await?, url, out).await
+        BulkOp::Export { file } => export::to_file(&Export::open(common).await?, file, out).await,
+        BulkOp::Import { source: Source::Redis(url), db } => {
+            let cluster = Cluster::open_for(common, *db).await?;
+            redis::run(Destination { cluster: &cluster, db: *db }, url, out).await
         }
-        BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin) } => {
+        BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin), .. } => {
             import::run(common, source, out).await
         }
     }
@@ -84,15 +89,17 @@ struct Page {
 /// Lists several ranges of partitions concurrently, and prefetches pages while the caller works on one.
 fn pages(
     cluster: &Cluster,
+    db: Option<u8>,
     ranges: Vec<RangeInclusive<Partition>>,
-) -> mpsc::Receiver<Result<Page, dkvs::Error>> {
+) -> mpsc::Receiver<Result<Page, Failure>> {
     let (sender, pages) = mpsc::channel(1);
     for range in ranges {
         let (client, timeout, sender) = (cluster.client.clone(), cluster.timeout(), sender.clone());
         tokio::spawn(async move {
             let mut next = Some(*range.start());
             while let Some(from) = next.filter(|from| from <= range.end()) {
-                let page = persist(timeout, || client.keys(from, PAGE_RECORDS)).await;
+                let page = persist(timeout, || key_page(&client, db, from)).await;
+                let page = page.map_err(if db.is_some() { Failure::of_registers } else { Failure::from });
                 next = page.as_ref().ok().and_then(|page| page.next);
                 if sender.send(page.map(|page| within(page, from, *range.end()))).await.is_err() {
                     return;
@@ -126,6 +133,11 @@ where
             ended => return ended,
         }
     }
+}
+
+/// The library's general form of a register's error. Like a wrong call, a rejected command would fail again.
+fn plain(error: RegisterError) -> dkvs::Error {
+    if let RegisterError::Failed(error) = error { error } else { dkvs::Error::Usage(error.to_string()) }
 }
 
 fn may_pass(error: &dkvs::Error) -> bool {

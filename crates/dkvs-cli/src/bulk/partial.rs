@@ -1,7 +1,8 @@
 //! Finds where an interrupted export resumes.
 //!
-//! An export writes one partition after another, so the last partition in the file may be incomplete. It is truncated
-//! and written again. The file is the only state, so no checkpoint can be lost or mismatched.
+//! An export writes the quorum keys, then the registers of each database, one partition after another. So the last
+//! partition in the file may be incomplete. It is truncated and written again. The file is the only state, so no
+//! checkpoint can be lost or mismatched.
 //!
 //! Keys already in the file are not read again. So only a recent export resumes: last night's would lack today's keys.
 
@@ -10,7 +11,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
 use dkvs::{Partition, WallMs};
 
-use super::line::{self, Line, Origin};
+use super::line::{self, Holds, Line, Origin};
 
 /// Bytes first read from the end of the file. The amount doubles while it holds only one partition.
 const TAIL_LEN: u64 = 1 << 20;
@@ -21,17 +22,28 @@ const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
 /// The maximum age of an export that resumes. Below a day, so that a nightly export never continues the previous one.
 const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
 
+/// A partition of the quorum keys, or of a database. An export writes them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Cursor {
+    pub(super) db: Option<u8>,
+    pub(super) partition: Partition,
+}
+
+impl Cursor {
+    pub(super) const FIRST: Self = Self { db: None, partition: Partition::new(0) };
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ResumePoint {
     /// Bytes of the file to keep; 0 when starting from partition 0.
     pub(super) len: u64,
-    pub(super) from: Partition,
+    pub(super) from: Cursor,
     /// When the interrupted export began, if the file records it.
     pub(super) started: Option<WallMs>,
 }
 
 impl ResumePoint {
-    pub(super) const BEGINNING: Self = Self { len: 0, from: Partition::new(0), started: None };
+    pub(super) const BEGINNING: Self = Self { len: 0, from: Cursor::FIRST, started: None };
 
     /// Whether the export is recent enough to resume, given its file's mtime. A start in the future does not count.
     pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
@@ -49,6 +61,10 @@ pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<Resum
         return Ok(Ok(ResumePoint::BEGINNING));
     }
     let started = match Line::read(&first) {
+        // The first line cannot be changed, and its format has no registers.
+        Ok(Line::Start(theirs)) if theirs.is_same(origin) && theirs.format < origin.format => {
+            return Ok(Ok(ResumePoint::BEGINNING));
+        }
         Ok(Line::Start(theirs)) if theirs.is_same(origin) => theirs.started,
         Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
         Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
@@ -72,14 +88,15 @@ pub(super) fn place(file: &mut File, origin: &Origin) -> io::Result<Result<Resum
 }
 
 /// Finds the last partition in `tail`, and its offset. `None` if that partition may begin before `tail`.
-fn last_partition(tail: &[u8]) -> Result<Option<(u64, Partition)>, String> {
+fn last_partition(tail: &[u8]) -> Result<Option<(u64, Cursor)>, String> {
     let mut end = tail.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
     let mut last = None;
     while end > 0 {
         let start = tail[..end - 1].iter().rposition(|&byte| byte == b'\n').map_or(0, |before| before + 1);
-        if let Line::Key { key, .. } = Line::read(&tail[start..end])? {
-            let partition = Partition::of_key(&key);
-            if *last.get_or_insert(partition) != partition {
+        if let Line::Key { key, holds } = Line::read(&tail[start..end])? {
+            let db = if let Holds::Register(register) = holds { Some(register.db) } else { None };
+            let cursor = Cursor { db, partition: Partition::of_key(&key) };
+            if *last.get_or_insert(cursor) != cursor {
                 return Ok(last.map(|last| (end as u64, last)));
             }
         }
@@ -96,6 +113,7 @@ mod tests {
 
     fn origin(ring: &str, servers: &[&str]) -> Origin {
         Origin {
+            format: 1,
             ring: ring.into(),
             servers: servers.iter().map(ToString::to_string).collect(),
             started: None,
@@ -124,14 +142,16 @@ mod tests {
     #[test]
     fn an_export_goes_on_with_its_last_partition() {
         let (keys, [first, second]) = keys();
-        let mut content = line::start(ours());
+        let mut content = line::start(&ours());
         let start = content.len();
         let mut ends = Vec::new();
         for key in &keys {
             writeln!(content, r#"{{"key":"{key}","value":"{}"}}"#, "v".repeat(400_000)).unwrap();
             ends.push(content.len());
         }
-        let at = |len: usize, from| Ok(ResumePoint { len: len as u64, from, started: None });
+        let at = |len: usize, partition| {
+            Ok(ResumePoint { len: len as u64, from: Cursor { db: None, partition }, started: None })
+        };
         assert_eq!(place_in(&content), at(ends[2], second), "the tail grows to the whole partition");
         assert_eq!(place_in(&content[..ends[3] + 1]), at(ends[2], second), "half a line");
         for len in [ends[2] + 9, start, start - 1, 0] {
@@ -146,14 +166,14 @@ mod tests {
     fn other_files_are_left_alone() {
         assert_eq!(place_in(b"my notes"), Err("it is not from an export".into()));
         assert_eq!(place_in(b"my notes\n"), Err("it is not from an export".into()));
-        let other_ring = |servers: &[&str]| place_in(&line::start(origin("fedcba9876543210", servers)));
+        let other_ring = |servers: &[&str]| place_in(&line::start(&origin("fedcba9876543210", servers)));
         assert_eq!(other_ring(&["c:1"]), Err("it is from another cluster".into()));
         assert_eq!(
             other_ring(&["b:1", "c:1"]),
             Ok(ResumePoint::BEGINNING),
             "a server was replaced meanwhile"
         );
-        let mut content = line::start(ours());
+        let mut content = line::start(&ours());
         content.extend(b"{}\n");
         assert!(place_in(&content).is_err());
     }

@@ -10,17 +10,14 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use dkvs::{Bytes, Got, WallMs};
+use dkvs::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, FromRedisValue, Value as Reply};
 use serde::Serialize;
 
-use super::line::{Content, Value};
-use super::restore::put;
-use super::{now_ms, persist};
+use super::replace::{Destination, Entry};
 use crate::args::redis_url::RedisUrl;
-use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::printable::counted;
@@ -35,9 +32,6 @@ const BATCH_LEN_MAX: usize = 16 << 20;
 
 /// The maximum of concurrent writes.
 const WRITES_MAX: usize = 128;
-
-/// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
-const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
 /// How many skipped keys are named for each reason.
 const NAMES_SHOWN: usize = 3;
@@ -72,21 +66,14 @@ struct LeftOut {
     first: Vec<String>,
 }
 
-/// A string in Redis.
-struct Entry {
-    key: Bytes,
-    value: Bytes,
-    ttl_ms: Option<u64>,
-}
-
 pub(super) async fn run(
-    cluster: &Cluster,
+    into: Destination<'_>,
     url: &RedisUrl,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let mut imported = Imported::default();
     let ended = tokio::select! {
-        ended = import(cluster, url, &mut imported) => ended,
+        ended = import(into, url, &mut imported) => ended,
         _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
     match (ended, imported.written + imported.known) {
@@ -112,13 +99,13 @@ pub(super) async fn run(
     }
 }
 
-async fn import(cluster: &Cluster, url: &RedisUrl, imported: &mut Imported) -> Result<(), Failure> {
+async fn import(into: Destination<'_>, url: &RedisUrl, imported: &mut Imported) -> Result<(), Failure> {
     let begun = Instant::now();
     let mut redis = Redis::open(url).await?;
     match redis.masters().await? {
         None => {
             redis.check_standalone().await?;
-            copy(cluster, &mut redis, imported).await?;
+            copy(into, &mut redis, imported).await?;
         }
         Some(masters) => {
             let url_of = |master: &Master| url.at(&master.host, master.port);
@@ -126,7 +113,7 @@ async fn import(cluster: &Cluster, url: &RedisUrl, imported: &mut Imported) -> R
             check_slots(&urls, &masters).await?;
             note(&format!("this is a Redis Cluster: copying from {}", counted(urls.len() as u64, "master")));
             for url in &urls {
-                copy(cluster, &mut Redis::open(url).await?, imported).await?;
+                copy(into, &mut Redis::open(url).await?, imported).await?;
             }
             check_slots(&urls, &masters).await?;
         }
@@ -189,18 +176,17 @@ fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
 }
 
 /// Copies the keys of one Redis server.
-async fn copy(cluster: &Cluster, redis: &mut Redis<'_>, imported: &mut Imported) -> Result<(), Failure> {
+async fn copy(into: Destination<'_>, redis: &mut Redis<'_>, imported: &mut Imported) -> Result<(), Failure> {
     let size = redis.ask(&[b"DBSIZE"]).await?;
     let (mut progress, mut seen) = (Progress::new(Some(size)), 0);
     let mut cursor = 0;
     loop {
         let (next, keys) = redis.scan(cursor).await?;
         seen += keys.len() as u64;
-        let mut strings = redis.strings(keys, cluster.value_len_max(), &mut imported.left_out).await?;
+        let mut strings = redis.strings(keys, into, &mut imported.left_out).await?;
         while !strings.is_empty() {
             let entries = redis.values(&mut strings, &mut imported.left_out).await?;
-            let written =
-                stream::iter(entries).map(|entry| write(cluster, entry)).buffer_unordered(WRITES_MAX);
+            let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
             let written: Vec<bool> = written
                 .try_collect()
                 .await
@@ -216,28 +202,6 @@ async fn copy(cluster: &Cluster, redis: &mut Redis<'_>, imported: &mut Imported)
         cursor = next;
     }
     Ok(())
-}
-
-/// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-async fn write(cluster: &Cluster, Entry { key, value, ttl_ms }: Entry) -> Result<bool, Box<dkvs::Error>> {
-    let got = persist(cluster.timeout(), || cluster.get(&key)).await?;
-    let expires = ttl_ms.map(|ttl_ms| now_ms().saturating_add(ttl_ms));
-    if is_equal(&got, &value, expires) {
-        return Ok(false);
-    }
-    let value = Value { content: Content::Value(value), written: None, expires };
-    persist(cluster.timeout(), || put(cluster, &key, &value).context(got.context())).await?;
-    Ok(true)
-}
-
-fn is_equal(got: &Got, value: &Bytes, expires: Option<WallMs>) -> bool {
-    let [version] = got.versions() else { return false };
-    let is_same_time = match (expires, version.expires) {
-        (Some(theirs), Some(ours)) => theirs.abs_diff(ours) < EXPIRY_TOLERANCE_MS,
-        (None, None) => true,
-        (Some(_), None) | (None, Some(_)) => false,
-    };
-    is_same_time && version.value.as_ref() == Some(value)
 }
 
 /// An authenticated connection to a Redis server.
@@ -357,7 +321,7 @@ impl<'a> Redis<'a> {
     async fn strings(
         &mut self,
         keys: Vec<Bytes>,
-        len_max: usize,
+        into: Destination<'_>,
         left_out: &mut BTreeMap<String, LeftOut>,
     ) -> Result<Vec<Found>, Failure> {
         let commands: Vec<_> =
@@ -378,10 +342,8 @@ impl<'a> Redis<'a> {
             let ttl = u64::try_from(ttl_ms).ok();
             if ttl_ms == -2 {
                 continue;
-            } else if dkvs::check_key(key).is_err() {
-                leave_out(left_out, "whose names are empty or too long", key);
-            } else if len > len_max {
-                leave_out(left_out, &format!("whose values have more than {len_max} bytes"), key);
+            } else if let Some(reason) = into.misfit(key, len) {
+                leave_out(left_out, &reason, key);
             } else {
                 strings.push(Found { key: key.clone(), len, ttl_ms: ttl });
             }

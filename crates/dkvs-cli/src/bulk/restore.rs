@@ -6,11 +6,16 @@
 //!
 //! A put with an unknown outcome is retried, and may be applied twice. So each put has a name derived from its key and
 //! value, and servers collapse writes of the same name into one.
+//!
+//! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
+//! because fencing tokens from before the export may still be in use.
 
-use dkvs::{Bytes, Context, Got, Position, Put, Version};
+use dkvs::register::{Change, Register, RegisterError};
+use dkvs::{Bytes, Context, Got, Position, Put, Socket, Version, WallMs};
+use dkvs_core::register::state::time_at;
 
-use super::line::{Content, Value};
-use super::persist;
+use super::line::{Content, RegisterLine, Value};
+use super::{persist, plain};
 use crate::connect::Cluster;
 
 /// The outcome for a key.
@@ -25,6 +30,10 @@ pub(super) enum Restored {
     Expired,
     /// The line has only deletions. An import removes no value.
     Deleted,
+    /// A register was written.
+    Register,
+    /// A register has a value already, the same or another.
+    Taken,
 }
 
 /// The values to write, and whether they replace the deletions that the cluster has.
@@ -61,6 +70,43 @@ pub(super) async fn restore(
         persist(cluster.timeout(), || put(cluster, key, value).context(&context)).await?;
     }
     Ok(if has_live(&got) { Restored::Beside } else { Restored::Written })
+}
+
+pub(super) async fn restore_register(
+    cluster: &Cluster,
+    key: &Bytes,
+    RegisterLine { db, value, version, expires }: RegisterLine,
+    now_ms: u64,
+) -> Result<Restored, dkvs::Error> {
+    if expires.is_some_and(|expires| expires <= now_ms) {
+        return Ok(Restored::Expired);
+    }
+    let register = cluster.client.register(db, key.clone());
+    let write = async || match set(&register, &value, expires).if_absent().above(version).await {
+        Ok(_) => Ok(Restored::Register),
+        Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
+        // The server would blame the client's clock.
+        Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now_ms) => {
+            Err(dkvs::Error::Usage(format!(
+                "its version {version} is a time {} s from now: import it then, or remove \"version\" from its line",
+                (version - time_at(now_ms)) / time_at(1_000)
+            )))
+        }
+        Err(error) => Err(plain(error)),
+    };
+    persist(cluster.timeout(), write).await
+}
+
+pub(super) fn set<S: Socket>(
+    register: &Register<S>,
+    value: &Bytes,
+    expires: Option<WallMs>,
+) -> Change<S, ()> {
+    let set = register.set(value.clone());
+    match expires {
+        Some(expires) => set.expires_at(expires),
+        None => set,
+    }
 }
 
 fn has_live(got: &Got) -> bool {

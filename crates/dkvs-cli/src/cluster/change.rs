@@ -23,6 +23,9 @@ const COPIES_USUAL: usize = 3;
 /// Without all answers in this time, the amount of data is not shown.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 
+const GO_BACK: &str =
+    "registers may go back to older values: a counter may lose increments, and a lock may get two holders";
+
 /// The request that carries out a command.
 enum Step {
     ChangeTo(Layout),
@@ -49,6 +52,7 @@ struct ChangedJson {
     copies_becoming: usize,
     keys_moving: f64,
     bytes_moving: Option<u64>,
+    registers_may_go_back: bool,
 }
 
 pub(super) async fn run(
@@ -59,6 +63,10 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let view = client.cluster().await?.view;
     let Plan { step, lost, next } = plan(&view, command)?;
+    let registers_may_go_back = client.has_registers() && !lost.is_empty() && has_lost_half(&next);
+    if registers_may_go_back && out.format() != Format::Json {
+        note(&format!("with half or more of their copies lost, {GO_BACK}"));
+    }
     if let (ClusterCommand::Recover { yes: false, .. }, false) = (command, is_dry_run) {
         return Err(Failure::NotChanged(not_sure(&lost, &next)));
     }
@@ -72,10 +80,7 @@ pub(super) async fn run(
             Step::Abort => client.change(view.epoch, None, &lost).await,
             Step::Recover => client.recover(view.epoch, &lost).await,
         };
-        match changed {
-            Err(dkvs::Error::Unknown(report)) => return Err(Failure::UnknownChange(report)),
-            changed => Some(changed?),
-        }
+        Some(begun(changed)?)
     };
     // The servers have replaced the lost disk by themselves.
     let is_done = epoch == Some(view.epoch);
@@ -85,7 +90,7 @@ pub(super) async fn run(
             out.finish()
         }
         Format::Text | Format::Raw => {
-            let begin = epoch.map_or_else(|| "dry run".into(), |epoch| format!("epoch {epoch}"));
+            let begin = epoch_or_dry_run(epoch);
             let sizes = sizes(&next.old, next.new.as_ref());
             out.text(format_args!("OK {begin}: {sizes}{}\n", in_words(moving, bytes)))?;
             if is_dry_run {
@@ -114,8 +119,58 @@ pub(super) async fn run(
             copies_becoming: next.goal().copies,
             keys_moving: if is_done { 0.0 } else { moving.keys },
             bytes_moving: bytes.filter(|_| !is_done),
+            registers_may_go_back,
         }),
     }
+}
+
+/// Lets all servers vote on registers again, with the states that they hold.
+pub(super) async fn recover_registers(
+    client: &Client,
+    is_sure: bool,
+    is_dry_run: bool,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    if !client.has_registers() {
+        return Err(Failure::NotChanged(
+            "this cluster has no registers: a server is too old, or not all have met yet".into(),
+        ));
+    }
+    if !is_sure && !is_dry_run {
+        return Err(Failure::NotChanged(format!(
+            "this lets servers vote that may have forgotten changes, so {GO_BACK}. Add --yes if you are sure"
+        )));
+    }
+    let view = client.cluster().await?.view;
+    let epoch = if is_dry_run { None } else { Some(begun(client.recover_registers(view.epoch).await)?) };
+    match out.format() {
+        Format::Text | Format::Raw => {
+            out.text(format_args!("OK {}: all servers vote with what they hold\n", epoch_or_dry_run(epoch)))?;
+            out.finish()?;
+            note(GO_BACK);
+            Ok(())
+        }
+        Format::Json => {
+            out.json(&serde_json::json!({"ok": true, "epoch": epoch, "registers_may_go_back": true}))
+        }
+    }
+}
+
+/// The epoch that a command has begun.
+fn begun(changed: Result<u64, dkvs::Error>) -> Result<u64, Failure> {
+    match changed {
+        Err(dkvs::Error::Unknown(report)) => Err(Failure::UnknownChange(report)),
+        changed => Ok(changed?),
+    }
+}
+
+fn epoch_or_dry_run(epoch: Option<u64>) -> String {
+    epoch.map_or_else(|| "dry run".into(), |epoch| format!("epoch {epoch}"))
+}
+
+/// Whether the lost disks may have held half or more of a key's copies.
+fn has_lost_half(view: &View) -> bool {
+    2 * view.lost.len() >= view.old.copies
 }
 
 /// Asks for `--yes`.

@@ -29,6 +29,9 @@ pub(crate) async fn run(
     if let ClusterCommand::Status { wait } = op.command {
         return status::run(&client, wait, out).await;
     }
+    if let ClusterCommand::Recover { registers: true, yes, .. } = op.command {
+        return change::recover_registers(&client, yes, op.dry_run, out).await;
+    }
     change::run(&client, &op.command, op.dry_run, out).await
 }
 

@@ -27,6 +27,8 @@ struct StatusJson {
     is_changing: bool,
     copies: usize,
     copies_becoming: usize,
+    protocol: u16,
+    redis_db0: &'static str,
     servers: Vec<ServerJson>,
 }
 
@@ -54,6 +56,9 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             let view = &status.view;
             out.text(format_args!("epoch {}: {}\n", view.epoch, sizes(&view.old, view.new.as_ref())))?;
             out.table(&table(&status), &[1])?;
+            let (protocol, db0) = (view.features().protocol(), view.features().db0().name());
+            let lacks = if client.has_registers() { "" } else { ", without registers" };
+            out.text(format_args!("protocol {protocol}{lacks}; Redis database 0: {db0}\n"))?;
             out.finish()?;
             status.members.iter().filter_map(|member| advice(&status, member)).for_each(|text| note(&text));
             Ok(())
@@ -259,6 +264,8 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
         is_changing: view.new.is_some(),
         copies: view.old.copies,
         copies_becoming: view.goal().copies,
+        protocol: view.features().protocol(),
+        redis_db0: view.features().db0().name(),
         servers: status.members.iter().map(server).collect(),
     }
 }

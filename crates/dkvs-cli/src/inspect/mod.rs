@@ -6,11 +6,15 @@
 
 mod ring;
 
+mod registers;
+
 mod status;
 
 mod dump;
 
 mod explain;
+
+mod acceptors;
 
 mod top;
 
@@ -41,7 +45,8 @@ pub(crate) async fn run(
         let timeout = common.timeout.min(top::ANSWER_TIME);
         return top::run(&Cluster::open(&Common { timeout, ..common.clone() }).await?.client).await;
     }
-    let cluster = Cluster::open(common).await?;
+    let db = if let InspectOp::Explain { db, .. } = op { *db } else { None };
+    let cluster = Cluster::open_for(common, db).await?;
     let is_about_file = matches!(op, InspectOp::Ring { .. }) && common.servers.is_some();
     if !is_about_file {
         // The list of servers may be old. If no server answers, it is the best there is.
@@ -53,6 +58,7 @@ pub(crate) async fn run(
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
         InspectOp::Status => status::run(&cluster.client, out).await,
         InspectOp::Top => top::run(&cluster.client).await,
-        InspectOp::Explain { key } => explain::run(&cluster, key, out).await,
+        InspectOp::Explain { key, db: None } => explain::run(&cluster, key, out).await,
+        InspectOp::Explain { key, db: Some(db) } => acceptors::run(&cluster.client, *db, key, out).await,
     }
 }

@@ -4,9 +4,11 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs::register::RegisterStatus;
 use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, ServerName, Status};
 use serde::Serialize;
 
+use super::registers::{self, RegistersJson};
 use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
@@ -26,6 +28,8 @@ struct StatusJson {
     problems: Vec<String>,
     /// The progress of a membership change.
     change: Option<String>,
+    has_registers: bool,
+    redis_db0: &'static str,
     servers: Vec<ServerJson>,
 }
 
@@ -37,6 +41,8 @@ struct ServerJson {
     health_reason: Option<String>,
     health_advice: Option<&'static str>,
     takes_writes: bool,
+    /// `null` if the server has no registers, or did not answer.
+    registers: Option<RegistersJson>,
 }
 
 #[derive(Serialize)]
@@ -106,6 +112,7 @@ impl DownJson {
 pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let (ring, reports) = ask_all(client).await;
     let change = change(client, &ring).await;
+    let (registers, db0) = (registers::ask_all(client, &ring, &reports).await, client.redis_db0());
     let problems = problems(&ring, &reports);
     let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
@@ -125,8 +132,12 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
                 table.iter_mut().for_each(|row| row.truncate(7));
             }
             out.table(&table, &[5, 6])?;
+            registers::write_table(&ring, &registers, db0, out)?;
             out.finish()?;
             rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
+            if let Some(refusals) = registers::refusals(&registers, db0) {
+                note(&refusals);
+            }
             if let Some(change) = change {
                 note(&format!("{change}; 'dkvs-client cluster status' shows more"));
             }
@@ -134,8 +145,10 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
         Format::Json => {
             let (error, kind) =
                 failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
-            let servers = rows.into_iter().map(|(name, report)| server_json(&ring, name, report)).collect();
-            out.json(&StatusJson { ok: failure.is_none(), error, kind, problems, change, servers })?;
+            let server = |((name, report), registers)| server_json(&ring, name, report, registers);
+            let servers = rows.into_iter().zip(registers).map(server).collect();
+            let (ok, has_registers, redis_db0) = (failure.is_none(), client.has_registers(), db0.name());
+            out.json(&StatusJson { ok, error, kind, problems, change, has_registers, redis_db0, servers })?;
         }
     }
     out.finish()?;
@@ -259,6 +272,7 @@ fn server_json(
     ring: &Ring,
     name: &ServerName,
     ServerHealth { health, status, .. }: ServerHealth,
+    registers: Option<RegisterStatus>,
 ) -> ServerJson {
     let state = health.as_ref().ok().map(|health| health.state);
     ServerJson {
@@ -267,6 +281,7 @@ fn server_json(
         health_reason: health.ok().map(|health| health.reason).filter(|reason| !reason.is_empty()),
         health_advice: state.and_then(HealthState::advice),
         takes_writes: state.is_some_and(HealthState::takes_writes),
+        registers: registers.map(RegistersJson::of),
     }
 }
 

@@ -11,10 +11,12 @@ use crossterm::terminal::{
     Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
 };
 use crossterm::{cursor, queue, terminal};
+use dkvs::register::RegisterStatus;
 use dkvs::{Client, Health, RequestsReport, Ring, ServerHealth, ServerName, Status};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 
+use super::registers;
 use super::status::{agreed, ask_all, change, names, problems, state, uptime};
 use crate::failure::Failure;
 use crate::progress::grouped;
@@ -31,10 +33,11 @@ const SIZE_DEFAULT: (u16, u16) = (80, 24);
 const HELP: &str = "q end    sort by: s server  k keys  b bytes  h hints  t turn    r reverse";
 
 /// The columns of numbers, which are aligned to the right.
-const NUMBERS: [&str; 7] = ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TURN"];
+const NUMBERS: [&str; 8] =
+    ["REQUESTS/S", "KEYS", "BYTES", "HINTS", "DIFFERING", "COPIED", "TURN", "REGISTERS"];
 
 /// The columns that a narrow terminal drops, the least important first.
-const OPTIONAL: [&str; 7] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TURN", "HINTS"];
+const OPTIONAL: [&str; 8] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TURN", "HINTS", "REGISTERS"];
 
 /// A column of the table, by which the rows can be sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +54,7 @@ struct Row {
     name: String,
     health: Option<Health>,
     status: Option<Status>,
+    registers: Option<RegisterStatus>,
     asked: Instant,
     /// Requests per second since the previous answer. `None` after the first answer.
     requests_per_s: Option<f64>,
@@ -60,6 +64,7 @@ struct Answers {
     ring: Arc<Ring>,
     /// In the ring's order.
     reports: Vec<ServerHealth>,
+    registers: Vec<Option<RegisterStatus>>,
     /// The progress of a membership change.
     change: Option<String>,
 }
@@ -115,7 +120,8 @@ fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
             ticks.tick().await;
             let (ring, reports) = ask_all(&client).await;
             let change = change(&client, &ring).await;
-            if sender.send(Answers { ring, reports, change }).await.is_err() {
+            let registers = registers::ask_all(&client, &ring, &reports).await;
+            if sender.send(Answers { ring, reports, registers, change }).await.is_err() {
                 return;
             }
         }
@@ -129,16 +135,16 @@ impl View {
         Self { rows, problems, change: None, order: Order::Server, is_reversed: false }
     }
 
-    fn update(&mut self, Answers { ring, reports, change }: Answers) {
+    fn update(&mut self, Answers { ring, reports, registers, change }: Answers) {
         self.problems = problems(&ring, &reports);
         self.change = change;
         let before = std::mem::take(&mut self.rows);
-        let row = |(name, report): (&ServerName, ServerHealth)| {
+        let row = |((name, report), registers): ((&ServerName, ServerHealth), _)| {
             let name = name.to_string();
             let before = before.iter().find(|row| row.name == name);
-            Row::new(name, report.health.ok(), report.status.ok(), before)
+            Row::new(name, report.health.ok(), report.status.ok(), registers, before)
         };
-        self.rows = names(&ring).zip(reports).map(row).collect();
+        self.rows = names(&ring).zip(reports).zip(registers).map(row).collect();
     }
 
     /// Reacts to a key. Returns false if it ends the view.
@@ -198,6 +204,7 @@ impl View {
             "UPTIME",
             "REQUESTS/S",
             "KEYS",
+            "REGISTERS",
             "BYTES",
             "HINTS",
             "EQUAL",
@@ -208,6 +215,9 @@ impl View {
         let rows = self.sorted();
         let mut table = vec![heading.map(str::to_owned).to_vec()];
         table.extend(rows.iter().map(|row| row.cells()));
+        if !rows.iter().filter_map(|row| row.registers.as_ref()).any(registers::is_in_use) {
+            remove_column(&mut table, "REGISTERS");
+        }
         let looks = rows.iter().map(|row| if row.has_fault() { Look::Bad } else { Look::Plain });
         let looks = std::iter::once(Look::Heading).chain(looks);
         let problems: Vec<String> =
@@ -231,11 +241,15 @@ fn fitted(mut table: Vec<Vec<String>>, width: usize) -> Vec<String> {
             (0..table[0].len()).filter(|&at| NUMBERS.contains(&&*table[0][at])).collect();
         let lines: Vec<String> = crate::output::aligned(&table, &numbers).collect();
         let fits = lines.iter().all(|line| line.chars().count() <= width);
-        let column = optional.next().and_then(|name| table[0].iter().position(|heading| heading == name));
-        let (false, Some(column)) = (fits, column) else { return lines };
-        for row in table.iter_mut().filter(|row| column < row.len()) {
-            row.remove(column);
-        }
+        let (false, Some(name)) = (fits, optional.next()) else { return lines };
+        remove_column(&mut table, name);
+    }
+}
+
+fn remove_column(table: &mut [Vec<String>], name: &str) {
+    let Some(column) = table[0].iter().position(|heading| heading == name) else { return };
+    for row in table.iter_mut().filter(|row| column < row.len()) {
+        row.remove(column);
     }
 }
 
@@ -254,15 +268,27 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 impl Row {
-    fn new(name: String, health: Option<Health>, status: Option<Status>, before: Option<&Row>) -> Self {
+    fn new(
+        name: String,
+        health: Option<Health>,
+        status: Option<Status>,
+        registers: Option<RegisterStatus>,
+        before: Option<&Row>,
+    ) -> Self {
         let asked = Instant::now();
         let rate = |before: &Row| {
             // After a restart the server counts from 0 again.
             let new = requests(status.as_ref()?).checked_sub(requests(before.status.as_ref()?))?;
-            Some(new as f64 / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE))
+            let both = registers.as_ref().zip(before.registers.as_ref());
+            let commands = both
+                .map_or(0, |(now, then)| registers::commands(now).saturating_sub(registers::commands(then)));
+            Some(
+                (new + commands) as f64
+                    / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE),
+            )
         };
         let requests_per_s = before.and_then(rate);
-        Self { name, health, status, asked, requests_per_s }
+        Self { name, health, status, registers, asked, requests_per_s }
     }
 
     fn has_fault(&self) -> bool {
@@ -278,6 +304,7 @@ impl Row {
             uptime(status.uptime),
             self.requests_per_s.map_or_else(|| "-".into(), |rate| format!("{rate:.0}")),
             grouped(status.keys),
+            self.registers.as_ref().map_or_else(|| "-".into(), |status| grouped(status.registers)),
             grouped(status.bytes),
             grouped(hints(status)),
             agreed(status),
@@ -359,7 +386,7 @@ mod tests {
     #[test]
     fn a_narrow_terminal_loses_whole_columns_and_no_words() {
         let mut view = View::new();
-        view.rows.push(Row::new("192.168.100.100:12345".into(), None, None, None));
+        view.rows.push(Row::new("192.168.100.100:12345".into(), None, None, None, None));
         view.problems.push("many words ".repeat(10) + "end");
         let lines = |width| view.lines(width, 24).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
         let narrow = lines(80);
@@ -372,10 +399,11 @@ mod tests {
     #[test]
     fn every_health_state_fits_80_columns() {
         let mut view = View::new();
-        let row = |&state| Row::new("192.168.100.100:12345".into(), Some(Health::new(state, "")), None, None);
+        let row =
+            |&state| Row::new("192.168.100.100:12345".into(), Some(Health::new(state, "")), None, None, None);
         view.rows = dkvs::HealthState::REPORTED.iter().map(row).collect();
         let lines: Vec<String> = view.lines(80, 24).into_iter().map(|(_, line)| line).collect();
-        assert_eq!(lines[0], "5 of 12 servers up");
+        assert_eq!(lines[0], "7 of 14 servers up");
         assert!(lines.iter().all(|line| line.len() <= 80), "{lines:#?}");
         assert!(lines.iter().any(|line| line.contains("older copy")), "{lines:#?}");
     }

@@ -18,16 +18,13 @@ use tokio::runtime::Runtime;
 
 use super::words::{Line, quoted};
 use crate::args::{self, Common, is_key};
-use crate::connect::Cluster;
+use crate::connect::{Cluster, key_page};
 
 /// The time limit of a search for keys. In a large cluster it finds only some.
 const KEYS_TIME: Duration = Duration::from_millis(300);
 
 /// Keys that are offered, at most.
 const KEYS_MAX: usize = 100;
-
-/// Records that servers scan for a page of keys.
-const PAGE_RECORDS: usize = 4_096;
 
 /// Knows the command line, and the keys of the cluster.
 pub(super) struct Completion {
@@ -59,7 +56,7 @@ impl Completion {
         let starting = |texts: Vec<String>| texts.into_iter().filter(|text| text.starts_with(word)).collect();
         let Some(place) = operation(&self.command, before) else {
             if let Some(option) = before.last().and_then(|last| taking_value(&self.command, last)) {
-                return self.values(option, word);
+                return self.values(option, word, None);
             }
             if word.starts_with('-') {
                 return starting(options(&self.command));
@@ -79,26 +76,26 @@ impl Completion {
             }
         }
         if let Some(option) = after.last().and_then(|last| taking_value(op, last)) {
-            return self.values(option, word);
+            return self.values(option, word, None);
         }
         if word.starts_with('-') && !after.contains(&"--".to_owned()) {
             return starting(options(op));
         }
         let place = positional_count(op, after);
         match op.get_positionals().nth(place).or_else(|| op.get_positionals().last()) {
-            Some(argument) => self.values(argument, word),
+            Some(argument) => self.values(argument, word, database(op, before)),
             None => Vec::new(),
         }
     }
 
-    fn values(&self, argument: &Arg, word: &str) -> Vec<String> {
+    fn values(&self, argument: &Arg, word: &str, db: Option<u8>) -> Vec<String> {
         let possible = argument.get_possible_values();
         if !possible.is_empty() {
             let names = possible.iter().map(|value| value.get_name().to_owned());
             return names.filter(|name| name.starts_with(word)).collect();
         }
         if is_key(argument) {
-            return self.keys(word);
+            return self.keys(word, db);
         }
         match (argument.get_value_hint(), word.strip_prefix('@')) {
             (ValueHint::FilePath | ValueHint::DirPath, _) => files(word),
@@ -108,13 +105,13 @@ impl Completion {
     }
 
     /// Keys with this prefix, as far as they are found in time. Keys that are not text cannot be typed.
-    fn keys(&self, prefix: &str) -> Vec<String> {
+    fn keys(&self, prefix: &str, db: Option<u8>) -> Vec<String> {
         let Some(cluster) = self.cluster() else { return Vec::new() };
         let mut found = Vec::new();
         let search = async {
             let mut next = Some(Partition::new(0));
             while let Some(from) = next.filter(|_| found.len() < KEYS_MAX) {
-                let Ok(page) = cluster.client.keys(from, PAGE_RECORDS).await else { return };
+                let Ok(page) = key_page(&cluster.client, db, from).await else { return };
                 let texts = page.keys.iter().filter_map(|key| std::str::from_utf8(key).ok());
                 found.extend(
                     texts.filter(|key| key.starts_with(prefix) && can_be_typed(key)).map(str::to_owned),
@@ -128,6 +125,16 @@ impl Completion {
         found.truncate(KEYS_MAX);
         found
     }
+}
+
+/// The database whose registers the operation names; `None` if it names quorum keys.
+fn database(op: &Command, words: &[String]) -> Option<u8> {
+    let option = taking_value(op, "--db")?;
+    let mut given =
+        words.iter().enumerate().take_while(|(_, word)| *word != "--").filter_map(|(at, word)| {
+            if word == "--db" { words.get(at + 1).map(String::as_str) } else { word.strip_prefix("--db=") }
+        });
+    given.next().or_else(|| option.get_default_values().first()?.to_str())?.parse().ok()
 }
 
 /// The index of the operation among the words.
@@ -254,6 +261,8 @@ mod tests {
         assert_eq!(candidates("put --durability fsync -- k --dur"), [""; 0]);
         assert_eq!(candidates("put k @Cargo.t"), ["@Cargo.toml"]);
         assert_eq!(candidates("export src/pro"), ["src/progress.rs", "src/prompt/"]);
+        assert_eq!(candidates("register --db 2 "), ["get", "set", "add", "delete", "help"]);
+        assert_eq!(candidates("register set --if"), ["--if-absent", "--if-version"]);
         assert_eq!(candidates("nonsense "), [""; 0]);
     }
 

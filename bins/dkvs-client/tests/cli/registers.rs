@@ -1,0 +1,251 @@
+//! Registers: changing, inspecting, exporting and importing them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dkvs::register::Db0;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Ran};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Files as releases have written them. Every later release must read them.
+const FORMAT_1: &str = include_str!("export-format-1.jsonl");
+const FORMAT_2: &str = include_str!("export-format-2.jsonl");
+
+/// The version that a successful `set` prints.
+#[track_caller]
+fn version(ran: &Ran) -> u64 {
+    let number = ran.text().trim_start_matches("OK ").trim_end().parse();
+    number.unwrap_or_else(|_| panic!("no version: {ran:?}"))
+}
+
+/// Repeats a command until its result is as wanted. The last acceptor may lag behind an answer.
+#[track_caller]
+fn until(cluster: &Cluster, command: &str, is_wanted: impl Fn(&Ran) -> bool) -> Ran {
+    let begun = Instant::now();
+    loop {
+        let ran = cluster.run(command);
+        if is_wanted(&ran) {
+            return ran;
+        }
+        assert!(begun.elapsed() < DEADLINE, "{command}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_lock_has_one_holder_and_its_tokens_grow() {
+    let cluster = Cluster::start();
+    cluster.run("register get lock").is(1, "FAIL\n", "not found\n");
+    let token = version(&cluster.run("register set --raw --if-absent --ttl 1h lock ann"));
+    let conflict = format!("conflict: the register has a value, with version {token}; nothing was changed\n");
+    cluster.run("register set --if-absent lock bob").is(5, "FAIL\n", &conflict);
+    let stale = cluster.run(&format!("register delete --json --if-version {} lock", token - 1)).json();
+    assert_eq!((&stale["kind"], &stale["version"]), (&json!("conflict"), &json!(token)));
+    cluster.run("register get --with-version lock").is(0, &format!("OK {token} ann\n"), "");
+    let got = cluster.run("register get --json lock").json();
+    assert_eq!((&got["value"], &got["version"]), (&json!("ann"), &json!(token)));
+    assert!(got["expires_ms"].is_u64() && got["type"] == "string", "{got}");
+    for elsewhere in ["get lock", "register --db 2 get lock"] {
+        cluster.run(elsewhere).is(1, "FAIL\n", "not found\n");
+    }
+    cluster.run("keys --db 1").is(0, "lock\n", "");
+    cluster.run("keys").is(0, "", "");
+    assert!(cluster.run("keys --db 0").stderr.contains("Redis database 0 has the keys of put and get"));
+
+    let release = format!("register delete --if-version {token} lock");
+    cluster.run(&release).is(0, "OK\n", "");
+    cluster.run(&release).is(5, "FAIL\n", "conflict: the register has no value; nothing was changed\n");
+    assert!(version(&cluster.run_with_stdin("register set --if-absent -- lock -", b"\0\xff")) > token);
+    assert_eq!(cluster.run("register get --raw lock").stdout, b"\0\xff");
+    cluster.file("long", &vec![0; (1 << 20) + 1]);
+    cluster.run("register set lock @long").is_usage_error("at most 1048576 bytes");
+
+    #[cfg(unix)]
+    {
+        let page = include_str!("../../../../docs/cli.md");
+        let script =
+            page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("the lock");
+        let program = format!("'{}' --timeout 30s --servers servers.txt", env!("CARGO_BIN_EXE_dkvs-client"));
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", &script.replace("dkvs-client", &program)]).current_dir(cluster.directory.path());
+        assert_eq!(crate::cluster::ran(&mut shell).code, 5, "the lock is held");
+        assert_eq!(cluster.run("register delete --json lock").json()["existed"], true);
+        let free = crate::cluster::ran(&mut shell);
+        assert!(free.code == 0 && free.text().starts_with("working with token 1"), "{free:?}");
+    }
+}
+
+#[test]
+fn an_increment_with_an_unknown_outcome_counts_once_when_it_is_repeated() {
+    let mut cluster = Cluster::start();
+    let key = cluster.key_of(&cluster.names[0]);
+    cluster.run(&format!("register add {key}")).is(0, "OK 1\n", "");
+    cluster.run(&format!("register add --raw {key} -5")).is(0, "-4", "");
+    let overflow = cluster.run(&format!("register add {key} {}", i64::MIN));
+    assert!(
+        overflow.code == 4 && overflow.stderr.ends_with("overflow; nothing was changed\n"),
+        "{overflow:?}"
+    );
+
+    // The proposer cannot reach a majority. It has either proposed the change, or not yet.
+    cluster.stop(1);
+    cluster.stop(2);
+    let add = format!("register add --json {key} 10");
+    let unknown = until(&cluster, &format!("{add} --timeout 300ms"), |ran| ran.code != 3);
+    let id = unknown.json()["id"].as_str().unwrap_or_else(|| panic!("{unknown:?}")).to_owned();
+    assert_eq!((unknown.code, &unknown.json()["kind"]), (6, &json!("unknown")), "{unknown:?}");
+    let still = cluster.run(&format!("register add --timeout 300ms --id {id} {key} 10"));
+    assert!(still.code == 6 && still.stderr.contains(&format!("with --id {id},")), "{still:?}");
+    let read = cluster.run(&format!("register get --timeout 300ms {key}"));
+    assert!(read.code == 3 && !read.stderr.contains("-r 1"), "{read:?}");
+    let export = until(&cluster, "export --timeout 100ms -", |ran| ran.stderr.contains("'export -r 1'"));
+    assert_eq!((export.code, export.text()), (3, ""));
+    let saved = until(&cluster, "export --timeout 100ms -r 1 --json keys.jsonl", |ran| ran.code == 0);
+    assert!(
+        saved.json()["registers"].is_null() && saved.stderr.contains("leaves out all registers"),
+        "{saved:?}"
+    );
+
+    cluster.restart(1);
+    cluster.restart(2);
+    let [first, second] = [(); 2].map(|()| cluster.run(&format!("{add} --id {id}")).json());
+    assert_eq!((&first["sum"], &first), (&json!(6), &second));
+    cluster.run(&format!("register get {key}")).is(0, "OK 6\n", "");
+}
+
+#[test]
+fn status_and_explain_show_registers_once_they_are_in_use() {
+    let mut cluster = Cluster::start_configured(3, 3, Vec::new(), |config| {
+        config.refused_commands = Arc::new(|| vec![("incr\x1b".into(), 2)]);
+    });
+    let quiet = until(&cluster, "status", |ran| ran.code == 0 && ran.stderr.contains("incr\\x1b (6)"));
+    assert_eq!(quiet.text().lines().count(), 4, "{quiet:?}");
+    assert!(
+        quiet.stderr.contains("databases 1 to 15") && quiet.stderr.contains("--redis-db0 atomic"),
+        "{quiet:?}"
+    );
+
+    let token = version(&cluster.run("register set lock secret"));
+    assert_eq!(cluster.run("register set --if-absent lock other").code, 5);
+    let explained =
+        until(&cluster, "explain --db 1 lock", |ran| ran.text().matches("string, 6 B").count() == 3);
+    assert_eq!(explained.text().matches(&token.to_string()).count(), 3, "{explained:?}");
+    assert!(explained.text().ends_with("\ndecided: a majority holds the newest ballot\n"), "{explained:?}");
+    assert!(cluster.run("explain --db 2 lock").text().ends_with("a majority holds nothing\n"));
+    let status = cluster.run("status");
+    let rows: Vec<Vec<&str>> = status.text().lines().map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(rows[5][..4], ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES"], "{status:?}");
+    assert!(rows[6..9].iter().all(|row| row[1..4] == ["yes", "1", "0"]), "{status:?}");
+    let json = cluster.run("status --json").json();
+    let sum = |field| (0..3).filter_map(|at| json["servers"][at]["registers"][field].as_u64()).sum::<u64>();
+    assert_eq!((sum("registers"), sum("conflicts"), &json["redis_db0"]), (3, 1, &json!("quorum")), "{json}");
+
+    let [first, second] = [0, 1].map(|at| cluster.names[at].ring_text());
+    let replace = format!("cluster replace --dry-run --lost {first} {first}");
+    assert!(!cluster.run(&replace).stderr.contains("may go back"));
+    let lost = cluster.run(&format!("cluster recover --dry-run --lost {first} --lost {second}"));
+    assert!(lost.code == 0 && lost.stderr.contains("registers may go back"), "{lost:?}");
+    let unsure = cluster.run("cluster recover --registers");
+    assert!(
+        unsure.code == 4 && unsure.stderr.contains("may go back") && unsure.stderr.contains("--yes"),
+        "{unsure:?}"
+    );
+    let recovered = until(&cluster, "cluster recover --registers --yes", |ran| ran.code == 0);
+    assert!(
+        recovered.text().starts_with("OK epoch ") && recovered.stderr.contains("may go back"),
+        "{recovered:?}"
+    );
+    cluster.run("register get lock").is(0, "OK secret\n", "");
+
+    cluster.stop_last();
+    let json =
+        until(&cluster, "explain --db 1 --json --timeout 1s lock", |ran| ran.json()["decided"] == true)
+            .json();
+    let down =
+        json["acceptors"].as_array().into_iter().flatten().filter(|acceptor| acceptor["state"] == "down");
+    assert_eq!(down.count(), 1, "{json}");
+}
+
+#[test]
+fn status_tells_an_atomic_database_0_and_a_cluster_without_registers() {
+    let atomic = Cluster::start_configured(1, 1, Vec::new(), |config| config.redis_db0 = Some(Db0::Atomic));
+    for status in ["status", "cluster status"] {
+        until(&atomic, status, |ran| ran.text().ends_with("Redis database 0: atomic\n"));
+    }
+    atomic.run("register add --db 0 visits").is(0, "OK 1\n", "");
+
+    let old = Cluster::start_configured(2, 2, Vec::new(), |config| config.protocol = 1);
+    let json = until(&old, "status --json", |ran| ran.code == 0).json();
+    assert_eq!((&json["has_registers"], &json["servers"][0]["registers"]), (&json!(false), &Value::Null));
+    assert!(old.run("cluster status").text().contains("\nprotocol 1, without registers; "));
+    assert!(old.run("export -").text().starts_with("{\"dkvs_export\":1,"));
+    for command in ["register add n", "explain --db 1 n", "keys --db 1", "cluster recover --registers --yes"]
+    {
+        let refused = old.run(&format!("--timeout 500ms {command}"));
+        assert!(
+            matches!(refused.code, 3 | 4) && refused.stderr.contains("registers"),
+            "{command}: {refused:?}"
+        );
+    }
+}
+
+/// The lines of an export without the first one, and without versions, which an import raises.
+fn without_versions(export: &str) -> BTreeSet<String> {
+    let line = |line| {
+        let mut line: serde_json::Map<String, Value> = serde_json::from_str(line).expect("an object");
+        line.remove("version");
+        Value::from(line).to_string()
+    };
+    export.lines().skip(1).map(line).collect()
+}
+
+#[test]
+fn exports_of_both_formats_are_imported_and_exported_again() {
+    let cluster = Cluster::start();
+    let import = |file: &str| cluster.run_with_stdin("import --json -", file.as_bytes()).json();
+    assert_eq!(import(FORMAT_1)["written"], 2);
+    let old = cluster.run("export -");
+    assert!(old.text().starts_with("{\"dkvs_export\":1,"), "{old:?}");
+    assert_eq!(without_versions(old.text()), without_versions(FORMAT_1));
+
+    let counts =
+        |json: Value| ["written", "registers", "registers_skipped", "expired"].map(|name| json[name].clone());
+    assert_eq!(counts(import(FORMAT_2)), [4, 3, 0, 1]);
+    let new = cluster.run("export -");
+    assert!(new.text().starts_with("{\"dkvs_export\":2,"), "{new:?}");
+    assert!(new.stderr.starts_with("6 keys, 1 of them with siblings, 3 of them registers, in "), "{new:?}");
+    let mut expected = &without_versions(FORMAT_1) | &without_versions(FORMAT_2);
+    expected.retain(|line| !line.contains("expired"));
+    assert_eq!(without_versions(new.text()), expected);
+
+    // An export resumes among the registers. One that began without them starts over.
+    let lines: Vec<&str> = new.text().split_inclusive('\n').collect();
+    for (partial, has_resumed) in
+        [(lines[..5].concat(), true), (lines[..6].concat(), true), (old.text().into(), false)]
+    {
+        cluster.file("all.partial", partial.as_bytes());
+        assert_eq!(cluster.run("export --json all").json()["has_resumed"], has_resumed);
+        let whole = std::fs::read_to_string(cluster.directory.path().join("all")).expect("the export");
+        assert!(whole.starts_with("{\"dkvs_export\":2,") && whole.ends_with(&lines[1..].concat()), "{whole}");
+        assert_eq!(whole.lines().count(), lines.len(), "{whole}");
+    }
+
+    cluster.run("register add visits").is(0, "OK 8\n", "");
+    assert_eq!(counts(import(FORMAT_2)), [0, 0, 3, 1]);
+    cluster.run("register get visits").is(0, "OK 8\n", "");
+
+    // Versions are microseconds. The clock of an export's cluster may have been ahead.
+    let now = version(&cluster.run("register set now x"));
+    let line = |version| format!(r#"{{"db":1,"key":"lock","value":"me","version":{version}}}"#);
+    let refused = cluster.run_with_stdin("import -", line(u64::MAX).as_bytes());
+    assert!(
+        refused.code == 4 && refused.stderr.starts_with("lock was not imported: its version "),
+        "{refused:?}"
+    );
+    let ahead = now + 30_000_000;
+    assert_eq!(import(&line(ahead))["registers"], 1);
+    assert!(version(&cluster.run("register set lock you")) > ahead);
+}

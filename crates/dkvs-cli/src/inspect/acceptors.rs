@@ -1,0 +1,203 @@
+//! `explain --db`: the votes of a register's acceptors side by side. Looking changes none of them.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use dkvs::register::{Ballot, Kind, RegisterReport, StateReport, Voting};
+use dkvs::{Client, Partition, Position, ServerName};
+use dkvs_core::utc;
+use futures::future::join_all;
+use serde::Serialize;
+
+use super::status::DownJson;
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::printable::one_line;
+
+type Acceptor = (ServerName, Result<RegisterReport, dkvs::Error>);
+
+#[derive(Serialize)]
+struct ExplainedJson {
+    ok: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<&'static str>,
+    db: u8,
+    position: String,
+    partition: String,
+    /// `null` if the answers do not tell.
+    decided: Option<bool>,
+    acceptors: Vec<AcceptorJson>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum AcceptorJson {
+    Up {
+        server: String,
+        state: &'static str,
+        voting: &'static str,
+        promise: String,
+        damaged: bool,
+        accepted: Option<AcceptedJson>,
+    },
+    Down(DownJson),
+}
+
+#[derive(Serialize)]
+struct AcceptedJson {
+    ballot: String,
+    version: u64,
+    /// `null` for a tombstone.
+    #[serde(rename = "type")]
+    kind: Option<&'static str>,
+    bytes: u64,
+    expires_ms: Option<u64>,
+    changes: u32,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    db: u8,
+    key: &Bytes,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let ring = client.ring();
+    let asked = client.register_owners(key).into_iter().filter_map(|server| {
+        let name = ring.servers().get(server)?.name.clone();
+        Some(async move { (name, client.explain_register(server, db, key.clone()).await) })
+    });
+    let acceptors: Vec<Acceptor> = join_all(asked).await;
+    let errors = || acceptors.iter().filter_map(|(_, report)| report.as_ref().err());
+    let has_answer = errors().count() < acceptors.len();
+    // A cluster without registers refuses, and is not down.
+    let is_refusal = |error: &&dkvs::Error| error.kind() == dkvs::ErrorKind::Invalid;
+    if let Some(refusal) = errors().find(is_refusal).filter(|_| !has_answer) {
+        return Err(refusal.clone().into());
+    }
+    let failure = (!has_answer).then_some(Failure::NobodyAnswered);
+    let votes: Vec<_> = acceptors.iter().map(vote).collect();
+    let decided = is_decided(&votes, ring.is_changing());
+    let (position, partition) = (Position::of_key(key).to_string(), Partition::of_key(key).to_string());
+    match out.format() {
+        Format::Text | Format::Raw => {
+            out.text(format_args!("database {db}, position {position}, partition {partition}\n"))?;
+            let heading =
+                ["ACCEPTOR", "VOTES", "PROMISE", "BALLOT", "VERSION", "HOLDS"].map(str::to_owned).to_vec();
+            out.table(&std::iter::once(heading).chain(acceptors.iter().map(row)).collect::<Vec<_>>(), &[])?;
+            out.text(format_args!("{}\n", verdict(decided, votes.iter().flatten().any(Option::is_some))))?;
+            out.finish()?;
+            errors().for_each(|error| note(&one_line(&error.to_string())));
+        }
+        Format::Json => {
+            let (error, kind) =
+                failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
+            let acceptors = acceptors.iter().map(acceptor_json).collect();
+            out.json(&ExplainedJson {
+                ok: has_answer,
+                error,
+                kind,
+                db,
+                position,
+                partition,
+                decided,
+                acceptors,
+            })?;
+            out.finish()?;
+        }
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+/// The ballot of the acceptor's state, if it has one. The outer `None` is an answer that does not count.
+fn vote((_, report): &Acceptor) -> Option<Option<Ballot>> {
+    let report = report.as_ref().ok().filter(|report| report.voting == Voting::Yes && !report.is_damaged)?;
+    Some(report.state.as_ref().map(|state| state.ballot))
+}
+
+/// Whether a majority holds the newest of these ballots. `None` if that depends on missing votes.
+///
+/// During a membership change each layout needs a majority. The votes are of both, so only unanimity is proof.
+fn is_decided<B: Ord>(votes: &[Option<B>], is_changing: bool) -> Option<bool> {
+    let newest = votes.iter().flatten().max()?;
+    let holding = votes.iter().flatten().filter(|ballot| *ballot == newest).count();
+    let missing = votes.iter().filter(|vote| vote.is_none()).count();
+    if is_changing {
+        (holding == votes.len()).then_some(true)
+    } else if 2 * holding > votes.len() {
+        Some(true)
+    } else {
+        (2 * (holding + missing) <= votes.len()).then_some(false)
+    }
+}
+
+fn verdict(decided: Option<bool>, has_state: bool) -> &'static str {
+    match (decided, has_state) {
+        (Some(true), true) => "decided: a majority holds the newest ballot",
+        (Some(true), false) => "decided: a majority holds nothing",
+        (Some(false), _) => "not decided: only a minority holds the newest ballot; the next read settles it",
+        (None, _) => "perhaps not decided: votes are missing, or the servers are changing",
+    }
+}
+
+fn row((name, report): &Acceptor) -> Vec<String> {
+    let Ok(report) = report else { return vec![name.to_string(), "down".into()] };
+    let mut row = vec![name.to_string(), report.voting.name().into(), report.promise.to_string()];
+    row.extend(match &report.state {
+        _ if report.is_damaged => ["-", "-", "damaged, not repaired yet"].map(str::to_owned),
+        None => ["-", "-", "nothing"].map(str::to_owned),
+        Some(state) => [state.ballot.to_string(), state.version.to_string(), content(state)],
+    });
+    row
+}
+
+fn content(state: &StateReport) -> String {
+    let Some(kind) = state.kind else { return "deletion".into() };
+    let expiry = state.expires.map(|at| format!(", until {}", utc::format(at))).unwrap_or_default();
+    format!("{}, {} B{expiry}", kind.name(), state.len)
+}
+
+fn acceptor_json((name, report): &Acceptor) -> AcceptorJson {
+    let accepted = |state: &StateReport| AcceptedJson {
+        ballot: state.ballot.to_string(),
+        version: state.version,
+        kind: state.kind.map(Kind::name),
+        bytes: state.len,
+        expires_ms: state.expires,
+        changes: state.changes,
+    };
+    match report {
+        Ok(report) => AcceptorJson::Up {
+            server: name.to_string(),
+            state: "up",
+            voting: report.voting.name(),
+            promise: report.promise.to_string(),
+            damaged: report.is_damaged,
+            accepted: report.state.as_ref().map(accepted),
+        },
+        Err(error) => AcceptorJson::Down(DownJson::new(name, error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_is_decided_if_a_majority_holds_the_newest_ballot() {
+        for (ballots, is_changing, expected) in [
+            ("221", false, Some(true)),
+            ("22-", false, Some(true)),
+            ("211", false, Some(false)),
+            ("2211", false, Some(false)),
+            ("21-", false, None),
+            ("---", false, None),
+            ("2221", true, None),
+            ("2222", true, Some(true)),
+        ] {
+            let votes: Vec<_> = ballots.chars().map(|ballot| ballot.to_digit(10)).collect();
+            assert_eq!(is_decided(&votes, is_changing), expected, "{ballots}");
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The part of `status` that is about registers. The text leaves it out while nobody uses them.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use dkvs::register::{Db0, RegisterStatus};
+use dkvs::{Client, HealthState, Ring, ServerHealth};
+use futures::future::join_all;
+use serde::Serialize;
+
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::printable::one_line;
+
+const HEADING: [&str; 9] = [
+    "SERVER",
+    "VOTES",
+    "REGISTERS",
+    "TOMBSTONES",
+    "DONE",
+    "NOT DONE",
+    "UNKNOWN",
+    "CONFLICTS",
+    "REFUSED ROUNDS",
+];
+
+#[derive(Serialize)]
+pub(super) struct RegistersJson {
+    voting: &'static str,
+    registers: u64,
+    tombstones: u64,
+    bytes: u64,
+    done: u64,
+    not_done: u64,
+    unknown: u64,
+    conflicts: u64,
+    refused_rounds: u64,
+    /// The server's own setting; `null` if it follows the cluster.
+    redis_db0: Option<&'static str>,
+    refused_commands: Vec<RefusedJson>,
+}
+
+#[derive(Serialize)]
+struct RefusedJson {
+    command: String,
+    count: u64,
+}
+
+impl RegistersJson {
+    pub(super) fn of(status: RegisterStatus) -> Self {
+        let refused =
+            status.refused_commands.into_iter().map(|(command, count)| RefusedJson { command, count });
+        Self {
+            voting: status.voting.name(),
+            registers: status.registers,
+            tombstones: status.tombstones,
+            bytes: status.bytes,
+            done: status.done,
+            not_done: status.not_done,
+            unknown: status.unknown,
+            conflicts: status.conflicts,
+            refused_rounds: status.refused_rounds,
+            redis_db0: status.redis_db0.map(Db0::name),
+            refused_commands: refused.collect(),
+        }
+    }
+}
+
+/// Each server's status, in the ring's order. Servers that have just been silent are not waited for again.
+pub(super) async fn ask_all(
+    client: &Client,
+    ring: &Ring,
+    reports: &[ServerHealth],
+) -> Vec<Option<RegisterStatus>> {
+    let ask = async |(server, report): (_, &ServerHealth)| {
+        report.status.as_ref().ok()?;
+        report.health.as_ref().ok().filter(|health| health.state != HealthState::OtherRing)?;
+        client.register_status(server).await.ok()?
+    };
+    join_all(ring.servers().indices().zip(reports).map(ask)).await
+}
+
+/// Commands that the server has proposed since its start, whatever their outcome.
+pub(super) fn commands(status: &RegisterStatus) -> u64 {
+    status.done + status.not_done + status.unknown
+}
+
+pub(super) fn is_in_use(status: &RegisterStatus) -> bool {
+    status.registers + status.tombstones + commands(status) > 0
+}
+
+/// Writes a row for each server, and the mode of Redis database 0.
+pub(super) fn write_table(
+    ring: &Ring,
+    statuses: &[Option<RegisterStatus>],
+    db0: Db0,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    if db0 == Db0::Quorum && !statuses.iter().flatten().any(is_in_use) {
+        return Ok(());
+    }
+    let mut table = vec![HEADING.map(str::to_owned).to_vec()];
+    for (entry, status) in ring.servers().iter().zip(statuses) {
+        let mut row = vec![entry.name.to_string()];
+        if let Some(status) = status {
+            let RegisterStatus {
+                registers,
+                tombstones,
+                done,
+                not_done,
+                unknown,
+                conflicts,
+                refused_rounds,
+                ..
+            } = status;
+            row.push(status.voting.name().into());
+            row.extend(
+                [registers, tombstones, done, not_done, unknown, conflicts, refused_rounds]
+                    .map(u64::to_string),
+            );
+        }
+        row.resize(HEADING.len(), "-".into());
+        table.push(row);
+    }
+    out.bytes(b"\n")?;
+    out.table(&table, &Vec::from_iter(2..HEADING.len()))?;
+    out.text(format_args!("Redis database 0: {}\n", db0.name()))
+}
+
+/// Names the commands that Redis database 0 has refused. Many libraries swallow those errors, so nobody else may tell.
+pub(super) fn refusals(statuses: &[Option<RegisterStatus>], db0: Db0) -> Option<String> {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for (command, count) in statuses.iter().flatten().flat_map(|status| &status.refused_commands) {
+        *counts.entry(command).or_default() += count;
+    }
+    let named: Vec<_> =
+        counts.iter().map(|(command, count)| format!("{} ({count})", one_line(command))).collect();
+    (db0 == Db0::Quorum && !named.is_empty()).then(|| {
+        format!(
+            "Redis database 0 has quorum keys, and has refused {}: let the program select one of the databases 1 to \
+             15, or start all servers with --redis-db0 atomic",
+            named.join(", ")
+        )
+    })
+}

@@ -1,0 +1,131 @@
+//! `register`: reads and changes linearizable keys.
+//!
+//! ```text
+//!            get                 set          add               delete
+//!   text     OK [VERSION] VALUE  OK VERSION   OK [VERSION] SUM  OK
+//!   --raw    [VERSION] VALUE     VERSION      [VERSION] SUM
+//! ```
+
+use std::io::Write;
+use std::time::Duration;
+
+use dkvs::register::{Change, Changed, RegisterError, VALUE_LEN_MAX};
+use dkvs::{Client, Socket};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::args::Common;
+use crate::args::register::{ChangeOptions, RegisterCommand, RegisterOp};
+use crate::connect::Cluster;
+use crate::failure::{Exit, Failure};
+use crate::input;
+use crate::output::{Format, Output, ValueJson};
+
+#[derive(Serialize)]
+struct GotJson<'a> {
+    ok: bool,
+    #[serde(flatten)]
+    found: ValueJson<'a>,
+    #[serde(rename = "type")]
+    kind: &'a str,
+    version: u64,
+    expires_ms: Option<u64>,
+}
+
+pub(crate) async fn run(
+    op: &RegisterOp,
+    common: &Common,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    execute(op, common, out).await.map_err(|failure| match op.command.id() {
+        // A repetition that reaches nobody has done nothing itself, but the first attempt may have.
+        Some(id) if failure.class().1 == Exit::Unavailable => {
+            Failure::UnknownOutcome { reason: failure.to_string(), id }
+        }
+        Some(_) | None => failure,
+    })
+}
+
+async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    let open = async || {
+        let client = Cluster::open_for(common, Some(op.db)).await?.client;
+        Ok::<_, Failure>((client.register(op.db, op.command.key().clone()), client))
+    };
+    match &op.command {
+        RegisterCommand::Get { with_version, .. } => {
+            let (register, _) = open().await?;
+            let got = register.get().await?.ok_or(Failure::NoRegister)?;
+            let json = GotJson {
+                ok: true,
+                found: ValueJson::of(&got.value),
+                kind: got.kind.name(),
+                version: got.version,
+                expires_ms: got.expires,
+            };
+            show(out, with_version.then_some(got.version), &got.value, &json)
+        }
+        RegisterCommand::Set { value, ttl, if_absent, options, .. } => {
+            let value = input::load(value, VALUE_LEN_MAX)?;
+            let (register, client) = open().await?;
+            let Changed { version, .. } =
+                apply(&client, register.set(value), *if_absent, *ttl, options).await?;
+            show(out, None, version.to_string().as_bytes(), &json!({"ok": true, "version": version}))
+        }
+        RegisterCommand::Add { amount, ttl, if_absent, options, with_version, .. } => {
+            let (register, client) = open().await?;
+            let Changed { version, result: sum, .. } =
+                apply(&client, register.add(*amount), *if_absent, *ttl, options).await?;
+            let json = json!({"ok": true, "sum": sum, "version": version});
+            show(out, with_version.then_some(version), sum.to_string().as_bytes(), &json)
+        }
+        RegisterCommand::Delete { options, .. } => {
+            let (register, client) = open().await?;
+            let Changed { version, result: existed, .. } =
+                apply(&client, register.delete(), false, None, options).await?;
+            match out.format() {
+                Format::Text => out.bytes(b"OK\n"),
+                Format::Raw => Ok(()),
+                Format::Json => out.json(&json!({"ok": true, "existed": existed, "version": version})),
+            }
+        }
+    }
+}
+
+fn show(
+    out: &mut Output<impl Write>,
+    version: Option<u64>,
+    result: &[u8],
+    json: &impl Serialize,
+) -> Result<(), Failure> {
+    let version = version.map(|version| format!("{version} ")).unwrap_or_default();
+    let answer = [version.as_bytes(), result].concat();
+    match out.format() {
+        Format::Text => out.ok_value(&answer),
+        Format::Raw => out.bytes(&answer),
+        Format::Json => out.json(json),
+    }
+}
+
+/// Makes a change under an id that the user can repeat it with.
+async fn apply<S: Socket, T: 'static>(
+    client: &Client,
+    mut change: Change<S, T>,
+    if_absent: bool,
+    ttl: Option<Duration>,
+    options: &ChangeOptions,
+) -> Result<Changed<T>, Failure> {
+    if if_absent {
+        change = change.if_absent();
+    }
+    if let Some(version) = options.if_version {
+        change = change.if_version(version);
+    }
+    if let Some(ttl) = ttl {
+        change = change.ttl(ttl);
+    }
+    let id = options.id.unwrap_or_else(|| client.operation_id());
+    change.id(id).await.map_err(|error| {
+        let RegisterError::Failed(dkvs::Error::Unknown(report)) = error else { return error.into() };
+        Failure::UnknownOutcome { reason: report.to_string(), id }
+    })
+}
