@@ -127,8 +127,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
         for (index, Order { name, action }) in orders.into_iter().enumerate() {
             match self.admit(&name, action) {
                 Ok(job) => {
-                    waits |= self;
-                        .enqueue(name, Waiting { job, was_proposed: false, request: request.clone(), index })
+                    waits |= self
+                        .enqueue(name, Waiting { job, was_proposed: false, request: request.clone(), index });
                 }
                 Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
             }

@@ -79,6 +79,10 @@ impl Ordered {
 
 impl Attempts {
     fn report(&mut self, server: ServerName, report: OwnerReport) {
+        // A last attempt that runs out of time says less than an earlier vote.
+        if report == OwnerReport::TimedOut && self.reports.iter().any(|(other, _)| *other == server) {
+            return;
+        }
         self.reports.retain(|(other, _)| *other != server);
         self.reports.push((server, report));
     }
