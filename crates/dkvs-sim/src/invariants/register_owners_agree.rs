@@ -1,6 +1,6 @@
 //! After healing, all owners of a register hold the same ballot, or none, and no copy is damaged (G8).
 //!
-//! Anti-entropy must get there with nobody reading. Without it, the change of the auditor must reach all owners.
+//! Anti-entropy must get there with nobody reading. Without it, the changes of the auditor must reach all owners.
 
 use super::Findings;
 use crate::checkers::evidence::Evidence;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dkvs::Error;
 use dkvs::register::Voting;
-use dkvs_core::ring::servers::ServerIndex;
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -23,6 +22,9 @@ use crate::trace::now;
 
 /// Pause before a call or a look is repeated.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// A server with small limits refuses many requests. It is asked this often before the cure begins anew.
+const ASKS_MAX: usize = 10;
 
 /// The least timeout of the auditor's calls.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,6 +45,12 @@ pub(crate) async fn tend(client: &Recorded) {
                 sleep(PAUSE).await;
             }
         }
+        // With small limits, the calls would take each other's places.
+        Task::Sweep if shared.plan.scarcity.is_some() => {
+            for name in shared.plan.registers.names() {
+                sweep(client, name).await;
+            }
+        }
         Task::Sweep => _ = join_all(shared.plan.registers.names().map(|name| sweep(client, name))).await,
     }
     shared.trace.note(now(), format_args!("registers: {task:?} done"));
@@ -57,13 +65,17 @@ async fn cure(recorded: &Recorded, emptied: &mut BTreeSet<Host>) -> Result<bool,
     let (shared, client) = (recorded.shared(), recorded.client());
     client.refresh().await?;
     let ring = client.ring();
-    let statuses = join_all(ring.servers().indices().map(|server| client.register_status(server))).await;
     let mut votes = Vec::new();
-    for (entry, status) in ring.servers().iter().zip(statuses) {
-        let server = shared.ring.servers().position(&entry.name).map(ServerIndex::as_usize);
-        votes.extend(server.map(|server| status.map(|status| (server, status.map(|status| status.voting)))));
+    for (server, entry) in ring.servers().indices().zip(ring.servers().iter()) {
+        let mut status = client.register_status(server).await;
+        for _ in 1..ASKS_MAX {
+            if status.is_err() {
+                status = client.register_status(server).await;
+            }
+        }
+        let voting = status?.map(|status| status.voting);
+        votes.extend(shared.ring.servers().position(&entry.name).map(|server| (server.as_usize(), voting)));
     }
-    let votes: Vec<_> = votes.into_iter().collect::<Result<_, _>>()?;
     shared.trace.note(now(), format_args!("the cure finds in epoch {}: {votes:?}", ring.epoch()));
     if votes.iter().any(|(_, voting)| !matches!(voting, Some(Voting::Yes | Voting::No))) {
         return Ok(false);
