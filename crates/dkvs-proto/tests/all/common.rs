@@ -4,69 +4,38 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::Hlc;
-use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
+use dkvs_core::causal::record::{Body, Record, Sibling, Write};
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
-use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
-use dkvs_core::merkle::EntryHash;
-use dkvs_core::ring::RingId;
-use dkvs_core::ring::position::Partition;
-use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, Change, ClusterReport, HintReport, KeyReport, Liveness, MemberState,
     Operation, PeerReport, RequestsReport, RingReport, ScanEntry, ScanPage, SiblingReport, SiblingState,
     StatusReport,
 };
 use dkvs_proto::message::client::{
-    ClientAnswer, ClientRequest, Expiry, Failure, Found, Get, GetDone, List, Listed, ListedKey, OwnCopy,
-    OwnerAnswer, Put, PutBody, PutDone, QuorumMissed, Read, ReadMany, StandIn, Token,
+    ClientAnswer, ClientRequest, Expiry, Failure, Found, Get, GetDone, Listed, ListedKey, OwnCopy,
+    OwnerAnswer, Put, PutBody, PutDone, QuorumMissed, Read, ReadMany, StandIn,
 };
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
-use dkvs_proto::message::repair::{Compare, RepairAnswer};
+use dkvs_proto::message::repair::RepairAnswer;
 use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{
     DiskReport, LayoutReport, NameReport, RingServer, Standing, ViewReport, VoteAnswer,
 };
-use dkvs_proto::message::{Answer, Durability, Refusal, Request};
+use dkvs_proto::message::{Answer, Durability, Request};
 use dkvs_proto::record as layout;
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 
+use super::parts::{ballot, bytes, compare, hash, list, number, op, refusal, ring, server, text, token};
+use super::register_messages;
+
 /// So many cases. A failing one is printed and not kept: proptest finds no place for its file beside these
 /// tests.
 pub(crate) fn cases(cases: u32) -> ProptestConfig {
     ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
-}
-
-/// Small and large numbers, so that every length of a variable-length integer is met.
-fn number() -> impl Strategy<Value = u64> {
-    prop_oneof![0..300_u64, 65_000..66_000_u64, 0xffff_ff00..0x1_0000_0100_u64, any::<u64>()]
-}
-
-fn bytes() -> impl Strategy<Value = Bytes> {
-    prop_oneof![9 => vec(any::<u8>(), 0..40), 1 => vec(any::<u8>(), 240..300)].prop_map(Bytes::from)
-}
-
-fn text() -> impl Strategy<Value = String> {
-    ".{0,20}"
-}
-
-fn ring() -> impl Strategy<Value = RingId> {
-    number().prop_map(RingId::from_bits)
-}
-
-fn token() -> impl Strategy<Value = Token> {
-    bytes().prop_map(Token)
-}
-
-fn op() -> impl Strategy<Value = OpId> {
-    (number(), number()).prop_map(|(client, sequence)| OpId { client, sequence })
-}
-
-fn server() -> impl Strategy<Value = ServerIndex> {
-    any::<u16>().prop_map(ServerIndex::new)
 }
 
 fn actor() -> impl Strategy<Value = Actor> {
@@ -103,10 +72,6 @@ pub(crate) fn record() -> impl Strategy<Value = Record> {
     prop_oneof![9 => put, 1 => bytes().prop_map(|value| Record::initial(b"k", value))]
 }
 
-fn hash() -> impl Strategy<Value = EntryHash> {
-    any::<[u8; 16]>().prop_map(EntryHash::from_bytes)
-}
-
 /// A record as it travels. No bytes stand for a key that is unknown.
 fn record_bytes() -> impl Strategy<Value = Bytes> {
     prop_oneof![9 => record().prop_map(|record| layout::to_vec(&record).into()), 1 => Just(Bytes::new())]
@@ -114,29 +79,6 @@ fn record_bytes() -> impl Strategy<Value = Bytes> {
 
 fn put_body() -> impl Strategy<Value = PutBody> {
     prop_oneof![bytes().prop_map(PutBody::Value), Just(PutBody::Tombstone)]
-}
-
-fn refusal() -> impl Strategy<Value = Refusal> {
-    prop_oneof![
-        Just(Refusal::Overloaded),
-        ring().prop_map(|ring| Refusal::WrongRing { ring }),
-        Just(Refusal::NotOwner),
-        Just(Refusal::BadContext),
-        (text(), number(), number()).prop_map(|(what, len, len_max)| Refusal::TooLong { what, len, len_max }),
-        text().prop_map(Refusal::Invalid),
-        text().prop_map(Refusal::Storage),
-        Just(Refusal::Stopping),
-        (text(), number(), number()).prop_map(|(path, free, needed)| Refusal::DiskFull {
-            path,
-            free,
-            needed
-        }),
-        Just(Refusal::Damaged),
-        (any::<u32>(), any::<u32>(), token()).prop_map(|(siblings, siblings_max, context)| {
-            Refusal::TooManySiblings { siblings, siblings_max, context }
-        }),
-        Just(Refusal::AnotherServer),
-    ]
 }
 
 fn durability() -> impl Strategy<Value = Durability> {
@@ -181,12 +123,7 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
         (ring(), server(), vec(bytes(), 0..5), any::<bool>()).prop_map(|(ring, owner, keys, with_values)| {
             ClientRequest::ReadMany(ReadMany { ring, owner, keys, with_values })
         }),
-        (ring(), server(), any::<u16>(), bytes(), any::<u16>(), any::<u32>()).prop_map(
-            |(ring, owner, from, after, last, records_max)| {
-                let (from, last) = (Partition::new(from), Partition::new(last));
-                ClientRequest::List(List { ring, owner, from, after, last, records_max })
-            }
-        ),
+        list().prop_map(ClientRequest::List),
     ]
 }
 
@@ -317,17 +254,6 @@ fn entry() -> impl Strategy<Value = Entry> {
     (bytes(), record_bytes()).prop_map(|(key, record)| Entry { key, record })
 }
 
-fn compare() -> impl Strategy<Value = Compare> {
-    let partition = any::<u16>().prop_map(Partition::new);
-    prop_oneof![
-        (any::<u8>(), vec((any::<u16>(), hash()), 0..5))
-            .prop_map(|(level, nodes)| Compare::Hashes { level, nodes }),
-        (bytes(), partition, bytes(), vec(hash(), 0..5))
-            .prop_map(|(after, until, last, entries)| Compare::Keys { after, until, last, entries }),
-        Just(Compare::Done),
-    ]
-}
-
 fn repair_answer() -> impl Strategy<Value = RepairAnswer> {
     prop_oneof![
         vec(any::<u16>(), 0..5).prop_map(RepairAnswer::Differing),
@@ -374,10 +300,6 @@ fn view() -> impl Strategy<Value = ViewReport> {
     (number(), layout(), option::of(layout()), vec(disk, 0..5), lost, any::<u16>()).prop_map(
         |(epoch, old, new, disks, lost, protocol)| ViewReport { epoch, old, new, disks, lost, protocol },
     )
-}
-
-fn ballot() -> impl Strategy<Value = Ballot> {
-    (number(), number()).prop_map(|(number, random)| Ballot { number, random })
 }
 
 fn vote_answer() -> impl Strategy<Value = VoteAnswer> {
@@ -553,6 +475,7 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
         client_request().prop_map(Request::Client),
         replica_request().prop_map(Request::Replica),
         admin_request().prop_map(Request::Admin),
+        register_messages::request().boxed(),
     ]
 }
 
@@ -561,5 +484,6 @@ pub(crate) fn answer() -> impl Strategy<Value = Answer> {
         client_answer().prop_map(Answer::Client),
         replica_answer().prop_map(Answer::Replica),
         admin_answer().prop_map(Answer::Admin),
+        register_messages::answer().boxed(),
     ]
 }

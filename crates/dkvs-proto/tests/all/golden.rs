@@ -1,5 +1,7 @@
 //! All messages and formats must match `tests/vectors.txt`, so that no library upgrade changes them unnoticed.
 
+mod registers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -665,7 +667,7 @@ fn to_hex(bytes: &[u8]) -> String {
 #[test]
 fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
     let mut vectors = vectors();
-    for golden in messages().into_iter().chain(layouts()) {
+    for golden in [messages(), layouts(), registers::messages(), registers::layouts()].into_iter().flatten() {
         let name = golden.name();
         let bytes = match golden {
             Golden::Request(_, request) => request.encode().1,
@@ -680,7 +682,7 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
 #[test]
 fn the_vectors_read_back() {
     let vectors = vectors();
-    for golden in messages() {
+    for golden in messages().into_iter().chain(registers::messages()) {
         match golden {
             Golden::Request(name, request) => {
                 let read = Request::decode(request.encode().0, &vectors[name]);
@@ -704,8 +706,8 @@ fn the_vectors_read_back() {
 #[test]
 fn health_states_keep_their_names_and_one_of_a_later_release_is_read() {
     let names: Vec<_> = HealthState::REPORTED.iter().map(|state| state.name()).collect();
-    let released = "ok filling cert_expiring tcp_blocked cert_expired disk_full older_copy other_disk empty_disk \
-                    disk_hangs store_failed left";
+    let released = "ok filling cert_expiring db0_differs tcp_blocked no_vote cert_expired disk_full older_copy \
+                    other_disk empty_disk disk_hangs store_failed left";
     assert_eq!(names.join(" "), released);
     let later = Answer::Admin(AdminAnswer::Health(Health::new(HealthState::Unknown, "bad")));
     assert_eq!(Answer::decode(Kind::AdminAnswer, b"\x08\x03new\x03bad"), Some(Ok(later)));
@@ -721,12 +723,13 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 5),
-        ("client_answer", Kind::ClientAnswer, "", 6),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 16),
-        ("replica_answer", Kind::ReplicaAnswer, "", 12),
-        ("admin_request", Kind::AdminRequest, "", 7),
-        ("admin_answer", Kind::AdminAnswer, "", 9),
+        ("client_request", Kind::ClientRequest, "", 8),
+        ("client_answer", Kind::ClientAnswer, "", 8),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 17),
+        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
+        ("replica_answer", Kind::ReplicaAnswer, "", 13),
+        ("admin_request", Kind::AdminRequest, "", 10),
+        ("admin_answer", Kind::AdminAnswer, "", 11),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

@@ -18,11 +18,16 @@ use dkvs_proto::message::client::{ClientAnswer, Found, GetDone, PutBody};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::record as layout;
 use dkvs_proto::record::RecordError;
+use dkvs_proto::register::{Accepted, Head};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use siphasher::sip::SipHasher24;
 
 use super::common::{answer, cases, record, request};
+use super::register_messages::accepted;
+
+/// The head of a register's state, without its checksum.
+const HEAD_LEN: usize = 51;
 
 const REQUESTS: [Kind; 3] = [Kind::ClientRequest, Kind::ReplicaRequest, Kind::AdminRequest];
 const ANSWERS: [Kind; 3] = [Kind::ClientAnswer, Kind::ReplicaAnswer, Kind::AdminAnswer];
@@ -39,6 +44,7 @@ fn decode_everything(bytes: &[u8]) {
     let _ = read_contents(bytes);
     let _ = (ContextKeys::open().decode(b"k", bytes), context::read(bytes));
     let _ = layout::decode(&Bytes::copy_from_slice(bytes));
+    let _ = (Head::read(bytes), Accepted::read(Bytes::copy_from_slice(bytes)));
     if let Some((head, _)) = bytes.split_first_chunk::<FRAME_HEADER_LEN>() {
         let _ = FrameHeader::parse(head);
     }
@@ -91,6 +97,11 @@ fn with_crc(mut body: Vec<u8>) -> Vec<u8> {
     let crc = crc32fast::hash(&body);
     body.extend_from_slice(&crc.to_be_bytes());
     body
+}
+
+/// A register's state with the checksums that make it pass.
+fn state_of(head: Vec<u8>, body: Vec<u8>) -> Result<Accepted, RecordError> {
+    Accepted::read([with_crc(head), with_crc(body)].concat().into())
 }
 
 /// A context of the key `k` with the checksum that makes it pass.
@@ -148,6 +159,24 @@ proptest! {
         }
     }
 
+    /// The accessors of a state trust bytes that were accepted once, so they must work on all of those.
+    #[test]
+    fn a_corrupted_register_state_is_refused_or_is_usable(
+        accepted in accepted(), edits in corruption(), is_in_head in any::<bool>(), bit in any::<Index>(),
+    ) {
+        let bytes = accepted.bytes();
+        let mut parts = [bytes[HEAD_LEN + 4..bytes.len() - 4].to_vec(), bytes[..HEAD_LEN].to_vec()];
+        let part = &mut parts[usize::from(is_in_head)];
+        *part = corrupted(part.clone(), &edits);
+        let [body, head] = parts;
+        if let Ok(read) = state_of(head, body) {
+            prop_assert_eq!(Accepted::new(read.head().ballot, &read.state()).state(), read.state());
+        }
+        let (mut flipped, bit) = (bytes.to_vec(), bit.index(bytes.len() * 8));
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        prop_assert_eq!(Accepted::read(flipped.into()), Err(RecordError::Checksum));
+    }
+
     /// A checksum finds every single flipped bit.
     #[test]
     fn a_flipped_bit_in_a_record_or_context_is_noticed(record in record(), bit in any::<Index>()) {
@@ -171,7 +200,7 @@ fn claim(len: u64) -> Vec<u8> {
 fn a_claimed_length_reserves_nothing_and_is_refused() {
     // Everything up to a length, for each message that has one.
     #[rustfmt::skip]
-    let requests: [(Kind, &str, &[u8]); 19] = [
+    let requests: [(Kind, &str, &[u8]); 32] = [
         (Kind::ClientRequest, "put: key", &[0, 1]),
         (Kind::ClientRequest, "put: value", &[0, 1, 0, 0]),
         (Kind::ClientRequest, "put: context", &[0, 1, 0, 1, 1]),
@@ -191,9 +220,22 @@ fn a_claimed_length_reserves_nothing_and_is_refused() {
         (Kind::ReplicaRequest, "join: servers", &[1, 0, 1, 10, 8, 3]),
         (Kind::AdminRequest, "scan: after", &[2, 1]),
         (Kind::AdminRequest, "explain: key", &[3, 1]),
+        (Kind::ClientRequest, "read registers: command", &[5, 1, 0]),
+        (Kind::ClientRequest, "read registers: names", &[5, 1, 0, 0]),
+        (Kind::ClientRequest, "propose: passed over", &[6, 1, 0]),
+        (Kind::ClientRequest, "propose: orders", &[6, 1, 0, 0, 9]),
+        (Kind::ClientRequest, "propose: name", &[6, 1, 0, 0, 9, 1]),
+        (Kind::ClientRequest, "propose: read", &[6, 1, 0, 0, 9, 1, 0, 0]),
+        (Kind::ClientRequest, "propose: change", &[6, 1, 0, 0, 9, 1, 0, 1]),
+        (Kind::ReplicaRequest, "votes", &[1, 0, 1, 16, 0, 7, 7]),
+        (Kind::ReplicaRequest, "votes: name", &[1, 0, 1, 16, 0, 7, 7, 1]),
+        (Kind::ReplicaRequest, "votes: state", &[1, 0, 1, 16, 0, 7, 7, 1, 0, 1]),
+        (Kind::ReplicaRequest, "erase: names", &[1, 0, 1, 16, 5]),
+        (Kind::ReplicaRequest, "forget: tombstones", &[1, 0, 1, 16, 6]),
+        (Kind::AdminRequest, "explain register: name", &[8, 1]),
     ];
     #[rustfmt::skip]
-    let answers: [(Kind, &str, &[u8]); 21] = [
+    let answers: [(Kind, &str, &[u8]); 32] = [
         (Kind::ClientAnswer, "put: acked", &[0]),
         (Kind::ClientAnswer, "put: context", &[0, 0]),
         (Kind::ClientAnswer, "get: values", &[1]),
@@ -215,6 +257,17 @@ fn a_claimed_length_reserves_nothing_and_is_refused() {
         (Kind::AdminAnswer, "key: vv", &[4, 1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 1]),
         (Kind::AdminAnswer, "key: siblings", &[4, 1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 1, 0]),
         (Kind::AdminAnswer, "key: hints", &[4, 1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 1, 0, 0]),
+        (Kind::ClientAnswer, "held", &[6]),
+        (Kind::ClientAnswer, "held: reply", &[6, 1, 1, 0, 7]),
+        (Kind::ClientAnswer, "proposed", &[7]),
+        (Kind::ClientAnswer, "proposed: reply", &[7, 1, 0, 7]),
+        (Kind::ClientAnswer, "proposed: holders", &[7, 1, 2, 7, 7, 7]),
+        (Kind::ClientAnswer, "proposed: voters", &[7, 1, 6, 0]),
+        (Kind::ClientAnswer, "proposed: refusals", &[7, 1, 6, 0, 0]),
+        (Kind::ReplicaAnswer, "voted", &[12, 7, 7]),
+        (Kind::ReplicaAnswer, "voted: state", &[12, 7, 7, 1, 0, 0]),
+        (Kind::AdminAnswer, "registers: refused commands", &[9, 0, 1, 2, 3, 4, 5, 6, 7, 8, 0]),
+        (Kind::AdminAnswer, "registers: a command's name", &[9, 0, 1, 2, 3, 4, 5, 6, 7, 8, 0, 1]),
     ];
     for len in [1 << 20, 1 << 32, 1 << 45, 1 << 60, i64::MAX as u64, u64::MAX] {
         for followed_by in [0, 1, 64] {
@@ -290,6 +343,29 @@ fn a_record_that_claims_more_than_the_limits_is_refused() {
 fn a_record_of_another_layout_is_named() {
     let record = with_crc(vec![2, 0, 0, 0, 0]);
     assert_eq!(layout::decode(&record.into()), Err(RecordError::Version(2)));
+}
+
+#[test]
+fn a_register_state_that_no_encoder_makes_is_refused() {
+    let state = |[layout, flags]: [u8; 2], changes: u8, rest: &[u8]| {
+        let head = [&[layout, flags, 1][..], &[0; HEAD_LEN - 3]].concat();
+        state_of(head, [&[0; 16][..], &[changes], rest].concat()).map(drop)
+    };
+    let changes = |count: usize| vec![0; 41 * count];
+    assert_eq!(state([1, 3], 0, b"value"), Ok(()));
+    assert_eq!(state([1, 0], 64, &changes(64)), Ok(()));
+    assert_eq!(state([2, 1], 0, b"value"), Err(RecordError::Version(2)));
+    for (what, read) in [
+        ("too many changes", state([1, 0], 65, &changes(65))),
+        ("a missing change", state([1, 1], 2, &changes(1))),
+        ("a reply beyond the end", state([1, 1], 1, &[9; 41])),
+        ("a tombstone with a value", state([1, 0], 0, b"value")),
+        ("a tombstone that expires", state([1, 2], 0, b"")),
+        ("a value in the mark of a damaged state", state([1, 5], 0, b"value")),
+        ("an unknown flag", state([1, 9], 0, b"value")),
+    ] {
+        assert_eq!(read, Err(RecordError::Malformed), "{what}");
+    }
 }
 
 /// Dots out of order, twice, with counter 0, or unknown to the vector: bytes that no encoder makes.

@@ -5,10 +5,12 @@ use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::datagram::read_contents;
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, end_frame, write_head};
 use dkvs_proto::message::{Answer, Request};
+use dkvs_proto::register::{Accepted, Head};
 use dkvs_proto::{codec, record as layout};
 use proptest::prelude::*;
 
 use super::common::{answer, cases, record, request, vector};
+use super::register_messages::{ballot, state};
 
 const KINDS: [Kind; 12] = [
     Kind::ClientRequest,
@@ -62,6 +64,19 @@ proptest! {
         prop_assert_eq!(layout::to_vec(&read.unwrap()), bytes.to_vec());
         prop_assert!(record.fits());
         prop_assert!(bytes.len() <= layout::encoded_len(&record));
+    }
+
+    #[test]
+    fn a_register_state_reads_back_and_only_if_it_is_whole(ballot in ballot(), state in state()) {
+        let bytes = Accepted::new(ballot, &state).bytes().clone();
+        let read = Accepted::read(bytes.clone()).unwrap();
+        prop_assert_eq!((read.head().ballot, read.head().is_damaged), (ballot, false));
+        prop_assert_eq!(Head::read(&bytes), Ok(read.head()));
+        prop_assert_eq!(read.state(), state);
+        for len in 0..bytes.len() {
+            prop_assert!(Accepted::read(bytes.slice(..len)).is_err(), "{len} of {} bytes", bytes.len());
+        }
+        prop_assert!(Accepted::read([&bytes[..], &[0]].concat().into()).is_err());
     }
 
     #[test]
