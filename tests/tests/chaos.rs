@@ -11,7 +11,8 @@
 //! Each server has a network namespace and a process of its own. While the clients work, one thread breaks
 //! the network: packet filters lose, repeat or stop datagrams, in one direction or both, and links become
 //! slow. Another thread breaks servers: with SIGKILL, SIGSTOP, SIGTERM, or a full disk. Then the test ends
-//! all faults, reads every key through every server, and checks the answers that the clients got.
+//! all faults, reads every key through every server, and checks the answers that the clients got, for quorum keys
+//! ([`verdict`]) and for [`registers`].
 //!
 //! All namespaces, mounts and processes of a run end with one process. So the test leaves nothing behind, and
 //! cannot harm the rest of the machine. On systems that allow user namespaces, it runs without root.
@@ -40,6 +41,8 @@ mod record;
 mod workload;
 
 mod verdict;
+
+mod registers;
 
 mod run;
 

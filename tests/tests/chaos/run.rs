@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_tests::tools::say;
+use futures::future::join;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
@@ -11,6 +12,7 @@ use super::nemesis::{self, Bell};
 use super::network::{self, SERVERS};
 use super::plan::{NoSandbox, Plan};
 use super::record::{Record, write_history};
+use super::registers::Registers;
 use super::servers::Servers;
 use super::verdict::{self, Evidence, Reader};
 use super::workload::Workload;
@@ -58,9 +60,10 @@ fn run(plan: &Plan, start: Instant, servers: &Servers) -> Result<Vec<String>, No
     let reader = runtime.block_on(Reader::new(record.clone()));
     let work = Arc::new(Workload::new(record.clone()));
     let lateness = runtime.spawn(lateness(work.clone()));
+    let registers = Arc::new(Registers::new(record.clone()));
     let working = runtime.spawn({
-        let (work, seed) = (work.clone(), plan.seed);
-        async move { work.run(seed).await }
+        let (work, registers, seed) = (work.clone(), registers.clone(), plan.seed);
+        async move { join(work.run(seed), registers.run(&work, seed)).await }
     });
 
     let faults = plan.run.saturating_sub(start.elapsed() + AFTERWARDS).max(FAULTS_MIN);
@@ -90,12 +93,14 @@ fn run(plan: &Plan, start: Instant, servers: &Servers) -> Result<Vec<String>, No
     record.note(format_args!("clients have stopped; this process was woken at most {lateness:?} late"));
 
     let keys = work.keys();
-    let ends = runtime.block_on(reader.read_everything(&keys, CONVERGENCE_MAX));
+    let reading = join(reader.read_everything(&keys, CONVERGENCE_MAX), registers.finish(CONVERGENCE_MAX));
+    let (ends, ()) = runtime.block_on(reading);
     record.note("everything was read");
     servers.fallen(&record);
     let resident = servers.resident(&record);
     let operations = record.operations();
     let written = write_history(&plan.directory.join("history.txt"), &operations);
+    let written = written.and_then(|()| registers.write_histories(&plan.directory.join("registers.txt")));
     written.expect("the run's directory can be written");
 
     let mut troubles = record.troubles();
@@ -108,11 +113,13 @@ fn run(plan: &Plan, start: Instant, servers: &Servers) -> Result<Vec<String>, No
         healed,
         lateness,
     }));
+    troubles.extend(registers.judge());
     let seconds = start.elapsed().as_secs();
     let (keys, summary) = (keys.len(), record.summary());
     say(format_args!(
         "chaos: {seconds} s, {keys} keys, {summary}, at most {resident} MiB resident in a server"
     ));
+    say(format_args!("chaos: {}", registers.summary()));
     Ok(troubles)
 }
 

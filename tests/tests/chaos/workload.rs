@@ -1,9 +1,9 @@
-//! The work of the clients during the faults.
+//! The work of the clients on quorum keys during the faults.
 //!
 //! | keys | writers | operations |
 //! |---|---|---|
 //! | `set` | all tasks | get, add an element to the union of all siblings, put with the get's context |
-//! | `register` | all tasks | puts with and without a context, deletes |
+//! | `shared` | all tasks | puts with and without a context, deletes |
 //! | `own` | one task | mostly puts without context |
 //! | `gone` | one task | one or two puts, then a delete, then nothing more |
 //!
@@ -165,7 +165,7 @@ pub(crate) struct Workload {
 #[derive(Clone, Copy)]
 enum Shared {
     Set,
-    Register,
+    Plain,
 }
 
 impl Workload {
@@ -214,7 +214,7 @@ impl Workload {
         }
     }
 
-    fn register_key(&self, key: &str, quorums: Quorums, own: bool) {
+    fn note_key(&self, key: &str, quorums: Quorums, own: bool) {
         lock(&self.all).push((key.to_owned(), quorums));
         if own {
             let mut board = lock(&self.board);
@@ -229,14 +229,14 @@ impl Workload {
     fn shared_key(&self, kind: Shared) -> (String, Quorums) {
         let (counter, name) = match kind {
             Shared::Set => (&self.shared[0], "set"),
-            Shared::Register => (&self.shared[1], "register"),
+            Shared::Plain => (&self.shared[1], "shared"),
         };
         let count = counter.fetch_add(1, Ordering::Relaxed);
         let generation = count / (SHARED_OPERATIONS * SHARED_KEYS) * SHARED_KEYS + count % SHARED_KEYS;
         let quorums = QUORUMS[usize::try_from(generation).unwrap() % QUORUMS.len()];
         let key = format!("{name} {generation}");
         if count % (SHARED_OPERATIONS * SHARED_KEYS) < SHARED_KEYS {
-            self.register_key(&key, quorums, false);
+            self.note_key(&key, quorums, false);
         }
         (key, quorums)
     }
@@ -272,7 +272,7 @@ impl Worker {
             tokio::time::sleep(Duration::from_millis(think)).await;
             match self.random.random_range(0..100) {
                 0..35 => self.add_to_set().await,
-                35..60 => self.use_register().await,
+                35..60 => self.use_shared().await,
                 60..85 => {
                     own_count += 1;
                     if own_count % OWN_OPERATIONS == 0 {
@@ -298,7 +298,7 @@ impl Worker {
     fn own_key(&mut self, name: &str, generation: u64) -> Target {
         let quorums = *QUORUMS.choose(&mut self.random).expect("some");
         let key = format!("own {name} {generation}");
-        self.work.register_key(&key, quorums, true);
+        self.work.note_key(&key, quorums, true);
         Target { key, quorums }
     }
 
@@ -312,8 +312,8 @@ impl Worker {
         self.put(&target, Some(value), Some(&seen.context)).await;
     }
 
-    async fn use_register(&mut self) {
-        let (key, quorums) = self.work.shared_key(Shared::Register);
+    async fn use_shared(&mut self) {
+        let (key, quorums) = self.work.shared_key(Shared::Plain);
         let target = Target { key, quorums };
         let value = Value::new(self.work.record.new_write());
         match self.random.random_range(0..100) {
@@ -340,7 +340,7 @@ impl Worker {
 
     async fn put_and_delete(&mut self, key: String) {
         let target = Target { key, quorums: MAJORITIES };
-        self.work.register_key(&target.key, MAJORITIES, true);
+        self.work.note_key(&target.key, MAJORITIES, true);
         let value = Value::new(self.work.record.new_write());
         let mut context = self.put(&target, Some(value), None).await;
         if self.random.random_bool(0.3) {
