@@ -14,10 +14,14 @@ use crate::rounds::{Contender, Schedule, System};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// SETs and GETs of redis-benchmark; the first half of the default run
+    /// SETs and GETs of redis-benchmark; part of the default run
     RedisBenchmark,
-    /// Gets and synced puts of each system's native client; the second half of the default run
+    /// Gets and synced puts of each system's native client; part of the default run
     Native,
+    /// Changes and linearizable reads of registers, beside etcd; part of the default run
+    Registers,
+    /// INCRs of one key by 200 connections, beside Redis; part of the default run
+    Counter,
     /// Native gets, also beside bare datagrams
     Get,
     /// Native puts that do not wait for the disk
@@ -38,16 +42,18 @@ struct Trial {
     loads: Vec<Load>,
 }
 
-pub(crate) fn run(only: Option<Part>, schedule: Schedule, installed: Installed) -> Result<Report> {
-    let parts = only.map_or(vec![Part::RedisBenchmark, Part::Native], |part| vec![part]);
+pub(crate) fn run(only: &[Part], schedule: Schedule, installed: Installed) -> Result<Report> {
+    let parts = if only.is_empty() { &Part::DEFAULT } else { only };
     let mut rows = Vec::new();
-    for trial in parts.into_iter().flat_map(Part::trials) {
+    for trial in parts.iter().copied().flat_map(Part::trials) {
         rows.extend(trial.run(schedule, installed)?);
     }
     Ok(Report(rows))
 }
 
 impl Part {
+    const DEFAULT: [Self; 4] = [Self::RedisBenchmark, Self::Native, Self::Registers, Self::Counter];
+
     fn trials(self) -> Vec<Trial> {
         use Name::{Dkvs, Echo, Etcd, Redis};
         let native = |op, in_flight: &[usize]| -> Vec<Load> {
@@ -65,6 +71,18 @@ impl Part {
             Self::Native => {
                 let loads = [Op::Get, Op::Put].map(|op| native(op, &[64, 1])).concat();
                 (&[Dkvs, Redis, Etcd], Durability::Fsync, loads)
+            }
+            Self::Registers => {
+                let load = |(op, in_flight)| Load { op, client: Client::Register { in_flight } };
+                (
+                    &[Dkvs, Etcd],
+                    Durability::Fsync,
+                    [(Op::Get, 64), (Op::Put, 64), (Op::Put, 1)].map(load).to_vec(),
+                )
+            }
+            Self::Counter => {
+                let load = Load { op: Op::Put, client: Client::Counter { connections: 200 } };
+                (&[Dkvs, Redis], Durability::Fsync, vec![load])
             }
             Self::Get => (&[Dkvs, Redis, Etcd, Echo], Durability::Fsync, native(Op::Get, &[64, 1])),
             Self::Put => (&[Dkvs, Redis], Durability::Memory, native(Op::Put, &[64, 1])),

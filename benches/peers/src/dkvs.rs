@@ -1,4 +1,6 @@
-//! DKVS: one process for each server, and a Redis front end at the first. The native client is `dkvs-client bench`.
+//! DKVS: one process for each server, and a Redis front end at the first, or at all for the counter.
+//!
+//! The native client is `dkvs-client bench`.
 
 use std::io::Write as _;
 use std::net::SocketAddrV4;
@@ -10,12 +12,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::SERVERS;
+use crate::generator::Keys;
 use crate::load::{Client, Data, Durability, Load, Op, REDIS_CLIENTS, Sample};
 use crate::process::{Process, cpu_times, data_directory, free_ports, output, retry, sibling};
 use crate::redis_benchmark::RedisBenchmark;
+use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
+use crate::{SERVERS, counter};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +32,10 @@ pub(crate) struct Settings {
 pub(crate) struct Dkvs {
     servers: Vec<Process>,
     client: PathBuf,
-    front_end: SocketAddrV4,
+    front_ends: Vec<SocketAddrV4>,
     data: Data,
     benchmark: RedisBenchmark,
+    registers: Registers,
     /// Holds the servers' data, and `servers.txt`.
     directory: TempDir,
 }
@@ -44,8 +49,10 @@ impl Dkvs {
     /// Starts the servers, and writes the keys that `client` will ask for.
     pub(crate) fn start(settings: Settings, data: Data, client: Client) -> Result<Self> {
         let directory = data_directory()?;
-        let mut addresses = free_ports(settings.servers + 1)?;
-        let front_end = addresses.remove(0);
+        let front_ends = if matches!(client, Client::Counter { .. }) { settings.servers } else { 1 };
+        let mut addresses = free_ports(settings.servers + front_ends)?;
+        let front_ends = addresses.split_off(settings.servers);
+        let registers = Registers::new(addresses[0], data);
         let list: Vec<_> =
             addresses.iter().map(|address| format!("{} {} 64\n", address.ip(), address.port())).collect();
         std::fs::write(directory.path().join("servers.txt"), list.concat())?;
@@ -62,17 +69,31 @@ impl Dkvs {
             if settings.table_bytes_max.is_some() {
                 command.args(["--config", "dkvs.toml"]);
             }
-            if servers.is_empty() {
+            if let Some(front_end) = front_ends.get(servers.len()) {
                 command.args(["--redis", &front_end.to_string()]);
             }
             servers.push(Process::start(&mut command)?);
         }
-        let benchmark = RedisBenchmark::new(front_end, data);
-        let dkvs = Self { servers, client: sibling("dkvs-client")?, front_end, data, benchmark, directory };
-        retry(|| dkvs.require_health().and_then(|()| Connection::open(front_end)))?;
+        let benchmark = RedisBenchmark::new(front_ends[0], data);
+        let dkvs = Self {
+            servers,
+            client: sibling("dkvs-client")?,
+            front_ends,
+            data,
+            benchmark,
+            registers,
+            directory,
+        };
+        retry(|| dkvs.require_health())?;
+        for &front_end in &dkvs.front_ends {
+            retry(|| Connection::open(front_end))?;
+        }
         match client {
             Client::Native { .. } => drop(dkvs.bench("load", 64, &[], Duration::ZERO)?),
-            Client::Resp { .. } => resp::fill(front_end, data)?,
+            Client::Resp { .. } => resp::fill(dkvs.front_ends[0], data)?,
+            Client::Register { .. } => dkvs.registers.fill(data)?,
+            // Registers are ready once the servers have met, which one change waits for.
+            Client::Counter { .. } => dkvs.registers.fill(Data { keys: 1, ..data })?,
             Client::RedisBenchmark { .. } => dkvs.benchmark.fill()?,
         }
         Ok(dkvs)
@@ -123,11 +144,15 @@ impl System for Dkvs {
                 let result = self.bench(load.verb(), in_flight, &["--duration", &duration], time)?;
                 sample(&result).with_context(|| format!("not as expected: {result}"))
             }
+            Client::Register { in_flight } => {
+                self.registers.run(load.op, in_flight, Keys::Random { count: self.data.keys, time })
+            }
+            Client::Counter { connections } => counter::run(&self.front_ends, connections, time),
             Client::Resp { pipeline } => {
                 // Two servers have a value when it is acknowledged, so there is nothing to wait for.
                 let traffic =
                     Traffic { op: load.op, connections: REDIS_CLIENTS, pipeline, waits_for_replica: false };
-                traffic.run(self.front_end, self.data, time)
+                traffic.run(self.front_ends[0], self.data, time)
             }
             Client::RedisBenchmark { pipeline } => self.benchmark.run(load.op, pipeline, time),
         }

@@ -8,6 +8,9 @@ use hdrhistogram::Histogram;
 /// The connections of redis-benchmark, by its default.
 pub(crate) const REDIS_CLIENTS: usize = 50;
 
+/// The Redis database and the register namespace of all loads on registers.
+pub(crate) const ATOMIC_DB: u8 = 1;
+
 /// The keys that a system holds. Clients choose among them uniformly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Data {
@@ -31,6 +34,10 @@ pub(crate) enum Op {
 pub(crate) enum Client {
     /// Each system's own protocol. A put waits for two servers in all of them.
     Native { in_flight: usize },
+    /// The registers of DKVS, through its library. For etcd it is the same as `Native`.
+    Register { in_flight: usize },
+    /// This program, with connections to all Redis ports that take writes. A put is an `INCR` of one key.
+    Counter { connections: usize },
     /// This program, with [`REDIS_CLIENTS`] connections to the Redis port of one server.
     Resp { pipeline: usize },
     /// redis-benchmark, connected in the same way.
@@ -86,6 +93,9 @@ impl Load {
         match (self.client, self.op) {
             (Client::Native { .. }, Op::Get) => "get",
             (Client::Native { .. }, Op::Put) => "put",
+            (Client::Register { .. }, Op::Get) => "register get",
+            (Client::Register { .. }, Op::Put) => "register set",
+            (Client::Counter { .. }, _) => "INCR",
             (Client::Resp { .. } | Client::RedisBenchmark { .. }, Op::Get) => "GET",
             (Client::Resp { .. } | Client::RedisBenchmark { .. }, Op::Put) => "SET",
         }
@@ -95,7 +105,12 @@ impl Load {
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.client {
-            Client::Native { in_flight } => write!(f, "{}, {in_flight} in flight", self.verb()),
+            Client::Native { in_flight } | Client::Register { in_flight } => {
+                write!(f, "{}, {in_flight} in flight", self.verb())
+            }
+            Client::Counter { connections } => {
+                write!(f, "{} of one key, {connections} connections", self.verb())
+            }
             Client::Resp { pipeline } | Client::RedisBenchmark { pipeline } => {
                 write!(f, "{}, pipeline {pipeline}", self.verb())
             }

@@ -6,7 +6,8 @@
 //! | | a write waits for | a read asks |
 //! |---|---|---|
 //! | DKVS | two servers | two servers |
-//! | Redis, by redis-benchmark | the primary | the primary |
+//! | DKVS, registers | two servers, which agree on its order | two servers, linearizably |
+//! | Redis, by redis-benchmark and on the counter | the primary | the primary |
 //! | Redis, with `WAIT 1` | the primary and one replica | the primary |
 //! | etcd | two members | the leader, which confirms its role with another member |
 //!
@@ -29,11 +30,17 @@ mod figures;
 
 mod dkvs;
 
+mod registers;
+
 mod redis;
 
 mod etcd;
 
 mod echo;
+
+mod generator;
+
+mod counter;
 
 mod redis_benchmark;
 
@@ -57,6 +64,10 @@ use crate::curves::Curve;
 use crate::installed::Installed;
 use crate::rounds::Schedule;
 
+/// As in `dkvs-client`, so that the allocator does not differ between the rows.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Servers of each system. All of them have every key.
 const SERVERS: usize = 3;
 
@@ -77,9 +88,9 @@ must be on a disk.";
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true, after_help = NOTES)]
 struct Args {
-    /// Measure only one part
-    #[arg(long, value_enum, value_name = "PART")]
-    only: Option<Part>,
+    /// Measure only these parts, separated by commas
+    #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
+    only: Vec<Part>,
 
     /// Number of measurements of each system [default: 5, or 3 with --curves]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
@@ -135,7 +146,7 @@ fn measure(args: &Args) -> Result<()> {
     if let Some(directory) = &args.curves {
         return curves::run(directory, args.curve, args.schedule(CURVES), installed);
     }
-    let report = compare::run(args.only, args.schedule(COMPARISON), installed)?;
+    let report = compare::run(&args.only, args.schedule(COMPARISON), installed)?;
     let text = if args.json { report.json() } else { report.table() };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }

@@ -1,22 +1,22 @@
 //! Redis: a primary and two replicas.
 //!
 //! A native put is a `SET` and a `WAIT 1 0` in one piece: Redis replies when the primary and one replica have the
-//! value, as DKVS does with N = 3 and W = 2. redis-benchmark sends no `WAIT`, so its `SET` waits for the primary only.
-//! A get always asks the primary alone.
+//! value, as DKVS does with N = 3 and W = 2. redis-benchmark sends no `WAIT`, so its `SET` waits for the primary only,
+//! and so does the counter's `INCR`. A get always asks the primary alone.
 
 use std::net::SocketAddrV4;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
-use crate::SERVERS;
 use crate::load::{Client, Data, Durability, Load, REDIS_CLIENTS, Sample};
 use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
+use crate::{SERVERS, counter};
 
 pub(crate) const PROGRAM: &str = "redis-server";
 
@@ -55,6 +55,7 @@ impl Redis {
         match client {
             Client::Native { .. } | Client::Resp { .. } => resp::fill(primary, data)?,
             Client::RedisBenchmark { .. } => benchmark.fill()?,
+            Client::Register { .. } | Client::Counter { .. } => {}
         }
         Ok(Self { servers, addresses, data, benchmark, _directories: directories })
     }
@@ -70,6 +71,8 @@ impl System for Redis {
             Client::Native { in_flight } => (in_flight, 1),
             Client::Resp { pipeline } => (REDIS_CLIENTS, pipeline),
             Client::RedisBenchmark { pipeline } => return self.benchmark.run(op, pipeline, time),
+            Client::Counter { connections } => return counter::run(&self.addresses[..1], connections, time),
+            Client::Register { .. } => bail!("Redis has no linearizable keys"),
         };
         Traffic { op, connections, pipeline, waits_for_replica: true }.run(self.addresses[0], self.data, time)
     }

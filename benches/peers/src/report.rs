@@ -88,7 +88,7 @@ impl Row {
 
     /// A lone request is judged by its latency.
     fn figure(&self) -> (&'static str, Figure) {
-        if self.load.client == (Client::Native { in_flight: 1 }) {
+        if matches!(self.load.client, Client::Native { in_flight: 1 } | Client::Register { in_flight: 1 }) {
             ("p50 µs", P50_US)
         } else {
             ("ops/s", OPS_PER_S)
@@ -109,6 +109,7 @@ impl Row {
         let size = if len < 1_000 { format!("{len} B") } else { format!("{} kB", len / 1_000) };
         match self.load.client {
             Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
+            Client::Register { .. } | Client::Counter { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb}, not synced, pipeline {pipeline}"),
             Client::RedisBenchmark { pipeline: 1 } => format!("redis-benchmark {verb}, {size}"),
             Client::RedisBenchmark { pipeline } => {
@@ -121,7 +122,8 @@ impl Row {
     fn metric(&self) -> String {
         let (verb, len) = (self.verb(), self.data.value_len);
         match self.load.client {
-            Client::Native { in_flight } => format!("{verb} {in_flight}"),
+            Client::Native { in_flight } | Client::Register { in_flight } => format!("{verb} {in_flight}"),
+            Client::Counter { connections } => format!("{verb} {connections} × 1"),
             Client::Resp { pipeline } => format!("{verb} {REDIS_CLIENTS} × {pipeline}"),
             Client::RedisBenchmark { pipeline } => {
                 format!("redis-benchmark {verb} {len} B {REDIS_CLIENTS} × {pipeline}")

@@ -23,8 +23,8 @@ const FILL_CONNECTIONS: u32 = 32;
 const FILL_KEYS_MAX: usize = 16;
 const FILL_BYTES_MAX: usize = 16 << 10;
 
-/// The reply to a `SET`.
-const SET_DONE: &[u8] = b"+OK\r\n";
+/// The reply to a `SET` or a `SELECT`.
+const OK: &[u8] = b"+OK\r\n";
 
 /// A blocking connection, for everything but measurements.
 pub(crate) struct Connection(BufReader<TcpStream>);
@@ -70,6 +70,20 @@ impl Connection {
         Ok(string)
     }
 
+    pub(crate) fn select(&mut self, db: u8) -> Result<()> {
+        self.0.get_mut().write_all(&command(&[b"SELECT", db.to_string().as_bytes()]))?;
+        let reply = self.line()?;
+        ensure!(reply.as_bytes() == OK, "SELECT fails: {reply:?}");
+        Ok(())
+    }
+
+    /// Hands the connection to the current runtime.
+    pub(crate) fn into_async(self) -> Result<tokio::net::TcpStream> {
+        let stream = self.0.into_inner();
+        stream.set_nonblocking(true)?;
+        Ok(tokio::net::TcpStream::from_std(stream)?)
+    }
+
     fn set_all(&mut self, keys: &[u32], value: &[u8]) -> Result<()> {
         for batch in keys.chunks((FILL_BYTES_MAX / value.len()).clamp(1, FILL_KEYS_MAX)) {
             signals::check()?;
@@ -77,7 +91,7 @@ impl Connection {
             self.0.get_mut().write_all(&sets.concat())?;
             for _ in batch {
                 let reply = self.line()?;
-                ensure!(reply.as_bytes() == SET_DONE, "SET fails: {reply:?}");
+                ensure!(reply.as_bytes() == OK, "SET fails: {reply:?}");
             }
         }
         Ok(())
@@ -140,7 +154,7 @@ impl Generator {
                 let header = format!("${}\r\n", data.value_len).into_bytes();
                 (pipeline * (header.len() + data.value_len + 2), header)
             }
-            Op::Put => (pipeline * SET_DONE.len(), SET_DONE.repeat(pipeline)),
+            Op::Put => (pipeline * OK.len(), OK.repeat(pipeline)),
         };
         if waits {
             // The number of replicas follows, in one digit.
@@ -176,7 +190,7 @@ fn set(key: u32, value: &[u8]) -> Vec<u8> {
     command(&[b"SET", Data::key(key).as_bytes(), value])
 }
 
-fn command(words: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn command(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());

@@ -1,29 +1,25 @@
 //! etcd: three members with default settings, and a gRPC client of one thread that talks to the leader.
 //!
-//! A put is acknowledged when two members have synced it. A get is linearizable, which is more than DKVS promises.
+//! A put is acknowledged when two members have synced it. A get is linearizable, like that of a register.
 //! Field numbers are those of `etcdserverpb` and `mvccpb`.
 
 mod grpc;
 
 mod protobuf;
 
-use std::cell::RefCell;
 use std::fs::File;
 use std::net::SocketAddrV4;
 use std::process::Command;
-use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use hdrhistogram::Histogram;
 use tempfile::TempDir;
-use tokio::runtime::{Builder, LocalOptions};
-use tokio::task::JoinSet;
 
 use self::grpc::Channel;
 use crate::SERVERS;
+use crate::generator::{self, Keys, Store, block_on};
 use crate::load::{Client, Data, Load, Op, Sample};
-use crate::process::{Process, WAIT_TIME_MAX, data_directory, free_ports, retry};
+use crate::process::{Process, data_directory, free_ports, retry};
 use crate::rounds::System;
 
 pub(crate) const PROGRAM: &str = "etcd";
@@ -71,8 +67,7 @@ impl Etcd {
         let mut etcd = Self { servers, addresses, data, value: data.value(), directory };
         retry(|| etcd.find_leader())
             .with_context(|| format!("etcd does not start: {}", etcd.last_message()))?;
-        let mut keys = 0..data.keys;
-        etcd.drive(Op::Put, FILL_IN_FLIGHT, Duration::ZERO, move |_| keys.next())?;
+        etcd.drive(Op::Put, FILL_IN_FLIGHT, Keys::Each(0..data.keys))?;
         Ok(etcd)
     }
 
@@ -93,32 +88,11 @@ impl Etcd {
         bail!("etcd has no leader")
     }
 
-    /// Keeps calls in flight for about `time`, until `next_key` has no more. It is given the time since the start.
-    fn drive(
-        &self,
-        op: Op,
-        in_flight: usize,
-        time: Duration,
-        next_key: impl FnMut(Duration) -> Option<u32> + 'static,
-    ) -> Result<Sample> {
-        block_on(time, async {
-            let generator = Rc::new(Generator {
-                channel: Channel::open(self.addresses[0]).await?,
-                op,
-                value: self.value.clone(),
-                next_key: RefCell::new(next_key),
-                start: Instant::now(),
-                latencies: Histogram::new(3)?.into(),
-            });
-            let mut workers = JoinSet::new();
-            for _ in 0..in_flight {
-                workers.spawn_local(generator.clone().work());
-            }
-            while let Some(ended) = workers.join_next().await {
-                ended??;
-            }
-            Ok(Sample::new(&generator.latencies.borrow(), generator.start.elapsed()))
-        })
+    fn drive(&self, op: Op, in_flight: usize, keys: Keys) -> Result<Sample> {
+        let connect = async {
+            Ok(Connected { channel: Channel::open(self.addresses[0]).await?, value: self.value.clone() })
+        };
+        generator::run(connect, op, in_flight, keys)
     }
 }
 
@@ -128,11 +102,10 @@ impl System for Etcd {
     }
 
     fn run(&mut self, load: Load, time: Duration) -> Result<Sample> {
-        let Client::Native { in_flight } = load.client else { bail!("etcd has no Redis port") };
-        let keys = self.data.keys;
-        self.drive(load.op, in_flight, time, move |elapsed| {
-            (elapsed < time).then(|| rand::random_range(0..keys))
-        })
+        let (Client::Native { in_flight } | Client::Register { in_flight }) = load.client else {
+            bail!("etcd has no Redis port")
+        };
+        self.drive(load.op, in_flight, Keys::Random { count: self.data.keys, time })
     }
 
     /// A slow disk can cause an election.
@@ -142,28 +115,12 @@ impl System for Etcd {
     }
 }
 
-struct Generator<F> {
+struct Connected {
     channel: Channel,
-    op: Op,
     value: Vec<u8>,
-    next_key: RefCell<F>,
-    start: Instant,
-    latencies: RefCell<Histogram<u64>>,
 }
 
-impl<F: FnMut(Duration) -> Option<u32>> Generator<F> {
-    async fn work(self: Rc<Self>) -> Result<()> {
-        loop {
-            let begun = self.start.elapsed();
-            let Some(key) = self.next_key.borrow_mut()(begun).map(Data::key) else { return Ok(()) };
-            match self.op {
-                Op::Get => self.get(&key).await?,
-                Op::Put => self.put(&key).await?,
-            }
-            self.latencies.borrow_mut().record(u64::try_from((self.start.elapsed() - begun).as_nanos())?)?;
-        }
-    }
-
+impl Store for Connected {
     async fn get(&self, key: &str) -> Result<()> {
         // RangeRequest { key = 1 } is linearizable unless it says otherwise.
         let request = protobuf::message(&[(1, key.as_bytes())]);
@@ -187,12 +144,4 @@ async fn is_leader(member: SocketAddrV4) -> Result<bool> {
     // StatusResponse { header = 1, leader = 4 }, ResponseHeader { member_id = 2 }
     let id = protobuf::bytes(&status, 1).and_then(|header| protobuf::integer(header, 2));
     Ok(protobuf::integer(&status, 4) == Some(id.context("the status names no member")?))
-}
-
-/// Runs calls that should end after about `time`.
-fn block_on<T>(time: Duration, calls: impl Future<Output = Result<T>>) -> Result<T> {
-    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
-    runtime.block_on(async {
-        tokio::time::timeout(time + WAIT_TIME_MAX, calls).await.context("etcd does not reply")?
-    })
 }
