@@ -385,7 +385,7 @@ mod tests {
     fn uncomment(line: &str) -> String {
         let setting = line.strip_prefix("# ").filter(|rest| {
             rest.split_once(" = ")
-                .is_some_and(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase() || c == '_'))
+                .is_some_and(|(key, _)| key.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_')))
         });
         setting.unwrap_or(line).to_owned()
     }
