@@ -9,7 +9,7 @@ use crate::history::registers::Name;
 use crate::seed::{self, pick};
 
 /// Beside quorum keys, registers get one operation for so many of theirs.
-const SPARSENESS: u32 = 8;
+const SPARSENESS: u32 = 10;
 
 /// The registers that are seldom used.
 const COLD: usize = 2;
@@ -85,7 +85,7 @@ impl RegisterPlan {
             expiring: *pick(&[0.0, 0.0, 0.1, 0.5], random),
             repeated: *pick(&[0.0, 0.1, 0.4], random),
             bursts: *pick(&[0.0, 0.05, 0.15], random),
-            floods: *pick(&[0.0, 0.0, 0.015], random),
+            floods: *pick(&[0.0, 0.0, if is_alone { 0.015 } else { 0.005 }], random),
         }
     }
 
