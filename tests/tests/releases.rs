@@ -5,8 +5,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use dkvs::{Bytes, ClientConfig};
+use dkvs::register::RegisterError;
+use dkvs::{Bytes, Client, ClientConfig};
+use dkvs_proto::PROTOCOL;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
@@ -44,8 +47,9 @@ fn server_on(golden: &str) -> (TempDir, Fleet) {
     (directory, fleet)
 }
 
-/// Starts the server, checks that it has all of the golden data, and stops it.
-async fn has_all(fleet: &mut Fleet, golden: &str) {
+/// Starts the server, checks that it has all of the golden data, and stops it. Returns how often that was done, as
+/// counted by a register in the directory.
+async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     fleet.start(&[0]);
     let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
     let values = async |key: &str| {
@@ -64,7 +68,20 @@ async fn has_all(fleet: &mut Fleet, golden: &str) {
     }
     let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
     assert_eq!((status.keys, status.tombstones), (if has_more { 5 } else { 3 }, 1), "{golden}");
+    if golden.starts_with("store-3") {
+        has_registers(&client).await;
+    }
+    let starts = client.register(1, "starts").add(1).await.unwrap().result;
     assert!(fleet.terminate(0).success());
+    starts
+}
+
+async fn has_registers(client: &Client) {
+    let get = async |db, key: &str| client.register(db, key.to_owned()).get().await.unwrap();
+    let (counter, lock) = (get(1, "counter").await.unwrap(), get(15, "lock").await.unwrap());
+    assert!(counter.value == "42" && counter.expires.is_none(), "{counter:?}");
+    assert!(lock.value == "mine" && lock.expires.is_some() && lock.version > counter.version, "{lock:?}");
+    assert!(get(1, "gone").await.is_none() && get(2, "counter").await.is_none());
 }
 
 /// The output of `dkvs-server check`, which must find no problem.
@@ -81,7 +98,7 @@ fn format_of(fleet: &Fleet) -> String {
 
 #[tokio::test]
 async fn data_of_every_format_opens_whole() {
-    let layouts = ["store-1-first", "store-1", "store-2"];
+    let layouts = ["store-1-first", "store-1", "store-2", "store-3"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
     for golden in goldens.chain(["store-1-both/stopped".into()]) {
@@ -89,11 +106,11 @@ async fn data_of_every_format_opens_whole() {
         let before = format_of(&fleet);
         check(&fleet);
         assert_eq!(format_of(&fleet), before, "a check migrates nothing");
-        for _ in 0..2 {
-            has_all(&mut fleet, &golden).await;
+        for start in 1..=2 {
+            assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "2\n");
+        assert_eq!(format_of(&fleet), "3\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
@@ -125,7 +142,8 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
         }
         .unwrap();
         if step >= 2 {
-            fs::write(data.join("FORMAT"), "2\n").unwrap();
+            // The release before may have begun the migration.
+            fs::write(data.join("FORMAT"), if step == 3 { "2\n" } else { "3\n" }).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
         assert!(!data.join("store.new").exists() && !data.join("store/keyspaces").exists(), "step {step}");
@@ -167,23 +185,39 @@ async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_cluster_speaks_a_newer_protocol_once_all_its_servers_do() {
-    let mut cluster = Cluster::start(Plan::of(3)).await;
+async fn a_cluster_gets_registers_and_newer_protocols_once_all_its_servers_speak_them() {
+    // The kit starts servers with the newest protocol. This shift makes that the first one.
+    const SHIFT: u16 = PROTOCOL - 1;
+    let mut cluster =
+        Cluster::start(Plan { is_real: true, configure: |config| config.protocol -= SHIFT, ..Plan::of(3) })
+            .await;
     let client = cluster.client().await;
     client.put("k", "v").await.unwrap();
-    for server in cluster.servers() {
-        assert_eq!(client.cluster().await.unwrap().view.protocol, 1);
-        cluster.upgrade(server, 2).await.unwrap();
-        assert_eq!(client.get("k").await.unwrap().value().unwrap().unwrap(), "v");
+    let counter = client.register(1, "counter");
+    for protocol in 2..=PROTOCOL + 1 {
+        for server in cluster.servers() {
+            assert_eq!(client.cluster().await.unwrap().view.features().protocol(), protocol - 1);
+            if protocol == 2 {
+                let refused = counter.clone().timeout(Duration::from_millis(300)).add(1).await;
+                let is_refused =
+                    matches!(&refused, Err(RegisterError::Failed(error)) if error.nothing_was_written());
+                assert!(is_refused && !client.has_registers(), "{refused:?}");
+            }
+            cluster.upgrade(server, protocol + SHIFT).await.unwrap();
+            assert_eq!(client.get("k").await.unwrap().value().unwrap().unwrap(), "v");
+        }
+        let view = eventually("the cluster to speak the new protocol", || async {
+            let view = client.cluster().await.ok()?.view;
+            (view.features().protocol() == protocol).then_some(view)
+        })
+        .await;
+        assert!(view.epoch == u64::from(protocol) && view.is_first_layout(), "{view:?}");
+        cluster.settle().await;
+        client.put("k", "v").w(3).await.unwrap();
+        assert_eq!(counter.add(1).await.unwrap().result, i64::from(protocol) - 1);
     }
-    let view = eventually("the cluster to speak the new protocol", || async {
-        let view = client.cluster().await.ok()?.view;
-        (view.protocol == 2).then_some(view)
-    })
-    .await;
-    assert_eq!((view.epoch, view.new), (2, None));
-    client.put("k", "w").w(3).await.unwrap();
 
-    let refused = cluster.upgrade(cluster.servers()[0], 1).await.unwrap_err().to_string();
-    assert!(refused.contains("speak protocol 2, and this release only 1"), "{refused}");
+    let refused = cluster.upgrade(cluster.servers()[0], PROTOCOL + SHIFT).await.unwrap_err().to_string();
+    let reason = format!("speak protocol {}, and this release only {PROTOCOL}", PROTOCOL + 1);
+    assert!(refused.contains(&reason), "{refused}");
 }

@@ -1,4 +1,4 @@
-//! The copy of a data directory never counts as clean, even if a tool copies all attributes.
+//! The copy of a data directory never counts as clean or as the original, even if a tool copies all attributes.
 //!
 //! This test starts processes, so it runs apart from the other tests of data directories. Between fork and
 //! exec, a child process shares all open files, and so the locks that other tests want to release. For the
@@ -28,8 +28,16 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
+/// Opens as a server does, and crashes. Returns whether the directory was the original.
+fn run_and_crash(path: &Path) -> bool {
+    let (dir, _) = DataDir::open(path, OWNER).unwrap();
+    let is_original = dir.is_original();
+    dir.mark_running().unwrap();
+    is_original
+}
+
 #[test]
-fn a_faithful_copy_of_a_clean_directory_or_of_its_store_is_unclean() {
+fn a_faithful_copy_of_a_directory_or_of_its_store_is_neither_clean_nor_the_original() {
     let above = tempfile::tempdir().unwrap();
     let path = above.path().join("data");
     let backup = above.path().join("backup");
@@ -56,4 +64,15 @@ fn a_faithful_copy_of_a_clean_directory_or_of_its_store_is_unclean() {
     // Without a copy the start is clean, so the copies made the difference above.
     stop_cleanly(&path);
     assert_eq!(start(&path), Start::Clean);
+
+    // After a crash there is no marker, but a copy is still told from the original.
+    assert!(!run_and_crash(&path), "no server has run on it");
+    assert!(run_and_crash(&path));
+    for copied in [path.clone(), path.join("store")] {
+        copy(&copied, &backup);
+        fs::remove_dir_all(&copied).unwrap();
+        fs::rename(&backup, &copied).unwrap();
+        assert!(!run_and_crash(&path), "{}", copied.display());
+        assert!(run_and_crash(&path), "a server has run on the copy");
+    }
 }

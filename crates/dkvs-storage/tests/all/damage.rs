@@ -7,7 +7,11 @@ use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace,
 use std::{fs, path::Path};
 use tempfile::TempDir;
 
-/// Makes a closed store, and returns its directory and content. Each keyspace has several tables, and the log
+/// The other keyspaces are stored like these. Each one more would lengthen the tests.
+const KEYSPACES: [Keyspace; 5] =
+    [Keyspace::Records, Keyspace::Meta, Keyspace::Hints, Keyspace::Registers, Keyspace::RegistersDue];
+
+/// Makes a closed store, and returns its directory and content. Each of [`KEYSPACES`] has several tables, and the log
 /// has batches that are in no table.
 async fn closed_store() -> (TempDir, Content) {
     let dir = temporary();
@@ -16,7 +20,7 @@ async fn closed_store() -> (TempDir, Content) {
         DiskStore::open(dir.path(), &DiskConfig { log_bytes_max: 300_000, ..DiskConfig::default() }).unwrap();
     for i in 0..400_u32 {
         let mut batch = Batch::new();
-        for keyspace in Keyspace::ALL {
+        for keyspace in KEYSPACES {
             // Each key gets several values, so that damage could bring back an old one.
             let (key, value) = (
                 Bytes::from(format!("key {}", i % 150)),
