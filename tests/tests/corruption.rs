@@ -59,12 +59,14 @@ type Entry = (String, Option<Bytes>);
 type Content = BTreeMap<String, Option<Bytes>>;
 
 /// All kinds of files, with the beginning and the end of their paths in the data directory.
-const KINDS: [(&str, &str); 12] = [
+const KINDS: [(&str, &str); 14] = [
     ("LOCK", ""),
     ("OWNER", ""),
     ("FORMAT", ""),
     ("CLEAN", ""),
     ("RING", ""),
+    ("RUN", ""),
+    ("store/RUN", ""),
     ("store/log/", ".log"),
     ("store/log/SYNCED", ""),
     ("store/MANIFEST", ""),

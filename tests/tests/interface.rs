@@ -161,11 +161,12 @@ const COMMANDS: &str = "put --json text value; put --json --ttl 1h bytes @bytes;
     get --json bytes; get --json none; get --json twins; get --json -r 3 text; put --json -w 3 text value; \
     cat --json text text both; substr --json text 0 1 part; find --json text text; keys --json; keys --json --count; \
     export -; export --json all.jsonl; import --json twins.jsonl; dump-ring --json; ring --json; ring --json text; \
-    status --json; explain --json text; explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; \
-    bench --json --ops 20 --keys 5";
+    register set --json --ttl 1h lock me; register get --json lock; register add --json n; register delete --json n; \
+    register set --json --if-absent lock me; explain --db 1 --json lock; status --json; explain --json text; \
+    explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; bench --json --ops 20 --keys 5";
 
 const REQUESTS: &str = "/health /ready /v1/status /v1/ring /v1/ring?key=text /v1/explain/text /v1/explain/bytes \
-    /v1/keys/none /v1/keys/twins /v1/keys/text?r=3";
+    /v1/keys/none /v1/keys/twins /v1/keys/text?r=3 /v1/registers/1 /v1/explain/lock?db=1";
 
 const TWINS: &str = r#"{"key":"twins","siblings":[{"value":"a"},{"value_base64":"/w=="}]}"#;
 

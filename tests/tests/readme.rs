@@ -148,7 +148,9 @@ fn the_commands_of_the_http_page_do_what_their_comments_say() {
     };
     let blocks: Vec<&str> =
         HTTP.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()).collect();
-    let [credential, keys, context] = blocks[..] else { panic!("{} blocks", blocks.len()) };
+    let [credential, keys, context, registers, repeat, list] = blocks[..] else {
+        panic!("{} blocks", blocks.len())
+    };
     for line in keys.lines() {
         let (command, expected) = line.split_once(" # ").unwrap_or((line, "204"));
         let answer = run(&format!("{command} -sS -w ' %{{http_code}}'"));
@@ -156,6 +158,10 @@ fn the_commands_of_the_http_page_do_what_their_comments_say() {
     }
     assert!(run(credential).contains("not_found"), "a front end without a key takes any credential");
     run(context);
+    let script =
+        format!("id={}\n{registers}{repeat}{list}", "0".repeat(16) + &"8".repeat(16) + &"0".repeat(15) + "1");
+    let answers = run(&script);
+    assert!(answers.starts_with('1') && answers.contains("visits") && !answers.contains("lock"), "{answers}");
     assert_eq!(http(front_ends[0], "GET /v1/keys/tags", &[], b"").body, b"old\nnew\n");
 }
 

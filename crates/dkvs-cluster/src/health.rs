@@ -42,6 +42,9 @@ const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 /// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
 
+/// Servers that restart together with another `redis_db0` have changed the mode by then.
+const VOTE_TIME: Duration = Duration::from_secs(3);
+
 /// Ping intervals between two rounds of TCP probes.
 const PROBE_PINGS: u32 = 10;
 
@@ -132,7 +135,9 @@ impl<S: Socket, T: Store> Monitor<S, T> {
             now: clock.now(),
             has_lost_votes: replica.voting() == Voting::No,
             other_db0: Some(features.db0()).filter(|db0| {
-                features.has_registers() && self.config.redis_db0.is_some_and(|own| own != *db0)
+                features.has_registers()
+                    && peers.now() > VOTE_TIME
+                    && self.config.redis_db0.is_some_and(|own| own != *db0)
             }),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };

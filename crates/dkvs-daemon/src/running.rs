@@ -134,10 +134,20 @@ impl Running {
             Data::Disk { dir, store, start } => (Some(dir), AnyStore::Disk(store), start),
             Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
         };
+        // A copy becomes the original only once the server has stored that it is a copy.
+        let is_copy = start == Start::Unclean && !config.is_original;
+        let mark_running = || {
+            if let Some(Err(error)) = dir.as_ref().map(DataDir::mark_running) {
+                tracing::warn!(%error, "after a crash this server will not vote on registers until all others answer");
+            }
+        };
+        if !is_copy {
+            mark_running();
+        }
         let started = Hosted::start(|| port.open(), store, start, initial, config.clone()).await;
         let server = started.map_err(failed)?;
-        if let Some(Err(error)) = dir.as_ref().map(DataDir::mark_running) {
-            tracing::warn!(%error, "after a crash this server will not vote on registers until all others answer");
+        if is_copy {
+            mark_running();
         }
         Ok(Self { server, dir })
     }

@@ -154,7 +154,8 @@ impl<S: Socket> Peers<S> {
         &self.work[server.as_usize()]
     }
 
-    fn now(&self) -> Duration {
+    /// The time since the server started.
+    pub(crate) fn now(&self) -> Duration {
         self.start.elapsed()
     }
 

@@ -10,7 +10,7 @@ use dkvs_commands::{Class, Command};
 use dkvs_net::{Reach, Socket};
 use dkvs_proto::limits::{COPIES_LEN_MAX, LONG_COPY_LEN_MAX};
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted};
+use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted, Voting};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_proto::register::Accepted;
 use dkvs_replica::ReplicaError;
@@ -40,6 +40,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
     ) {
         let replica = &self.owners.replica;
         replica.hear_counter(count);
+        if replica.voting() == Voting::Checking {
+            // It will vote in a moment, so the proposer asks again.
+            return answer(Err(Refusal::Overloaded));
+        }
         if let Err(refusal) = replica.check_voting() {
             return answer(Err(refusal));
         }

@@ -94,7 +94,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let mut reserved = None;
         for (order, outcome) in orders.into_iter().zip(outcomes) {
             if let Job::Reserve(op, hold) = order.job {
-                reserved = Some((hold, self.reserve(name, op)));
+                reserved = Some((hold, self.reserve(name, op, outcome.clone())));
             }
             self.end(order, outcome);
         }

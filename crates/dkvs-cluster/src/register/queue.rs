@@ -39,8 +39,17 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
-    /// The transaction that has reserved it. Dropping the sender wakes the task.
-    holder: Option<(OpId, oneshot::Sender<()>)>,
+    holder: Option<Reservation>,
+    /// The transaction that has ended last. A retransmission of its first step must not reserve the register again.
+    ended: Option<OpId>,
+}
+
+struct Reservation {
+    op: OpId,
+    /// For a retransmission.
+    outcome: Outcome,
+    /// Dropping it wakes the task.
+    _end: oneshot::Sender<()>,
 }
 
 /// A decoded [`Action`].
@@ -184,10 +193,23 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 queue.insert(Queue::default())
             }
         };
-        let is_holder = queue.holder.take_if(|(op, _)| order.job.transaction() == Some(*op)).is_some();
+        let is_its = |holder: &Reservation| order.job.transaction() == Some(holder.op);
+        if let Job::Reserve(op, _) = order.job
+            && let Some(outcome) = queue
+                .holder
+                .as_ref()
+                .filter(|holder| is_its(holder))
+                .map(|holder| holder.outcome.clone())
+                .or((queue.ended == Some(op)).then_some(Outcome::Late))
+        {
+            self.end(order, outcome);
+            return false;
+        }
+        let ended = queue.holder.take_if(|holder| is_its(holder)).map(|holder| holder.op);
+        queue.ended = ended.or(queue.ended);
         if matches!(order.job, Job::Release(_)) {
             self.end(order, Outcome::Done { version: 0, reply: Bytes::new() });
-        } else if is_holder {
+        } else if ended.is_some() {
             queue.waiting.push_front(order);
         } else if queue.waiting.len() < WAITING_MAX {
             queue.waiting.push_back(order);
@@ -211,7 +233,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
     /// The orders of the next proposal. A reservation comes last.
     fn take(&self, name: &[u8]) -> Option<Vec<Waiting>> {
         let mut queues = self.queues.borrow_mut();
-        let Some(Queue { waiting, holder }) = queues.get_mut(name).filter(|queue| !queue.waiting.is_empty())
+        let Some(Queue { waiting, holder, .. }) =
+            queues.get_mut(name).filter(|queue| !queue.waiting.is_empty())
         else {
             queues.remove(name);
             return None;
@@ -225,10 +248,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
     }
 
     /// Reserves a register. The result completes when the transaction ends.
-    pub(super) fn reserve(&self, name: &[u8], op: OpId) -> oneshot::Receiver<()> {
-        let (end, ended) = oneshot::channel();
+    pub(super) fn reserve(&self, name: &[u8], op: OpId, outcome: Outcome) -> oneshot::Receiver<()> {
+        let (_end, ended) = oneshot::channel();
         if let Some(queue) = self.queues.borrow_mut().get_mut(name) {
-            queue.holder = Some((op, end));
+            queue.holder = Some(Reservation { op, outcome, _end });
         }
         ended
     }

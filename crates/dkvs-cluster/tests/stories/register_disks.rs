@@ -49,7 +49,7 @@ fn anti_entropy_brings_missed_and_abandoned_states_under_a_new_ballot() {
         }
         let listed: Vec<Bytes> = client.register_key_stream(1).try_collect().await.unwrap();
         assert!(listed.contains(&missed), "{listed:?}");
-        assert_eq!(client.register_key_stream(2).try_collect::<Vec<_>>().await.unwrap(), [Bytes::new(); 0]);
+        assert_eq!(client.register_key_stream(2).try_next().await.unwrap(), None);
     });
 }
 

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::inspect::{ServerRef, nonsense};
 use crate::into_bytes::IntoBytes;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Outcome, Snapshot};
 
 /// How often the client asks whether the cluster has registers yet.
 const ASK_PAUSE: Duration = Duration::from_millis(25);
@@ -164,10 +164,21 @@ impl<S: Socket> Client<S> {
     }
 
     async fn await_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
-        let (start, mut has_answer) = (Instant::now(), false);
+        let (start, mut has_answer, mut turn) = (Instant::now(), false, 0);
         loop {
-            let refreshed = timeout_at(deadline, self.refresh()).await;
-            has_answer |= matches!(refreshed, Ok(Ok(())));
+            // The servers take turns, because one that is cut off may not have heard of the view.
+            let known = self.snapshot();
+            let servers = known.ring.servers();
+            let server = servers.indices().nth(turn % servers.len()).expect("a ring has a server");
+            turn += 1;
+            match timeout_at(deadline, self.outcome(&known, server, deadline)).await {
+                Ok(Outcome::Newer | Outcome::Same) => has_answer = true,
+                Ok(Outcome::Foreign) => {
+                    let (server, ours) = (known.name(server), known.ring.id().to_string());
+                    return Err(Error::WrongRing { server, theirs: "of another cluster".into(), ours });
+                }
+                Ok(Outcome::Behind) | Err(_) => {}
+            }
             let snapshot = self.snapshot();
             if snapshot.ring.features().has_registers() {
                 return Ok(snapshot);
