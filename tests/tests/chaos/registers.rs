@@ -133,29 +133,33 @@ impl Registers {
         outcome
     }
 
-    /// After the faults, waits until all servers vote. Then changes each register once more, and reads it.
-    pub(crate) async fn finish(&self, at_most: Duration) {
-        let (client, deadline) = (&client(Place::Client(0).ip()).await, Instant::now() + at_most);
-        let has_time = async || {
-            sleep(PAUSE).await;
-            Instant::now() < deadline
-        };
+    /// Waits until each server knows a view with registers, and votes.
+    pub(crate) async fn await_votes(&self, at_most: Duration) {
+        let deadline = Instant::now() + at_most;
         for server in Servers::list().indices() {
+            // A new client knows no view, so it goes by that of this server.
+            let client = client(Place::Client(0).ip()).await;
             loop {
                 let voting = client.register_status(server).await.map(|status| Some(status?.voting));
                 if matches!(voting, Ok(Some(Voting::Yes))) {
                     break;
-                } else if !has_time().await {
-                    self.record.trouble(format_args!("{server:?} does not vote after healing: {voting:?}"));
+                } else if !has_time(deadline).await {
+                    self.record.trouble(format_args!("{server:?} does not vote without faults: {voting:?}"));
                     break;
                 }
             }
         }
+    }
+
+    /// After the faults, waits until all servers vote. Then changes each register once more, and reads it.
+    pub(crate) async fn finish(&self, at_most: Duration) {
+        self.await_votes(at_most).await;
+        let (client, deadline) = (&client(Place::Client(0).ip()).await, Instant::now() + at_most);
         let use_again = async |key: String| {
             let target = Target { client, key: &key, timeout: TIMEOUT, repeats: false };
             for request in [Request::Add(1), Request::Get] {
                 while matches!(self.call(&target, request).await, Outcome::Unknown | Outcome::NothingDone) {
-                    if !has_time().await {
+                    if !has_time(deadline).await {
                         return self
                             .record
                             .trouble(format_args!("after healing, {request:?} of {key:?} fails"));
@@ -241,6 +245,12 @@ impl Target<'_> {
             ended => ended,
         }
     }
+}
+
+/// Pauses before another attempt, and tells whether there is time for it.
+async fn has_time(deadline: Instant) -> bool {
+    sleep(PAUSE).await;
+    Instant::now() < deadline
 }
 
 fn only<T>(when: Condition, change: Change<AddressedSocket, T>) -> Change<AddressedSocket, T> {

@@ -57,10 +57,12 @@ fn run(plan: &Plan, start: Instant, servers: &Servers) -> Result<Vec<String>, No
         record.trouble(why);
         return Ok(record.troubles());
     }
+    let registers = Arc::new(Registers::new(record.clone()));
+    // A new cluster has registers only once all its servers have met.
+    runtime.block_on(registers.await_votes(PROGRESS_MAX));
     let reader = runtime.block_on(Reader::new(record.clone()));
     let work = Arc::new(Workload::new(record.clone()));
     let lateness = runtime.spawn(lateness(work.clone()));
-    let registers = Arc::new(Registers::new(record.clone()));
     let working = runtime.spawn({
         let (work, registers, seed) = (work.clone(), registers.clone(), plan.seed);
         async move { join(work.run(seed), registers.run(&work, seed)).await }
