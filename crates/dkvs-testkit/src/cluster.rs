@@ -432,8 +432,12 @@ impl Cluster {
     /// A client with this configuration.
     pub async fn client_with(&self, config: ClientConfig) -> TestClient {
         let socket = self.socket().await;
-        Client::with_socket(socket, (*self.ring).clone(), self.looked_up().await, None, config)
-            .expect("a valid configuration")
+        let client = Client::with_socket(socket, (*self.ring).clone(), self.looked_up().await, None, config);
+        let client = client.expect("a valid configuration");
+        if !self.plan.is_real {
+            client.set_wall_clock(Arc::new(|| WALL_MS.unsigned_abs()));
+        }
+        client
     }
 
     async fn socket(&self) -> TestSocket {

@@ -103,6 +103,11 @@ impl<S: Socket, T: Store> Membership<S, T> {
             next.disks.insert(name.clone(), disk);
             standings.extend(standing.map(|standing| (name, standing)));
         }
+        if view.epoch == 0 {
+            // All servers have answered, so registers need not wait for the end of a first change.
+            let wishes = standings.values().map(|standing| Wish::from_bits(standing.protocol));
+            next.protocol = next.features().granted(wishes.fold(self.wish, Wish::and)).0;
+        }
         Ok((next, standings))
     }
 

@@ -146,6 +146,19 @@ fn a_server_that_does_not_vote_holds_up_no_change() {
 }
 
 #[test]
+fn a_change_that_begins_before_the_servers_have_met_has_registers() {
+    play(layout(3, "ABC"), async |stage, client| {
+        "ABC".chars().for_each(|server| stage.kill(server));
+        for server in "AB".chars() {
+            stage.start(server, None).await;
+        }
+        assert!(stage.command('A', Some(layout(3, "ABD")), "C").await);
+        assert!(stage.view('A').await.features().has_registers());
+        client.register(1, "k").set("v").await.unwrap();
+    });
+}
+
+#[test]
 fn votes_count_in_one_view_and_need_both_layouts() {
     play(layout(1, "A"), async |stage, client| {
         let (key, before) = (key_of("BA"), stage.ring('A').await);

@@ -199,7 +199,7 @@ impl<S: Socket> Client<S> {
                 }
                 (true, false) => "a new cluster has them once all its servers have met: start the others",
                 (true, true) => {
-                    "all servers must run a release that has them, and be up once: upgrade the others"
+                    "a server is of an older release, or was: upgrade all, and let any membership change end"
                 }
             };
             return Err(Error::Connect { server: "the registers".into(), reason: reason.into() });

@@ -8,6 +8,7 @@
 //! A map with high churn is two thirds empty. So the maps hold only row numbers, and values are packed in pages. A
 //! value never moves, so a caller that knows its row needs no lookup.
 
+use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Index, IndexMut};
 
@@ -32,12 +33,14 @@ pub(crate) struct Table<V> {
     hasher: RandomState,
     pages: Vec<Vec<(Key, V)>>,
     free: Vec<Row>,
+    /// The row that was found last. A write looks up its key several times in a row.
+    last: Cell<Option<Row>>,
 }
 
 impl<V: Default> Table<V> {
     pub(crate) fn new() -> Self {
         let maps = (0..MAPS).map(|_| HashTable::new()).collect();
-        Self { maps, hasher: RandomState::new(), pages: Vec::new(), free: Vec::new() }
+        Self { maps, hasher: RandomState::new(), pages: Vec::new(), free: Vec::new(), last: Cell::new(None) }
     }
 
     /// The hash of a key, and the number of its map. The maps themselves use both ends of the hash.
@@ -47,8 +50,12 @@ impl<V: Default> Table<V> {
     }
 
     pub(crate) fn find(&self, key: &[u8]) -> Option<Row> {
-        let (hash, map) = self.hash(key);
-        self.maps[map].find(hash, |&(_, row)| self[row].0[..] == *key).map(|&(_, row)| row)
+        let has_key = |row: &Row| self[*row].0[..] == *key;
+        self.last.get().filter(has_key).or_else(|| {
+            let (hash, map) = self.hash(key);
+            self.last.set(self.maps[map].find(hash, |(_, row)| has_key(row)).map(|&(_, row)| row));
+            self.last.get()
+        })
     }
 
     /// [`Table::find`] for many keys. A lookup is a chain of CPU cache misses. So each step is taken for all keys
@@ -86,6 +93,7 @@ impl<V: Default> Table<V> {
     }
 
     pub(crate) fn remove(&mut self, row: Row) {
+        self.last.set(None);
         let (key, _) = std::mem::take(&mut self[row]);
         let (hash, map) = self.hash(&key);
         if let Ok(entry) = self.maps[map].find_entry(hash, |&(_, other)| other == row) {

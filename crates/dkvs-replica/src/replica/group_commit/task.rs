@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dkvs_net::others_first;
 use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
+use tokio::task::yield_now;
 
 use super::Release;
 use crate::disk::entry::Stored;
@@ -50,6 +51,11 @@ impl<T: Store> Replica<T> {
             let result = self.store.commit(batch, durability).await;
             self.commit_times.end(began);
             self.end_commit(&result);
+            if self.state.borrow().registers.has_staged() {
+                // Votes that have arrived meanwhile join the next commit. Fewer syncs are worth these two ticks.
+                yield_now().await;
+                yield_now().await;
+            }
         }
     }
 
