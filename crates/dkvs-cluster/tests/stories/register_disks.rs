@@ -11,14 +11,18 @@ use futures::TryStreamExt;
 use tokio::time::sleep;
 
 use crate::network::{Link, Port};
-use crate::register_stage::{ARE_COPIES, accept, play, prepare, round, value};
+use crate::register_stage::{ARE_COPIES, CACHE_BYTES, accept, play, prepare, round, value};
 use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name};
 
-async fn damage(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
+async fn spoil(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
     let mut garbage = Batch::new();
     garbage.put(keyspace, place, "garbage");
-    stage.kill(server);
     stage.disk(server).commit(garbage, Durability::Fsync).await.unwrap();
+}
+
+async fn damage(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
+    stage.kill(server);
+    spoil(stage, server, keyspace, place).await;
     stage.restart(server).await;
 }
 
@@ -104,6 +108,7 @@ fn a_damaged_promise_ends_the_vote_and_a_disk_that_stayed_needs_only_a_majority(
 
 #[test]
 fn a_damaged_state_is_not_absent_and_only_a_new_round_replaces_it() {
+    CACHE_BYTES.set(0);
     play(layout(3, "ABC"), async |stage, client| {
         let key = key_of("ABC");
         let register = client.register(1, &key);
@@ -113,7 +118,7 @@ fn a_damaged_state_is_not_absent_and_only_a_new_round_replaces_it() {
         register.set("new").await.unwrap();
         stage.kill('A');
         stage.restart('C').await;
-        damage(stage, 'B', Keyspace::Registers, place_of(&name_of(1, &key))).await;
+        spoil(stage, 'B', Keyspace::Registers, place_of(&name_of(1, &key))).await;
         assert!(matches!(stage.vote('B', &key, late).await, Voted::TooLate(_)));
         assert_eq!(value(&register).await, "?");
 

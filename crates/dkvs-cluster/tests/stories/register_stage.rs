@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs::register::Command;
 use dkvs::{Client, ClientConfig, Register};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::view::{DiskId, Layout};
-use dkvs_core::register::state::State;
+use dkvs_core::register::state::{Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Round, Value, name_of};
 use dkvs_core::ring::Ring;
-use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, VoteCount, Voted};
+use dkvs_proto::message::Request;
+use dkvs_proto::message::client::ClientRequest;
+use dkvs_proto::message::register::{Action, Order, Phase, Propose, RegisterAsk, Vote, VoteCount, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::register::Accepted;
 use dkvs_replica::registers::place_of;
@@ -19,15 +22,17 @@ use dkvs_storage::{Contents, Durability, Keyspace};
 use tokio::time::Instant;
 
 use crate::network::Port;
-use crate::stage::{Stage, play_with};
+use crate::stage::{Stage, index, play_with};
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
     /// Whether servers that start from now on cannot prove that their disks have stayed in place.
     pub(crate) static ARE_COPIES: Cell<bool> = const { Cell::new(false) };
+    /// The cache size of servers that start from now on.
+    pub(crate) static CACHE_BYTES: Cell<usize> = const { Cell::new(1 << 20) };
 }
 
-fn wall_ms() -> u64 {
+pub(crate) fn wall_ms() -> u64 {
     let start = START.get().unwrap_or_else(Instant::now);
     START.set(Some(start));
     1_000_000 + u64::try_from(start.elapsed().as_millis()).unwrap()
@@ -37,7 +42,7 @@ fn wall_ms() -> u64 {
 pub(crate) fn play(first: Layout, story: impl AsyncFnOnce(&Stage, Client<Port>)) {
     let settings = |config: &mut ServerConfig| {
         (config.wall_clock, config.durability) = (Arc::new(wall_ms), Durability::Memory);
-        config.is_original = !ARE_COPIES.get();
+        (config.is_original, config.table_bytes_max) = (!ARE_COPIES.get(), CACHE_BYTES.get());
     };
     play_with(first, settings, async |stage| story(stage, stage.register_client()).await);
 }
@@ -83,6 +88,21 @@ impl Stage {
     /// Those of these servers that have a state of the register.
     pub(crate) fn acceptors(&self, servers: &str, key: &Bytes) -> String {
         servers.chars().filter(|&server| self.held(server, key).is_some()).collect()
+    }
+
+    /// Sends a proposer one copy of an increment.
+    pub(crate) async fn add(&self, at: char, key: &Bytes, condition: Condition, stamp: Stamp) {
+        let (ring, command) = (self.ring(at).await, Command::Add { by: 1, ttl_ms: None }.encode());
+        let orders =
+            vec![Order { name: name_of(1, key), action: Action::Change { command, condition, stamp } }];
+        let propose = Propose {
+            ring: ring.id(),
+            owner: index(&ring, at),
+            passed_over: Vec::new(),
+            timeout_ms: 2_000,
+            orders,
+        };
+        self.call(at, Request::Client(ClientRequest::Propose(propose))).await.unwrap();
     }
 
     pub(crate) async fn vote(&self, at: char, key: &Bytes, phase: Phase) -> Voted {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{ErrorKind, RegisterError};
+use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
+use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_proto::message::register::{Phase, Voted};
 use dkvs_replica::registers::place_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
@@ -12,7 +14,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::network::Link;
-use crate::register_stage::{accept, play, prepare, round, value};
+use crate::register_stage::{accept, play, prepare, round, value, wall_ms};
 use crate::stage::{A_MOMENT, CLIENT, LONG, key_of, layout};
 
 // ------------------------------------------------------------------------------------------------ proposals
@@ -54,12 +56,19 @@ fn a_proposer_builds_on_its_last_proposal_and_never_uses_a_ballot_twice() {
         for sum in 3..=4 {
             assert_eq!(counter.add(1).await.unwrap().result, sum);
         }
-        let fresh = client.register(1, key_of("BCA"));
         stage.restart('A').await;
-        stage.disk('B').hold_commits(true);
-        fresh.add(1).await.unwrap();
+        sleep(LONG).await;
         stage.restart('B').await;
-        fresh.add(1).await.unwrap();
+        stage.disk('B').hold_commits(true);
+        stage.register_client().register(1, key_of("BCA")).add(1).await.unwrap();
+        let ballot = stage.held('C', &key_of("BCA")).unwrap().head().ballot;
+        stage.start('B', Some(stage.disk('B').copy().await)).await;
+        sleep(A_MOMENT).await;
+        stage.register_client().register(1, key_of("BCA")).add(1).await.unwrap();
+        sleep(A_MOMENT).await;
+        assert_ne!(stage.held('C', &key_of("BCA")).unwrap().head().ballot, ballot);
+        let client = stage.register_client();
+        let [counter, fresh] = ["ABC", "BCA"].map(|owners| client.register(1, key_of(owners)));
         stage.kill('B');
         assert_eq!([value(&counter).await, value(&fresh).await], ["4", "2"]);
     });
@@ -175,6 +184,32 @@ fn a_change_with_an_id_counts_once_for_as_long_as_anything_is_known_of_it() {
         assert_eq!(stage.acceptors("ABC", &key), "");
         assert!(counter.add(1).id(id).await.unwrap_err().is_unknown());
         assert_eq!(value(&counter).await, "-");
+    });
+}
+
+#[test]
+fn late_copies_change_nothing_after_a_refusal_or_an_acknowledgement() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        let register = client.register(1, &key);
+        let first = |sequence, acknowledged| Stamp {
+            op: OpId { client: 7, sequence },
+            acknowledged,
+            sent_ms: wall_ms(),
+            is_repeated: false,
+        };
+        register.set("5").await.unwrap();
+        let overtaken = first(1, 1);
+        stage.add('A', &key, Condition::Absent, Stamp { is_repeated: true, ..overtaken }).await;
+        register.delete().await.unwrap();
+        stage.add('A', &key, Condition::Absent, overtaken).await;
+        assert_eq!(value(&register).await, "-");
+
+        let answered = first(2, 2);
+        for stamp in [answered, first(3, 3), Stamp { is_repeated: true, ..answered }] {
+            stage.add('A', &key, Condition::Always, stamp).await;
+        }
+        assert_eq!(value(&register).await, "2");
     });
 }
 

@@ -220,7 +220,7 @@ impl Stage {
         assert!(matches!(self.ask(at, &ring, ask).await, Some(ReplicaAnswer::Merged { .. })));
     }
 
-    async fn call(&self, at: char, request: Request) -> Option<Answer> {
+    pub(crate) async fn call(&self, at: char, request: Request) -> Option<Answer> {
         self.caller.call(address(at), &request, CallOptions::until(Instant::now() + LONG)).await.ok()
     }
 
@@ -258,7 +258,7 @@ pub(crate) fn name(server: char) -> ServerName {
     address(server).to_string().parse().unwrap()
 }
 
-fn index(ring: &Ring, server: char) -> ServerIndex {
+pub(crate) fn index(ring: &Ring, server: char) -> ServerIndex {
     ring.servers().position(&name(server)).unwrap()
 }
 

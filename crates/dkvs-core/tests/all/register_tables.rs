@@ -107,10 +107,10 @@ fn a_repetition_that_is_older_than_the_list_is_unknown() {
 
 #[test]
 fn a_version_is_above_the_last_time_the_clock_and_the_time_of_sending() {
-    for (floor, sent_ms, version) in
+    for (time, sent_ms, version) in
         [(0, 5, 100_000_001), (0, 200_000, 200_000_001), (300_000_000, 5, 300_000_001)]
     {
-        let mut proposal = Proposal::new(State::absent(floor), NOW);
+        let mut proposal = Proposal::new(State { time, ..State::default() }, NOW);
         proposal.apply(Stamp { sent_ms, ..first(1, 1) }, Condition::Always, append);
         // An entry that changes nothing keeps the version.
         proposal.apply(again(first(1, 2)), Condition::Absent, append);
