@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// Why a command changed nothing. It holds no text, so that it fits a short reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum CommandError {
     /// The value is of another kind.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
@@ -60,6 +61,7 @@ pub enum ParseError {
 /// A command that takes a time, for its error to name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants are the names of Redis commands")]
+#[non_exhaustive]
 pub enum TimedCommand {
     Set,
     Setex,

@@ -294,7 +294,7 @@ fn rejected(error: &CommandError) -> Early {
         }
         CommandError::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, "too_long", "the value is too long"),
         // Only Redis commands cause these.
-        CommandError::NotFloat | CommandError::NotFinite | CommandError::ExpireTime(_) => {
+        CommandError::NotFloat | CommandError::NotFinite | CommandError::ExpireTime(_) | _ => {
             return usage(&error.to_string());
         }
     };

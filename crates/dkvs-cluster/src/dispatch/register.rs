@@ -30,7 +30,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 });
             }
             RegisterAsk::Compare(compare) => self.later(reply, async move |dispatcher| {
-                // A server that will never vote needs no registers. It agrees, so that it holds up no membership change.
+                // A server that will never vote needs no registers. It agrees, and so holds up no change.
                 if dispatcher.owners.replica.voting() == Voting::No {
                     let agreed = if compare == Compare::Done {
                         RepairAnswer::Done

@@ -40,7 +40,7 @@ impl Ballot {
     ///
     /// # Errors
     /// When the promise is higher.
-    pub fn raise(&mut self, ballot: Self) -> Result<(), TooLate> {
+    pub(crate) fn raise(&mut self, ballot: Self) -> Result<(), TooLate> {
         if ballot < *self {
             return Err(TooLate(*self));
         }

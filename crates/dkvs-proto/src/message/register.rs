@@ -370,6 +370,7 @@ pub struct StateReport {
 
 impl RegisterReport {
     /// Describes an acceptor's state.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(voting: Voting, promise: Round, accepted: Option<&crate::register::Accepted>) -> Self {
         let is_damaged = accepted.is_some_and(|accepted| accepted.head().is_damaged);

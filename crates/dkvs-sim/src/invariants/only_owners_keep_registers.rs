@@ -1,5 +1,5 @@
-//! In the end, a member that does not own a register holds no copy of it. If a former owner kept one and became an owner
-//! again, it could bring a deleted value back.
+//! In the end, a member that does not own a register holds no copy of it. If a former owner kept one and became
+//! an owner again, it could bring a deleted value back.
 
 use super::Findings;
 use crate::checkers::evidence::Evidence;

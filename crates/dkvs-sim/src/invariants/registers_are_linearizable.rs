@@ -78,11 +78,21 @@ fn after(all: &[Operation], start: Micros) -> Option<Vec<Operation>> {
     })?;
     let is_early = |operation: &Operation| operation.called <= first.returned;
     let early_ids: Vec<_> = all.iter().filter(|early| is_early(early)).filter_map(|early| early.id).collect();
+    let is_known = |operation: &Operation| {
+        !is_early(operation) && operation.id.is_none_or(|id| !early_ids.contains(&id))
+    };
+    let is_forgotten = |version| {
+        all.iter()
+            .any(|other| other.outcome == Outcome::Changed(version) && !is_known(other) && other != first)
+    };
     let kept = all.iter().filter_map(|operation| {
-        let is_known = !is_early(operation) && operation.id.is_none_or(|id| !early_ids.contains(&id));
         let is_over = operation.outcome != Outcome::Unknown && operation.returned < first.called;
-        if is_known || operation == first {
-            Some(*operation)
+        if is_known(operation) || operation == first {
+            let names_forgotten = matches!(
+                (operation.request, operation.outcome),
+                (Request::Set { when: Condition::Version(version), .. } | Request::Delete(Condition::Version(version)), Outcome::Changed(_)) if is_forgotten(version)
+            );
+            Some(if names_forgotten { Operation { request: unanswered(operation).request, ..*operation } } else { *operation })
         } else {
             (!is_over).then(|| unanswered(operation))
         }

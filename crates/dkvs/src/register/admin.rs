@@ -51,8 +51,8 @@ pub struct RegisterStatus {
     pub refused_commands: Vec<(String, u64)>,
 }
 
-impl From<RegistersReport> for RegisterStatus {
-    fn from(report: RegistersReport) -> Self {
+impl RegisterStatus {
+    fn of(report: RegistersReport) -> Self {
         let RegistersReport { voting, registers, tombstones, bytes, done, not_done, unknown, .. } = report;
         let RegistersReport { conflicts, refused_rounds, redis_db0, refused_commands, .. } = report;
         let refused_commands =
@@ -110,7 +110,7 @@ impl<S: Socket> Client<S> {
         }
         let answer = self.ask_admin(&known, server, AdminRequest::Registers, false).await?;
         let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
-        Ok(Some(report.into()))
+        Ok(Some(RegisterStatus::of(report)))
     }
 
     /// One server's promise and state for a register. It changes nothing. Needs the role admin.

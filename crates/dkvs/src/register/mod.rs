@@ -40,7 +40,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-pub use dkvs_commands::{Class, Command, CommandError, Reply, Slot};
+pub use dkvs_commands::CommandError;
+// For the front ends; not part of the public API.
+#[doc(hidden)]
+pub use dkvs_commands::{Class, Command, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};
@@ -172,6 +175,7 @@ impl<S: Socket> Register<S> {
     ///
     /// # Errors
     /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
+    #[doc(hidden)]
     pub async fn run(&self, command: &Command) -> Result<Reply, Error> {
         match command.class() {
             Class::Read => self.read(command).await?.reply(),

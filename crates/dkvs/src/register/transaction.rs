@@ -53,6 +53,7 @@ impl<S: Socket> Register<S> {
     ///
     /// # Errors
     /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
+    #[doc(hidden)]
     pub async fn transact<T: Send>(&self, work: impl FnMut(&mut Slot, u64) -> T + Send) -> Result<T, Error> {
         Ok(self.run_transaction(work).await?.result)
     }
