@@ -87,6 +87,23 @@ async fn many_connections_through_several_front_ends_count_exactly() {
 }
 
 #[tokio::test]
+async fn concurrent_renames_lose_no_value_and_only_one_claims_a_key() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = join_all((0..2).map(|_| RedisFrontEnd::open(&cluster))).await;
+    let (mut one, mut other) = (select(&front_ends[0], 1).await, select(&front_ends[1], 1).await);
+    for _ in 0..10 {
+        last(&mut one, "DEL mine yours; MSET a 1 b 2 job 3").await;
+        tokio::join!(one.ask("RENAME a b"), other.ask("RENAME b a"));
+        assert_ne!(one.ask("EXISTS a b").await, "0");
+        let mut claims =
+            <[_; 2]>::from(tokio::join!(one.ask("RENAMENX job mine"), other.ask("RENAMENX job yours")));
+        claims.sort();
+        assert_eq!(claims, ["1", "ERR no such key"]);
+        assert_eq!(one.ask("EXISTS job mine yours").await, "1");
+    }
+}
+
+#[tokio::test]
 async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
@@ -98,6 +115,9 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         ("MSETNX a 1 b 2", "ERR MSETNX takes one key here…"),
         ("WATCH a b", "ERR WATCH takes one key here…"),
         ("MULTI; SET a 1; EXEC", "EXECABORT Transaction discarded because of: a WATCH has failed"),
+        ("WATCH a b", "ERR WATCH takes one key here…"),
+        ("WATCH a; MULTI; GET a; EXEC", "[nil]"),
+        ("SET end 1 PXAT 9223372036854775807; EXPIRETIME end", "9223372036854776"),
         (
             "WATCH a; MULTI; SET a 1; SET b 1; EXEC",
             "EXECABORT Transaction discarded because of: after WATCH…",

@@ -97,7 +97,7 @@ impl Unit {
         match self {
             Self::Seconds => left.saturating_add(500) / 1_000,
             Self::Milliseconds => left,
-            Self::UnixSeconds => end.saturating_add(500) / 1_000,
+            Self::UnixSeconds => end / 1_000 + i64::from(end % 1_000 >= 500),
             Self::UnixMilliseconds => end,
         }
     }

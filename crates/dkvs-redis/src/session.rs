@@ -39,7 +39,10 @@ pub(crate) enum Watch {
     /// The register must still have this version.
     Key(Name, u64),
     /// A `WATCH` has failed, so `EXEC` runs nothing.
-    Failed,
+    Failed {
+        /// Whether the error has been sent. A new `WATCH` then begins anew, since libraries send no `UNWATCH` first.
+        is_told: bool,
+    },
 }
 
 /// The setting of `CLIENT REPLY`.

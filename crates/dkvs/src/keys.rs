@@ -289,7 +289,8 @@ impl<S: Socket> Client<S> {
                 self.get(key.clone()).await?.versions().first().is_some_and(|last| last.value.is_some())
             }
             Listing::Registers(db) => {
-                self.register(db, key.clone()).run(&Command::FetchShort(0)).await? != Reply::Whole(None)
+                self.register(db, key.clone()).run(&Command::FetchShort(0)).await?.result
+                    != Reply::Whole(None)
             }
         })
     }

@@ -1,8 +1,10 @@
 //! `RENAME` and `RENAMENX` of registers: read, write the new key, delete the old one.
 //!
-//! The keys may have different owners, so this is not one step. A failure in between leaves both keys, never none.
+//! The keys may have different owners, so this is not one step. A failure in between leaves both keys, never none. The
+//! old key is deleted only if it is unchanged, so a write in between is not lost.
 
 use bytes::Bytes;
+use dkvs::register::RegisterError;
 use dkvs_commands::{Command, Reply as StepReply};
 
 use super::start;
@@ -12,6 +14,8 @@ use crate::protocol::Reply;
 use crate::registers::Name;
 use crate::session::Keys;
 use crate::spec::Running;
+
+const NO_KEY: Failure = Failure::fixed("ERR no such key");
 
 /// `RENAME key newkey`
 pub(super) fn rename(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
@@ -36,20 +40,29 @@ fn move_value(
     let registers = keys.front_end.registers.clone();
     keys.unsettled.add_register();
     async move {
-        let (StepReply::Whole(value @ Some(_)), _charge) =
-            registers.run(from.clone(), Command::Fetch).await?
-        else {
-            return Err(Failure::fixed("ERR no such key"));
-        };
+        let (fetched, _charge) = registers.run_directly(&from, &Command::Fetch).await?;
+        let StepReply::Whole(value @ Some(_)) = fetched.result else { return Err(NO_KEY) };
         if from == to {
             return Ok(false);
         }
         let write = if replaces { Command::Store { value, ttl_ms: None } } else { Command::Create(value) };
-        let written = answer(&registers.run(to, write).await?.0)?;
-        if !replaces && written == Reply::Integer(0) {
+        let (written, _) = registers.run_directly(&to, &write).await?;
+        // `Store` counts the old values, and `Create` the new ones.
+        let was_free = (answer(&written.result)? == Reply::Integer(0)) == replaces;
+        if !replaces && !was_free {
             return Ok(false);
         }
-        registers.run(from, Command::DELETE).await.map_err(Failure::after_others)?;
-        Ok(true)
+        let failed = |error: RegisterError| Failure::other(error).after_others();
+        match registers.store.delete(&from, fetched.version).await {
+            // Another client has taken the value, so only one of the two may succeed.
+            Err(RegisterError::Conflict { version: None }) if was_free => {
+                match registers.store.delete(&to, written.version).await {
+                    Ok(_) | Err(RegisterError::Conflict { .. }) => Err(NO_KEY),
+                    Err(error) => Err(failed(error)),
+                }
+            }
+            Ok(_) | Err(RegisterError::Conflict { .. }) => Ok(true),
+            Err(error) => Err(failed(error)),
+        }
     }
 }

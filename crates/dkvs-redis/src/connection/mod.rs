@@ -33,7 +33,7 @@ use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::protocol::{Decoder, ProtocolError};
 use crate::queue::Queue;
-use crate::session::Session;
+use crate::session::{Session, Watch};
 
 /// Initial estimate of a reply's length.
 const VALUE_LEN_FIRST: usize = 256 * 1024;
@@ -124,6 +124,9 @@ impl Connection {
     async fn run_arrived(&mut self) -> Result<(), End> {
         let mut commands = 0;
         self.db0 = None;
+        if let Some(Watch::Failed { is_told }) = self.session.watch.as_deref_mut() {
+            *is_told = true;
+        }
         loop {
             self.decoder.set_strangers(self.session.is_strangers());
             match self.decoder.decode(&mut self.input) {

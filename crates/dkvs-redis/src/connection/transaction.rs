@@ -37,21 +37,25 @@ enum Part {
 impl Connection {
     /// `WATCH key [key …]`
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
-        let db = match self.keyspace(self.session.db).await? {
-            Keyspace::Quorum => return Err(self.session.keys.front_end.refuse("WATCH")),
-            Keyspace::Atomic(db) => db,
-        };
+        let keyspace = self.keyspace(self.session.db).await;
+        if keyspace == Ok(Keyspace::Quorum) {
+            return Err(self.session.keys.front_end.refuse("WATCH"));
+        }
+        // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
+        let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
+        let db = keyspace.map(|_| self.session.db)?;
         // Copy the key, because a slice would pin the whole request buffer.
         let name = Name { db, key: Bytes::copy_from_slice(&keys[0]) };
         let is_one_key = keys.iter().all(|key| *key == name.key);
-        // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
-        let version = match self.session.watch.replace(Box::new(Watch::Failed)).map(|watch| *watch) {
-            None if is_one_key => self.session.keys.front_end.registers.store.version(&name).await?,
+        let version = match before.map(|watch| *watch) {
+            None | Some(Watch::Failed { is_told: true }) if is_one_key => {
+                self.session.keys.front_end.registers.store.version(&name).await?
+            }
             Some(Watch::Key(watched, version)) if is_one_key && watched == name => version,
-            Some(Watch::Failed) => {
+            Some(Watch::Failed { is_told: false }) => {
                 return Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"));
             }
-            None | Some(Watch::Key(..)) => {
+            None | Some(Watch::Key(..) | Watch::Failed { .. }) => {
                 return Err(Failure::fixed(
                     "ERR WATCH takes one key here: DKVS cannot check several keys in one step",
                 ));
@@ -74,7 +78,9 @@ impl Connection {
         let (name, watched) = match watch.map(|watch| *watch) {
             None => (None, None),
             Some(Watch::Key(name, version)) => (Some(name), Some(version)),
-            Some(Watch::Failed) => return self.answer(Err(Failure::aborted("a WATCH has failed"))).await,
+            Some(Watch::Failed { .. }) => {
+                return self.answer(Err(Failure::aborted("a WATCH has failed"))).await;
+            }
         };
         self.settle().await?;
         match self.as_transaction(&queue.commands, name).await {

@@ -10,6 +10,7 @@ mod transactions;
 
 use std::sync::Arc;
 
+use dkvs::register::Changed;
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 
@@ -58,35 +59,41 @@ impl Registers {
         name: Name,
         command: Command,
     ) -> Result<Charged<Reply>, Failure> {
-        if command.is_too_long() {
-            return Err(CommandError::TooLong.into());
+        if command.class() != Class::Long || command.is_too_long() {
+            return self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
         }
-        let reply = match command.class() {
-            Class::Read if returns_value(&command) => self.read_value(&name, &command).await?,
-            Class::Read | Class::Short => {
-                let turn = self.backpressure.write_turn(command.carried_len()).await;
-                self.store.run(&name, &command, turn.as_ref().map(|turn| turn.timeout)).await?
-            }
-            Class::Long => {
-                let (replies, charge) = self.transact(name, vec![(command, 1)], None).await?;
-                let reply = replies.and_then(|mut replies| replies.pop());
-                return Ok((reply.expect("without a watch, each command has a reply"), charge));
-            }
-        };
-        let charge = reply_memory::charge(&self.budget, reply.carried_len());
-        Ok((reply, charge))
+        let (replies, charge) = self.transact(name, vec![(command, 1)], None).await?;
+        let reply = replies.and_then(|mut replies| replies.pop());
+        Ok((reply.expect("without a watch, each command has a reply"), charge))
     }
 
-    async fn read_value(&self, name: &Name, command: &Command) -> Result<Reply, Failure> {
-        let len = match self.store.run(name, &FETCH_SHORT, None).await? {
-            // Reading a value does not depend on the time.
-            Reply::Whole(value) => return Ok(command.run(&mut Slot::new(value, 0))),
-            Reply::Integer(len) => usize::try_from(len).unwrap_or(0),
-            other @ (Reply::Ok | Reply::Nil | Reply::Bulk(_) | Reply::Error(_) | Reply::Kind(_)) => {
-                return Ok(other);
-            }
+    /// Runs a read or a short change, and tells the version too.
+    pub(crate) async fn run_directly(
+        &self,
+        name: &Name,
+        command: &Command,
+    ) -> Result<Charged<Changed<Reply>>, Failure> {
+        let ran = if command.is_too_long() {
+            return Err(CommandError::TooLong.into());
+        } else if returns_value(command) {
+            self.read_value(name, command).await?
+        } else {
+            let turn = self.backpressure.write_turn(command.carried_len()).await;
+            self.store.run(name, command, turn.as_ref().map(|turn| turn.timeout)).await?
         };
-        let turn = self.backpressure.read_turn(len).await?;
+        let charge = reply_memory::charge(&self.budget, ran.result.carried_len());
+        Ok((ran, charge))
+    }
+
+    async fn read_value(&self, name: &Name, command: &Command) -> Result<Changed<Reply>, Failure> {
+        let mut read = self.store.run(name, &FETCH_SHORT, None).await?;
+        if let Reply::Whole(value) = &mut read.result {
+            // Reading a value does not depend on the time.
+            read.result = command.run(&mut Slot::new(value.take(), 0));
+            return Ok(read);
+        }
+        let Reply::Integer(len) = read.result else { return Ok(read) };
+        let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0)).await?;
         Ok(self.store.run(name, command, Some(turn.timeout)).await?)
     }
 }

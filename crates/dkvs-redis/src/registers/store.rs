@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{Db0, Register};
+use dkvs::register::{Changed, Db0, Register, RegisterError};
 use dkvs::{Client, Error, KeyPage, Partition, Socket};
 use dkvs_commands::{Command, Reply, Slot};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 
 /// A register's database and key.
@@ -16,7 +17,7 @@ pub(crate) struct Name {
 }
 
 /// The body of a transaction. It gets the register's version too, and runs again after a conflict.
-pub(crate) type Body<'a> = &'a mut (dyn FnMut(&mut Slot, u64) + Send);
+pub(crate) type Body<'a> = &'a (dyn Fn(Slot, u64) -> BoxFuture<'a, Slot> + Sync);
 
 /// A client of the cluster. Like [`Store`](crate::store::Store), it hides the type of the client's socket. A `timeout`
 /// of `None` is the client's usual one.
@@ -26,7 +27,7 @@ pub(crate) trait RegisterStore: Send + Sync + 'static {
         name: &Name,
         command: &'a Command,
         timeout: Option<Duration>,
-    ) -> BoxFuture<'a, Result<Reply, Error>>;
+    ) -> BoxFuture<'a, Result<Changed<Reply>, Error>>;
 
     fn transact<'a>(
         &'a self,
@@ -36,6 +37,9 @@ pub(crate) trait RegisterStore: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<(), Error>>;
 
     fn version(&self, name: &Name) -> BoxFuture<'_, Result<u64, Error>>;
+
+    /// Deletes the value that has this version.
+    fn delete(&self, name: &Name, version: u64) -> BoxFuture<'static, Result<Changed<bool>, RegisterError>>;
 
     /// A page of the keys that have a value.
     fn keys(&self, db: u8, from: Partition, records: usize) -> BoxFuture<'_, Result<KeyPage, Error>>;
@@ -56,7 +60,7 @@ impl<S: Socket> RegisterStore for Client<S> {
         name: &Name,
         command: &'a Command,
         timeout: Option<Duration>,
-    ) -> BoxFuture<'a, Result<Reply, Error>> {
+    ) -> BoxFuture<'a, Result<Changed<Reply>, Error>> {
         let register = register(self, name, timeout);
         Box::pin(async move { register.run(command).await })
     }
@@ -68,7 +72,13 @@ impl<S: Socket> RegisterStore for Client<S> {
         timeout: Option<Duration>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         let register = register(self, name, timeout);
-        Box::pin(async move { register.transact(body).await })
+        Box::pin(async move {
+            register.transact(|slot, version| body(slot, version).map(|slot| ((), slot))).await.map(drop)
+        })
+    }
+
+    fn delete(&self, name: &Name, version: u64) -> BoxFuture<'static, Result<Changed<bool>, RegisterError>> {
+        register(self, name, None).delete().if_version(version).into_future()
     }
 
     fn version(&self, name: &Name) -> BoxFuture<'_, Result<u64, Error>> {

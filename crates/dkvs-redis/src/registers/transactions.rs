@@ -96,7 +96,7 @@ impl Registers {
         outcomes: &mut Vec<Result<Replies, Failure>>,
     ) -> Result<(), Failure> {
         if self.budget.is_overdrawn()
-            && matches!(self.store.run(name, &FETCH_SHORT, None).await?, Reply::Integer(_))
+            && matches!(self.store.run(name, &FETCH_SHORT, None).await?.result, Reply::Integer(_))
         {
             reply_memory::admit(&self.budget).await?;
         }
@@ -106,11 +106,14 @@ impl Registers {
             .map(|(command, _)| command.carried_len())
             .max();
         let turn = self.backpressure.write_turn(carried.unwrap_or(0).max(self.transacted_len.get())).await;
-        let mut body = |slot: &mut Slot, version| {
+        let outcomes = Mutex::new(outcomes);
+        let body = |mut slot: Slot, version| -> futures::future::BoxFuture<'_, Slot> {
             self.transacted_len.saw(slot.value.as_ref().map_or(0, |value| value.bytes.len()));
-            *outcomes = run_prefix(transactions, slot, version);
+            **outcomes.lock().unwrap_or_else(PoisonError::into_inner) =
+                run_prefix(transactions, &mut slot, version);
+            Box::pin(std::future::ready(slot))
         };
-        Ok(self.store.transact(name, &mut body, turn.as_ref().map(|turn| turn.timeout)).await?)
+        Ok(self.store.transact(name, &body, turn.as_ref().map(|turn| turn.timeout)).await?)
     }
 }
 

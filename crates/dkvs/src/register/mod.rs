@@ -176,13 +176,17 @@ impl<S: Socket> Register<S> {
     /// # Errors
     /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
     #[doc(hidden)]
-    pub async fn run(&self, command: &Command) -> Result<Reply, Error> {
-        match command.class() {
-            Class::Read => self.read(command).await?.reply(),
-            Class::Short => self.change(command, Condition::Always, None, 0).await?.reply(),
-            // Boxed, so that this rare path does not enlarge every operation's future.
-            Class::Long => Box::pin(self.transact(|slot, _| command.run(slot))).await,
-        }
+    pub async fn run(&self, command: &Command) -> Result<Changed<Reply>, Error> {
+        let decided = match command.class() {
+            Class::Read => self.read(command).await?,
+            Class::Short => self.change(command, Condition::Always, None, 0).await?,
+            Class::Long => {
+                let run = |mut slot: Slot, _| std::future::ready((command.run(&mut slot), slot));
+                // Boxed, so that this rare path does not enlarge every operation's future.
+                return Box::pin(self.transact(run)).await;
+            }
+        };
+        Ok(Changed { version: decided.version, result: decided.reply()? })
     }
 
     fn check(&self) -> Result<(), Error> {

@@ -6,6 +6,8 @@
 //! The reservation holds other commands back, so a transaction seldom has to run twice. Its result stays in the client
 //! until the last step is decided. So results of any length count once.
 
+use std::future::ready;
+
 use bytes::Bytes;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::state::{Condition, Stamp};
@@ -30,7 +32,7 @@ impl<S: Socket> Register<S> {
         &self,
         mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes> + Send,
     ) -> Result<Changed<Option<Bytes>>, RegisterError> {
-        let update = |slot: &mut Slot, _| {
+        let mut update = |slot: &mut Slot| {
             let before = slot.value.as_ref();
             if before.is_some_and(|value| value.kind != Kind::STRING) {
                 return Err(CommandError::WrongType);
@@ -44,23 +46,20 @@ impl<S: Socket> Register<S> {
             slot.value = after.clone().map(|bytes| Value { expires, ..Value::string(bytes) });
             Ok(after)
         };
-        let Changed { version, result } = self.run_transaction(update).await?;
+        let Changed { version, result } =
+            self.transact(|mut slot, _| ready((update(&mut slot), slot))).await?;
         Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
     }
 
-    /// Runs `work` on the value and its version, and stores the slot if it is changed: all in one step. `work` runs
+    /// Runs `work` on the value and its version, and stores the slot that it returns if that is changed: all in one step. `work` runs
     /// again if another client came between.
     ///
     /// # Errors
     /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
     #[doc(hidden)]
-    pub async fn transact<T: Send>(&self, work: impl FnMut(&mut Slot, u64) -> T + Send) -> Result<T, Error> {
-        Ok(self.run_transaction(work).await?.result)
-    }
-
-    async fn run_transaction<T>(
+    pub async fn transact<T, F: Future<Output = (T, Slot)>>(
         &self,
-        mut work: impl FnMut(&mut Slot, u64) -> T,
+        mut work: impl FnMut(Slot, u64) -> F,
     ) -> Result<Changed<T>, Error> {
         let (client, start, mut hold_ms) = (&self.client, Instant::now(), HOLD_MS);
         self.check()?;
@@ -70,8 +69,7 @@ impl<S: Socket> Register<S> {
             let reserved = self.order(Action::Reserve { op: stamp.op, hold_ms }, start, false, None).await?;
             let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
             let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
-            let mut slot = Slot::new(value, *now);
-            let result = work(&mut slot, *version);
+            let (result, slot) = work(Slot::new(value, *now), *version).await;
             if !slot.is_changed {
                 // The read was decided, so the result holds whatever becomes of this.
                 self.release(&reserved, stamp.op).await;
