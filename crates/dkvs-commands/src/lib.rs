@@ -19,6 +19,7 @@ mod slot;
 mod keys;
 mod strings;
 
+mod double;
 mod error;
 mod expiry;
 mod float;
@@ -29,6 +30,7 @@ mod words;
 mod tests;
 
 pub use command::Command;
+pub use double::double_text;
 pub use error::{CommandError, ParseError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use keys::KeyCommand;

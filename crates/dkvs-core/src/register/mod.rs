@@ -73,17 +73,33 @@ pub struct Kind(pub u8);
 impl Kind {
     /// Any bytes.
     pub const STRING: Self = Self(1);
+    /// Fields with values.
+    pub const HASH: Self = Self(2);
+    /// A sequence of strings.
+    pub const LIST: Self = Self(3);
+    /// Distinct strings.
+    pub const SET: Self = Self(4);
+    /// Distinct strings, ordered by their scores.
+    pub const SORTED_SET: Self = Self(5);
+
+    const NAMES: [(Self, &'static str); 5] = [
+        (Self::STRING, "string"),
+        (Self::HASH, "hash"),
+        (Self::LIST, "list"),
+        (Self::SET, "set"),
+        (Self::SORTED_SET, "zset"),
+    ];
 
     /// Its name, as Redis has it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        if self == Self::STRING { "string" } else { "unknown" }
+        Self::NAMES.into_iter().find(|(kind, _)| *kind == self).map_or("unknown", |(_, name)| name)
     }
 
     /// The type with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        (name == Self::STRING.name()).then_some(Self::STRING)
+        Self::NAMES.into_iter().find(|(_, known)| *known == name).map(|(kind, _)| kind)
     }
 }
 

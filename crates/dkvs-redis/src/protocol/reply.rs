@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use dkvs_commands::double_text;
 
 /// A connection's protocol version. It starts at 2, and `HELLO 3` switches it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +38,16 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// An unordered list. An array in version 2.
     Set(Vec<Reply>),
+    /// A list of pairs. It is flat in version 2.
+    Pairs(Vec<(Reply, Reply)>),
+    /// A floating-point number. A bulk string in version 2.
+    Double(f64),
+    /// The decimal digits of a number of any size. A bulk string in version 2.
+    BigNumber(String),
+    /// True or false. 1 or 0 in version 2.
+    Boolean(bool),
+    /// A message that answers no request. An array in version 2.
+    Push(Vec<Reply>),
 }
 
 impl Reply {
@@ -58,11 +69,15 @@ impl Reply {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Status(text) | Self::Error(text) => text.len(),
-            Self::Integer(_) | Self::Null | Self::NullArray => 0,
+            Self::Integer(_) | Self::Double(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
             Self::Bulk(value) => value.len(),
-            Self::Verbatim(text) => text.len(),
-            Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::len).sum(),
-            Self::Map(pairs) => pairs.iter().map(|(key, value)| key.len() + value.len()).sum(),
+            Self::Verbatim(text) | Self::BigNumber(text) => text.len(),
+            Self::Array(replies) | Self::Set(replies) | Self::Push(replies) => {
+                replies.iter().map(Self::len).sum()
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(key, value)| key.len() + value.len()).sum()
+            }
         }
     }
 
@@ -83,11 +98,26 @@ impl Reply {
             (Self::Null, Version::Two) => out.put_slice(b"$-1\r\n"),
             (Self::NullArray, Version::Two) => out.put_slice(b"*-1\r\n"),
             (Self::Null | Self::NullArray, Version::Three) => out.put_slice(b"_\r\n"),
-            (Self::Array(replies), _) | (Self::Set(replies), Version::Two) => {
+            (Self::Array(replies), _) | (Self::Set(replies) | Self::Push(replies), Version::Two) => {
                 all(out, b'*', replies, version);
             }
             (Self::Set(replies), Version::Three) => all(out, b'~', replies, version),
-            (Self::Map(pairs), _) => {
+            (Self::Push(replies), Version::Three) => all(out, b'>', replies, version),
+            (Self::Double(number), Version::Two) => bulk(out, double_text(*number).as_bytes()),
+            (Self::Double(number), Version::Three) => line(out, b',', &double_text(*number)),
+            (Self::BigNumber(digits), Version::Two) => bulk(out, digits.as_bytes()),
+            (Self::BigNumber(digits), Version::Three) => line(out, b'(', digits),
+            (Self::Boolean(is_true), Version::Two) => head(out, b':', (*is_true).into()),
+            (Self::Boolean(is_true), Version::Three) => line(out, b'#', if *is_true { "t" } else { "f" }),
+            (Self::Pairs(pairs), Version::Three) => {
+                length(out, b'*', pairs.len());
+                for (first, second) in pairs {
+                    length(out, b'*', 2);
+                    first.encode(version, out);
+                    second.encode(version, out);
+                }
+            }
+            (Self::Map(pairs), _) | (Self::Pairs(pairs), Version::Two) => {
                 match version {
                     Version::Two => length(out, b'*', pairs.len() * 2),
                     Version::Three => length(out, b'%', pairs.len()),
