@@ -1,0 +1,140 @@
+//! The limits of one run.
+//!
+//! A *step* is one VM instruction, about 5 ns. Native code charges steps in proportion to its work, so the same script
+//! on the same data always stops at the same point. Native code also charges for bytes *before* it copies them, so
+//! the steps bound its buffers and the reply, which Lua's allocator does not see.
+//!
+//! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
+//! among colliding keys. A limit on the thread's CPU time backs the steps up for those.
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+const STEPS_MAX: usize = 10_000_000;
+const CPU_TIME_MAX: Duration = Duration::from_secs(1);
+/// Lua's heap, with garbage that is not collected yet.
+pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// Steps between two looks at the clock. It is small because each of them may be a slow instruction.
+pub(super) const CHECK_STEPS: u16 = 32;
+/// The cost of moving one value between Lua and Rust.
+pub(super) const VALUE_STEPS: usize = 6;
+const BYTES_PER_STEP: usize = 8;
+/// Reading the CPU time is a system call, which scripts that end sooner than this never make.
+const UNTIMED: Duration = Duration::from_millis(5);
+
+/// The run is over. The meter knows why.
+#[derive(Debug)]
+pub(super) struct Stopped;
+
+pub(super) struct Meter {
+    steps: Cell<usize>,
+    next_check_steps: Cell<usize>,
+    /// The CPU time cannot run out before this moment.
+    next_cpu_check: Cell<Instant>,
+    cpu_deadline: Cell<Option<Duration>>,
+    reason: RefCell<Option<String>>,
+}
+
+impl Meter {
+    pub(super) fn new() -> Self {
+        Self {
+            steps: Cell::new(0),
+            next_check_steps: Cell::new(0),
+            next_cpu_check: Cell::new(Instant::now()),
+            cpu_deadline: Cell::new(None),
+            reason: RefCell::new(None),
+        }
+    }
+
+    /// Begins a run. A meter that has stopped stays so.
+    pub(super) fn restart(&self) {
+        self.steps.set(0);
+        self.next_check_steps.set(0);
+        self.next_cpu_check.set(Instant::now() + UNTIMED);
+        self.cpu_deadline.set(None);
+    }
+
+    #[inline]
+    pub(super) fn charge(&self, steps: usize) -> Result<(), Stopped> {
+        let steps = self.steps.get().saturating_add(steps);
+        self.steps.set(steps);
+        if steps < self.next_check_steps.get() { Ok(()) } else { self.check() }
+    }
+
+    /// Charges for bytes that are about to be read or copied.
+    pub(super) fn charge_bytes(&self, len: usize) -> Result<(), Stopped> {
+        if len > MEMORY_BYTES_MAX {
+            return Err(self.stop_for_memory());
+        }
+        self.charge(len.div_ceil(BYTES_PER_STEP))
+    }
+
+    /// Ends the run: all further charges fail. The first reason counts.
+    pub(super) fn stop(&self, reason: String) -> Stopped {
+        self.reason.borrow_mut().get_or_insert(reason);
+        self.next_check_steps.set(0);
+        Stopped
+    }
+
+    pub(super) fn stop_for_memory(&self) -> Stopped {
+        self.stop_at_limit(format_args!("{} MiB of memory", MEMORY_BYTES_MAX >> 20))
+    }
+
+    /// The error for the client, if the run was stopped.
+    pub(super) fn reason(&self) -> Option<String> {
+        self.reason.borrow().clone()
+    }
+
+    fn stop_at_limit(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
+        self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
+    }
+
+    fn check(&self) -> Result<(), Stopped> {
+        if self.reason.borrow().is_some() {
+            return Err(Stopped);
+        }
+        if self.steps.get() > STEPS_MAX {
+            return Err(self.stop_at_limit(format_args!("{STEPS_MAX} steps")));
+        }
+        let now = Instant::now();
+        if now >= self.next_cpu_check.get() {
+            let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+            let deadline = self.cpu_deadline.get().unwrap_or(used + CPU_TIME_MAX);
+            let Some(left) = deadline.checked_sub(used) else {
+                return Err(self.stop_at_limit(format_args!("{CPU_TIME_MAX:?} of CPU time")));
+            };
+            self.cpu_deadline.set(Some(deadline));
+            self.next_cpu_check.set(now + left);
+        }
+        self.next_check_steps.set(self.steps.get() + usize::from(CHECK_STEPS));
+        Ok(())
+    }
+}
+
+/// Output of a native function, charged as it grows.
+pub(super) struct Buffer<'a> {
+    meter: &'a Meter,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Buffer<'a> {
+    pub(super) fn new(meter: &'a Meter) -> Self {
+        Self { meter, bytes: Vec::new() }
+    }
+
+    pub(super) fn put(&mut self, bytes: &[u8]) -> Result<(), Stopped> {
+        self.meter.charge_bytes(bytes.len())?;
+        if self.bytes.len() + bytes.len() > MEMORY_BYTES_MAX {
+            return Err(self.meter.stop_for_memory());
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,85 @@
+//! The Lua 5.1 sandbox behind `EVAL`. It knows no keys, connections or threads: commands go to a [`Host`].
+//!
+//! Scripts of all clients share one VM, inside the server's process. Three rules make that safe:
+//!
+//! - **A script leaves nothing behind.** It sees globals and libraries only through read-only proxies
+//!   (`environment`). Settings such as the random seed last for one run.
+//! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own
+//!   work. Those of Lua's C functions that a script could keep busy without bound are replaced (`libraries`).
+//! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`).
+//!   The VM is then discarded.
+//!
+//! Replies and error texts are those of Redis 7.2.
+
+mod convert;
+mod environment;
+mod errors;
+mod libraries;
+mod meter;
+mod native;
+mod number;
+mod script;
+#[cfg(test)]
+mod tests;
+mod vm;
+
+use bytes::Bytes;
+
+pub(crate) use self::script::Script;
+use self::vm::Vm;
+use crate::protocol::{Reply, Version};
+
+/// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
+/// through 1,000 levels of JSON.
+pub(crate) const STACK_LEN: usize = 16 << 20;
+
+/// Executes a script's commands.
+pub(crate) trait Host {
+    /// `redis.call` and `redis.pcall`. `words` is never empty. The script can catch a `Reply::Error`. `Err` ends the
+    /// script at once, and is returned by [`Sandbox::run`].
+    fn call(&mut self, words: &[Bytes]) -> Result<Reply, String>;
+
+    /// `redis.acl_check_cmd`. `None` for an unknown command.
+    fn is_allowed(&self, words: &[Bytes]) -> Option<bool>;
+}
+
+/// Runs scripts, one at a time, on a thread with [`STACK_LEN`] bytes of stack.
+pub(crate) struct Sandbox {
+    vm: Option<Vm>,
+}
+
+impl Sandbox {
+    /// The VM is built on first use.
+    pub(crate) fn new() -> Self {
+        Self { vm: None }
+    }
+
+    /// Checks the syntax and the shebang. The error starts with its code word.
+    pub(crate) fn compile(&mut self, script: &Script) -> Result<(), String> {
+        self.with_vm(|vm| vm.compile(script))?
+    }
+
+    /// `Ok` is the client's reply, which may be an error; the script's writes stand. `Err` means that the script
+    /// passed a limit or the host ended it, so its writes must be undone.
+    pub(crate) fn run(
+        &mut self,
+        script: &Script,
+        keys: &[Bytes],
+        arguments: &[Bytes],
+        version: Version,
+        host: &mut dyn Host,
+    ) -> Result<Reply, String> {
+        self.with_vm(|vm| vm.run(script, keys, arguments, version, host))
+    }
+
+    /// Keeps the VM only after a clean end, so that neither a limit nor a panic leaves it in an odd state.
+    fn with_vm<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, String>) -> Result<T, String> {
+        let mut vm = match self.vm.take() {
+            Some(vm) => vm,
+            None => Vm::new().map_err(|error| format!("ERR Lua failed to start: {error}"))?,
+        };
+        let outcome = work(&mut vm)?;
+        self.vm = vm.recycle();
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,172 @@
+//! Functions that scripts call and that are written in Rust: their arguments, results and shared state.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
+
+use super::errors::{self, Failure};
+use super::libraries::{Settings, redis::HostLink};
+use super::meter::{Meter, VALUE_STEPS};
+use super::number;
+
+/// The cost of a native call, without its arguments and results.
+const CALL_STEPS: usize = 12;
+/// Lua's limit on the arguments and results of one native call, taken together.
+pub(super) const VALUES_MAX: usize = 8000;
+
+pub(super) type Native = fn(&Call<'_>) -> Outcome;
+pub(super) type Outcome<T = MultiValue> = Result<T, Failure>;
+
+/// What the native functions of one VM share.
+pub(super) struct State {
+    pub(super) meter: Meter,
+    pub(super) settings: Cell<Settings>,
+    pub(super) host: HostLink,
+    /// The value of the error that a native function has raised, until it is caught.
+    pub(super) thrown: RefCell<Option<Value>>,
+    /// Maps each read-only proxy to the table behind it.
+    pub(super) proxies: Table,
+    /// The functions of `prelude.lua` and of Lua itself that only native code may call.
+    pub(super) internals: Table,
+    /// Lua's own `pcall`.
+    pub(super) pcall: Function,
+}
+
+/// One call of a native function. Arguments count from 1, as in Lua's error messages.
+pub(super) struct Call<'a> {
+    pub(super) lua: &'a Lua,
+    pub(super) state: &'a State,
+    pub(super) meter: &'a Meter,
+    pub(super) arguments: MultiValue,
+}
+
+/// Sets fields of `table` to native functions.
+pub(super) fn register(
+    lua: &Lua,
+    state: &Rc<State>,
+    table: &Table,
+    natives: &[(&str, Native)],
+) -> mlua::Result<()> {
+    natives.iter().try_for_each(|&(name, native)| table.raw_set(name, function(lua, state, native)?))
+}
+
+pub(super) fn function(lua: &Lua, state: &Rc<State>, native: Native) -> mlua::Result<Function> {
+    let state = Rc::clone(state);
+    lua.create_function(move |lua, arguments: MultiValue| {
+        let call = Call { lua, state: &state, meter: &state.meter, arguments };
+        let charged = call.meter.charge(CALL_STEPS + call.len() * VALUE_STEPS).map_err(Failure::from);
+        charged.and_then(|()| native(&call)).map_err(|failure| errors::raise(&call, failure))
+    })
+}
+
+impl Call<'_> {
+    /// The number of arguments.
+    pub(super) fn len(&self) -> usize {
+        self.arguments.len()
+    }
+
+    /// Nil if the argument is absent.
+    pub(super) fn get(&self, index: usize) -> &Value {
+        self.arguments.get(index - 1).unwrap_or(const { &Value::Nil })
+    }
+
+    /// Any value, but present.
+    pub(super) fn any(&self, index: usize) -> Outcome<&Value> {
+        self.arguments.get(index - 1).ok_or_else(|| Failure::argument(index, "value expected"))
+    }
+
+    pub(super) fn table(&self, index: usize) -> Outcome<&Table> {
+        self.get(index).as_table().ok_or_else(|| self.expected(index, "table"))
+    }
+
+    pub(super) fn function(&self, index: usize) -> Outcome<&Function> {
+        self.get(index).as_function().ok_or_else(|| self.expected(index, "function"))
+    }
+
+    /// A string, or a number's text.
+    pub(super) fn string(&self, index: usize) -> Outcome<LuaString> {
+        self.to_string(self.get(index))?.ok_or_else(|| self.expected(index, "string"))
+    }
+
+    /// A number, or a string that spells one.
+    pub(super) fn number(&self, index: usize) -> Outcome<f64> {
+        self.to_number(self.get(index))?.ok_or_else(|| self.expected(index, "number"))
+    }
+
+    pub(super) fn integer(&self, index: usize) -> Outcome<i64> {
+        self.number(index).map(number::truncate)
+    }
+
+    pub(super) fn integer_or(&self, index: usize, default: i64) -> Outcome<i64> {
+        if self.get(index).is_nil() { Ok(default) } else { self.integer(index) }
+    }
+
+    pub(super) fn to_string(&self, value: &Value) -> Outcome<Option<LuaString>> {
+        if let Value::String(text) = value {
+            return Ok(Some(text.clone()));
+        }
+        self.meter.charge(number::TEXT_STEPS)?;
+        Ok(self.lua.coerce_string(value.clone())?)
+    }
+
+    pub(super) fn to_number(&self, value: &Value) -> Outcome<Option<f64>> {
+        let Value::String(text) = value else { return Ok(number::of(value)) };
+        self.meter.charge(text.as_bytes().len())?;
+        Ok(self.lua.coerce_number(value.clone())?)
+    }
+
+    pub(super) fn expected(&self, index: usize, expected: &str) -> Failure {
+        let actual = self.arguments.get(index - 1).map_or("no value", type_name);
+        Failure::argument(index, format!("{expected} expected, got {actual}"))
+    }
+
+    /// Makes a Lua string.
+    pub(super) fn text(&self, bytes: &[u8]) -> Outcome<Value> {
+        self.meter.charge_bytes(bytes.len())?;
+        Ok(Value::String(self.lua.create_string(bytes)?))
+    }
+
+    pub(super) fn returns(&self, results: impl IntoLuaMulti) -> Outcome {
+        Ok(results.into_lua_multi(self.lua)?)
+    }
+
+    /// Calls back into Lua. Unlike `Function::call`, this keeps the value of an error as it is.
+    pub(super) fn invoke(&self, function: &Function, arguments: impl IntoLuaMulti) -> Outcome {
+        self.meter.charge(2 * CALL_STEPS)?;
+        let mut arguments = arguments.into_lua_multi(self.lua)?;
+        arguments.push_front(Value::Function(function.clone()));
+        let mut results: MultiValue = self.state.pcall.call(arguments)?;
+        self.meter.charge(results.len() * VALUE_STEPS)?;
+        if results.pop_front() == Some(Value::Boolean(true)) {
+            return Ok(results);
+        }
+        Err(Failure::Value(errors::resolve(self, &results.pop_front().unwrap_or_default())?))
+    }
+
+    /// Calls one of [`State::internals`].
+    pub(super) fn invoke_internal(&self, name: &str, arguments: impl IntoLuaMulti) -> Outcome {
+        self.invoke(&self.state.internals.raw_get(name)?, arguments)
+    }
+
+    pub(super) fn update_settings<T>(&self, update: impl FnOnce(&mut Settings) -> T) -> T {
+        let mut settings = self.state.settings.get();
+        let result = update(&mut settings);
+        self.state.settings.set(settings);
+        result
+    }
+}
+
+/// What Lua's `type` says.
+pub(super) fn type_name(value: &Value) -> &'static str {
+    match value.type_name() {
+        "integer" => "number",
+        "lightuserdata" => "userdata",
+        name => name,
+    }
+}
+
+/// The part of a string that C sees.
+pub(super) fn until_nul(bytes: &[u8]) -> &[u8] {
+    &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
+}
