@@ -120,7 +120,11 @@ fn add_metrics(text: &str, names: &mut Names) {
         names.insert((subject.clone(), "()".into()));
         for (label, value) in parts.map(|part| part.split_once('=').unwrap()) {
             let varies = matches!(label, "server" | "peer" | "le" | "version" | "ring" | "secret");
-            let name = if varies { label.into() } else { format!("{label}={}", value.trim_matches('"')) };
+            let name = if varies {
+                label.into()
+            } else {
+                format!("{label}={}", value.trim_matches('"').replace(' ', "_"))
+            };
             names.insert((subject.clone(), name));
         }
     }

@@ -288,7 +288,9 @@ mod tests {
         };
         then(&|facts, _| facts.is_filling = true);
         then(&|facts, _| facts.now += 1);
+        then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
         then(&|facts, other| facts.tcp_blocked.push(other));
+        then(&|facts, _| facts.has_lost_votes = true);
         then(&|facts, _| facts.now += CERTIFICATE_LEFT_MS_MIN);
         then(&|facts, _| facts.disk_free = Some(4));
         then(&|facts, _| facts.exclusion = Some(Exclusion::OlderCopy));

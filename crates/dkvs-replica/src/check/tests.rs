@@ -103,7 +103,8 @@ async fn damaged_store(dir: &std::path::Path, damaged: Keyspace, entries: &[(Byt
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
     store.close().await.unwrap();
 
-    let tree = if damaged == Keyspace::Records { "records-3" } else { damaged.name() };
+    let is_sharded = matches!(damaged, Keyspace::Records | Keyspace::Registers);
+    let tree = format!("{}{}", damaged.name(), if is_sharded { "-3" } else { "" });
     let tables = dir.join("trees").join(tree).join("tables");
     let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
     assert_eq!(tables.len(), 1, "{tables:?}");
