@@ -1,16 +1,17 @@
 //! A Redis front end for a test cluster, and a client that sends any bytes.
 
 use std::net::SocketAddr;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dkvs::ClientConfig;
+use dkvs::{ClientConfig, ServerIndex};
 use dkvs_redis::Config;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Cluster, PATIENCE, SILENCE_MAX, WALL_MS};
+use crate::{Cluster, PATIENCE, SILENCE_MAX, TestClient, WALL_MS};
 
 /// A Redis front end. It closes when dropped.
 pub struct RedisFrontEnd {
@@ -31,10 +32,24 @@ impl RedisFrontEnd {
     /// # Panics
     /// When there is no free port.
     pub async fn open_with(cluster: &Cluster, client: ClientConfig, config: Config) -> Self {
+        Self::start(cluster, cluster.client_with(client).await, config).await
+    }
+
+    /// Starts the front end of one server, which the front ends of the others reach for pub/sub.
+    pub async fn of(cluster: &Cluster, server: ServerIndex, timeout: Duration) -> Self {
+        let client = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+        let (client, config) = (cluster.client_with(client).await, Config::default());
+        let inbox = config.inbox.clone();
+        client.link_locally(vec![cluster.attach(server, Arc::new(move |ask| inbox.ask(ask)))]).await;
+        let front_end = Self::start(cluster, client, config).await;
+        front_end.connect().await.ask("PING").await;
+        front_end
+    }
+
+    async fn start(cluster: &Cluster, client: TestClient, config: Config) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_millis();
         let skew = i64::try_from(now).expect("a time") - WALL_MS;
         cluster.servers().into_iter().for_each(|server| cluster.skew_clock(server, skew));
-        let client = cluster.client_with(client).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (address, stop) = (listener.local_addr().expect("it is bound"), CancellationToken::new());
         tokio::spawn(dkvs_redis::serve(listener, client, config, stop.clone()));
@@ -45,6 +60,16 @@ impl RedisFrontEnd {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Connects a client to a database.
+    ///
+    /// # Panics
+    /// When there is no such database.
+    pub async fn select(&self, db: u8) -> RawClient {
+        let mut client = self.connect().await;
+        assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
+        client
     }
 
     /// Connects a client that sends any bytes.
@@ -98,7 +123,7 @@ impl RawClient {
                 self.0.read_exact(&mut value).await.expect("a value");
                 String::from_utf8_lossy(&value[..len]).into_owned()
             }
-            ("*", Ok(len)) => {
+            ("*" | ">", Ok(len)) => {
                 let mut replies = Vec::new();
                 for _ in 0..len {
                     replies.push(Box::pin(self.reply()).await);
@@ -129,12 +154,35 @@ impl RawClient {
                     reply.resize(body + len + 2, 0);
                     self.0.read_exact(&mut reply[body..]).await.expect("a value");
                 }
-                (b'*' | b'~', Some(len)) => parts += len,
+                (b'*' | b'~' | b'>', Some(len)) => parts += len,
                 (b'%', Some(len)) => parts += 2 * len,
                 _ => {}
             }
         }
         reply
+    }
+
+    /// Sends commands between semicolons as one pipeline, and returns the last reply.
+    pub async fn last(&mut self, commands: &str) -> String {
+        self.send(commands.replace("; ", "\r\n") + "\r\n").await;
+        let mut reply = String::new();
+        for _ in commands.split("; ") {
+            reply = self.reply().await;
+        }
+        reply
+    }
+
+    /// Checks rows of commands and their [last](Self::last) reply. A reply that ends in `…` is a prefix.
+    ///
+    /// # Panics
+    /// At the first wrong reply.
+    pub async fn check(&mut self, table: &[(&str, &str)]) {
+        for (commands, expected) in table {
+            let reply = self.last(commands).await;
+            let is_right =
+                expected.strip_suffix('…').map_or(reply == *expected, |start| reply.starts_with(start));
+            assert!(is_right, "{commands:.200} gave {reply:.300}");
+        }
     }
 
     /// Sends a typed command, and reads its reply.

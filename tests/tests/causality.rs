@@ -177,6 +177,7 @@ async fn a_blind_put_whose_second_write_hangs_at_its_coordinator_counts_the_othe
             | ClientAnswer::Copies(_)
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
+            | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Copy(_)) => panic!("{answer:?}"),
         }
         let held = cluster.stored_by(&[holder, other], "k").await;

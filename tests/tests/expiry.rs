@@ -70,6 +70,7 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
         | ClientAnswer::Copies(_)
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
+        | ClientAnswer::FrontEnd(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Failed(_) => {
             panic!("a get was answered otherwise")

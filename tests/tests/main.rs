@@ -26,7 +26,9 @@ mod redis;
 mod redis_atomic;
 mod redis_clients;
 mod redis_coalescing;
+mod redis_pubsub;
 mod redis_replies;
+mod redis_scripts;
 mod redis_slow_clients;
 mod releases;
 

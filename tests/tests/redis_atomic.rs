@@ -18,42 +18,16 @@ fn patient() -> ClientConfig {
     ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() }
 }
 
-async fn select(front_end: &RedisFrontEnd, db: u8) -> RawClient {
-    let mut client = front_end.connect().await;
-    assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
-    client
-}
-
-/// Sends commands between semicolons as one pipeline, and returns the last reply.
-async fn last(client: &mut RawClient, commands: &str) -> String {
-    client.send(commands.replace("; ", "\r\n") + "\r\n").await;
-    let mut reply = String::new();
-    for _ in commands.split("; ") {
-        reply = client.reply().await;
-    }
-    reply
-}
-
-/// Rows of commands and the last reply. A reply that ends in `…` is a prefix.
-async fn check(client: &mut RawClient, table: &[(&str, &str)]) {
-    for (commands, expected) in table {
-        let reply = last(client, commands).await;
-        let is_right =
-            expected.strip_suffix('…').map_or(reply == *expected, |start| reply.starts_with(start));
-        assert!(is_right, "{commands:.200} gave {reply:.300}");
-    }
-}
-
 /// Adds 1 to the key `n`, in one of four ways. Returns the sum.
 async fn increment(client: &mut RawClient, way: usize) -> usize {
     let sum = match way % 4 {
         0 => client.ask("INCR n").await,
         1 => client.ask("INCRBYFLOAT n 1.0").await,
         // Nobody may see the number in between.
-        2 => last(client, "MULTI; INCRBY n 1000001; DECRBY n 1000000; EXEC").await,
+        2 => client.last("MULTI; INCRBY n 1000001; DECRBY n 1000000; EXEC").await,
         _ => loop {
-            let sum = last(client, "WATCH n; GET n").await.parse().unwrap_or(0) + 1;
-            match last(client, &format!("MULTI; SET n {sum}; GET n; EXEC")).await {
+            let sum = client.last("WATCH n; GET n").await.parse().unwrap_or(0) + 1;
+            match client.last(&format!("MULTI; SET n {sum}; GET n; EXEC")).await {
                 conflict if conflict == "nil" => {}
                 replies => break replies,
             }
@@ -71,7 +45,7 @@ async fn many_connections_through_several_front_ends_count_exactly() {
     let count = |connection: usize| {
         let front_end = &front_ends[connection % 3];
         async move {
-            let (mut client, mut sums) = (select(front_end, 1).await, Vec::new());
+            let (mut client, mut sums) = (front_end.select(1).await, Vec::new());
             let is_leader = client.ask(&format!("SET leader {connection} NX")).await == "OK";
             for _ in 0..INCREMENTS {
                 sums.push(increment(&mut client, connection).await);
@@ -90,9 +64,9 @@ async fn many_connections_through_several_front_ends_count_exactly() {
 async fn concurrent_renames_lose_no_value_and_only_one_claims_a_key() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_ends = join_all((0..2).map(|_| RedisFrontEnd::open(&cluster))).await;
-    let (mut one, mut other) = (select(&front_ends[0], 1).await, select(&front_ends[1], 1).await);
+    let (mut one, mut other) = (front_ends[0].select(1).await, front_ends[1].select(1).await);
     for _ in 0..10 {
-        last(&mut one, "DEL mine yours; MSET a 1 b 2 job 3").await;
+        one.last("DEL mine yours; MSET a 1 b 2 job 3").await;
         tokio::join!(one.ask("RENAME a b"), other.ask("RENAME b a"));
         assert_ne!(one.ask("EXISTS a b").await, "0");
         let mut claims =
@@ -107,7 +81,7 @@ async fn concurrent_renames_lose_no_value_and_only_one_claims_a_key() {
 async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = select(&front_end, 1).await;
+    let mut client = front_end.select(1).await;
     let appends =
         (0..10).map(|digit| format!("APPEND p {digit}; INCR q{digit}; ")).collect::<String>() + "GET p";
     let table = [
@@ -125,7 +99,6 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         ("WATCH a; MULTI; SET b 1; EXEC", "EXECABORT…"),
         ("WATCH a; MULTI; SELECT 2; SET a 1; EXEC", "EXECABORT…"),
         ("EXISTS a b", "0"),
-        ("EVAL \"return 1\" 0", "ERR EVAL is not supported…"),
         ("SET lock me; DELIFEQ lock you", "0"),
         ("DELIFEQ lock me", "1"),
         ("SETRANGE a 4096 x; LCS a a", "ERR Insufficient memory…"),
@@ -138,7 +111,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         // A majority holds the writes, whatever the client asks for.
         ("WAIT 2 0", "1"),
     ];
-    check(&mut client, &table).await;
+    client.check(&table).await;
     let too_long = "v".repeat(VALUE_LEN_MAX + 1);
     let words = ["MSET", "b", "1", "c", &too_long].map(|word| format!("${}\r\n{word}\r\n", word.len()));
     client.send(format!("*5\r\n{}", words.concat())).await;
@@ -158,7 +131,7 @@ async fn each_database_has_its_own_keys() {
         ("SELECT 0; MGET a b", "[quorum, quorum]"),
         ("SELECT 15; DBSIZE", "2"),
     ];
-    check(&mut client, &table).await;
+    client.check(&table).await;
     assert!(client.ask("CLIENT INFO").await.contains(" db=15 "));
     assert_eq!(library.register(15, "b").get().await.unwrap().unwrap().value, "15");
     eventually("INFO to count the keys", || async {
@@ -167,11 +140,11 @@ async fn each_database_has_its_own_keys() {
     })
     .await;
     let table = [("FLUSHDB; DBSIZE", "0"), ("SELECT 1; SET b 1; PEXPIRE b 1000; SCAN 0 MATCH b", "[0, [b]]")];
-    check(&mut client, &table).await;
+    client.check(&table).await;
     cluster.advance_clocks(2_000);
     let table =
         [("MGET a b", "[1, nil]"), ("KEYS *", "[a]"), ("FLUSHALL; GET a", "nil"), ("SELECT 0; DBSIZE", "0")];
-    check(&mut client, &table).await;
+    client.check(&table).await;
 }
 
 #[tokio::test]
@@ -180,13 +153,13 @@ async fn without_a_majority_a_change_is_never_acknowledged() {
     let hasty = ClientConfig { timeout: Duration::from_millis(300), ..ClientConfig::default() };
     let hasty = RedisFrontEnd::open_with(&cluster, hasty, Config::default()).await;
     let patient = RedisFrontEnd::open(&cluster).await;
-    let mut client = select(&patient, 1).await;
+    let mut client = patient.select(1).await;
     assert_eq!(client.ask("INCR n").await, "1");
     let owners = cluster.owners("n", 3);
     cluster.kill(owners[1]);
     assert_eq!(client.ask("INCR n").await, "2");
     cluster.kill(owners[2]);
-    let error = select(&hasty, 1).await.ask("INCR n").await;
+    let error = hasty.select(1).await.ask("INCR n").await;
     cluster.restart(owners[1]).await;
     cluster.restart(owners[2]).await;
     let outcomes: &[&str] = match error.split(' ').next() {
@@ -215,7 +188,7 @@ async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
     let following = open(None).await;
     assert_eq!(following.connect().await.ask("INCR n").await, "2");
     assert_eq!(library.register(0, "n").get().await.unwrap().unwrap().value, "2");
-    assert_eq!(last(&mut client, "FLUSHALL; GET n").await, "nil");
+    assert_eq!(client.last("FLUSHALL; GET n").await, "nil");
     assert!(client.ask("DKVS.GET n").await.ends_with(", [quorum]]"));
 
     let cure = "ERR database 0 has atomic keys in this cluster, but this server is set to quorum: start all…";
@@ -224,7 +197,7 @@ async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
     })
     .await;
     let table = [("SET n 1", cure), ("MULTI; GET n", cure), ("DISCARD; SELECT 1; INCR n", "1")];
-    check(&mut against.connect().await, &table).await;
+    against.connect().await.check(&table).await;
 }
 
 #[tokio::test]
@@ -244,7 +217,7 @@ async fn quorum_keys_count_what_they_refuse() {
         ("RENAME n m", "ERR RENAME needs…"),
         ("EXISTS n", "0"),
     ];
-    check(&mut front_end.connect().await, &table).await;
+    front_end.connect().await.check(&table).await;
     let counts = [("INCR", 2), ("RENAME", 1), ("SET NX", 1), ("WATCH", 1)];
     assert_eq!(metrics.refused_commands(), counts.map(|(name, count)| (name.to_owned(), count)));
 }

@@ -36,6 +36,7 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Copies(_)
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
+        | ClientAnswer::FrontEnd(_)
         | ClientAnswer::Copy(_) => false,
     }
 }

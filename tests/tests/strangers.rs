@@ -22,6 +22,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, Put, PutBody, Read, ReadMany,
 };
+use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
@@ -299,6 +300,7 @@ fn requests() -> Vec<(Role, Request)> {
         Request::Client(ClientRequest::Read(read)),
         Request::Client(ClientRequest::List(list)),
         Request::Client(ClientRequest::ReadMany(many)),
+        Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Address)),
         Request::Admin(AdminRequest::Ring),
         Request::Admin(AdminRequest::Scan { after: None, len_max: 1 }),
     ];
@@ -334,6 +336,7 @@ fn requests() -> Vec<(Role, Request)> {
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
     let mut requests = vec![(Role::Write, put(ring, 1)), (Role::Server, propose(Action::Settle))];
+    requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Publish(Vec::new())))));
     requests.extend(changes.map(|action| (Role::Write, propose(action))));
     requests.extend(reads.into_iter().map(|request| (Role::Read, request)));
     requests.extend(admin.into_iter().map(|request| (Role::Admin, Request::Admin(request))));
@@ -353,6 +356,8 @@ fn place(request: &Request) -> usize {
             ClientRequest::ReadMany(_) => 4,
             ClientRequest::ReadRegisters(_) => 28,
             ClientRequest::ListRegisters { .. } => 29,
+            ClientRequest::FrontEnd(FrontEndAsk::Publish(_)) => 39,
+            ClientRequest::FrontEnd(_) => 40,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,

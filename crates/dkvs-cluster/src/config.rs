@@ -10,11 +10,16 @@ use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};
 use dkvs_net::{Addresses, EndpointConfig};
 use dkvs_proto::PROTOCOL;
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use dkvs_replica::{SiblingLimits, WallClock};
 use dkvs_storage::Durability;
+use futures::future::BoxFuture;
 
 /// The default cache size, in bytes.
 pub const TABLE_BYTES_MAX_DEFAULT: usize = 256 << 20;
+
+/// Queues a request for a front end, in the order of the calls. The result is `None` if the front end has not run it.
+pub type AskFrontEnd = Arc<dyn Fn(FrontEndAsk) -> BoxFuture<'static, Option<FrontEndAnswer>> + Send + Sync>;
 
 /// Everything a server needs to start, except its socket and its store.
 #[derive(Clone)]
@@ -69,6 +74,8 @@ pub struct ServerConfig {
     pub redis_db0: Option<Db0>,
     /// The commands that the process's Redis front end has refused in database 0, and how often.
     pub refused_commands: Arc<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
+    /// The way to the process's Redis front end. Only one server of a process has it.
+    pub front_end: Option<AskFrontEnd>,
     /// Whether the store is provably the one of the last run. Otherwise, after a crash, the server votes on registers
     /// only once all other servers have answered.
     pub is_original: bool,
@@ -123,6 +130,7 @@ impl ServerConfig {
             protocol: PROTOCOL,
             redis_db0: None,
             refused_commands: Arc::new(Vec::new),
+            front_end: None,
             is_original: false,
             endpoint: EndpointConfig::default(),
             data_dir: String::new(),

@@ -65,7 +65,7 @@ mod status;
 
 mod metrics;
 
-pub use config::ServerConfig;
+pub use config::{AskFrontEnd, ServerConfig};
 pub use dkvs_replica::membership::view_in;
 pub use dkvs_replica::{ReplicaError, SiblingLimits, WallClock};
 pub use hosted::{HostError, Hosted};

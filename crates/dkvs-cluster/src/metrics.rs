@@ -161,7 +161,8 @@ impl ClientReply {
         let operation = match request {
             ClientRequest::Put(Put { forwarded: true, .. })
             | ClientRequest::ReadRegisters(_)
-            | ClientRequest::Propose(_) => None,
+            | ClientRequest::Propose(_)
+            | ClientRequest::FrontEnd(_) => None,
             ClientRequest::Put(Put { body: PutBody::Value(_), .. }) => Some(Operation::Put),
             ClientRequest::Put(Put { body: PutBody::Tombstone, .. }) => Some(Operation::Delete),
             ClientRequest::Get(_) => Some(Operation::Get),
@@ -214,7 +215,8 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         | ClientAnswer::Put(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Held(_)
-        | ClientAnswer::Proposed(_) => Outcome::Ok,
+        | ClientAnswer::Proposed(_)
+        | ClientAnswer::FrontEnd(_) => Outcome::Ok,
         ClientAnswer::Failed(Failure::Refused(_)) => Outcome::Refused,
         ClientAnswer::Failed(Failure::Quorum(_)) => match operation {
             Operation::Put | Operation::Delete => Outcome::Unknown,

@@ -230,6 +230,15 @@ pub(crate) struct Flags {
     #[arg(long, value_enum, value_name = "KIND", help_heading = "Front ends")]
     pub(crate) redis_db0: Option<Db0Mode>,
 
+    /// The name by which Sentinel clients ask for the master [default: mymaster]
+    #[arg(long, value_name = "NAME", help_heading = "Front ends")]
+    pub(crate) redis_master_name: Option<String>,
+
+    /// The address that Sentinel clients are given for this server, as behind NAT [default: the one that they have
+    /// connected to]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Front ends")]
+    pub(crate) redis_announce: Option<String>,
+
     /// Let Redis clients delete all keys with FLUSHALL [default: yes for a local cluster, no for one server]
     #[arg(long, action = ArgAction::SetTrue, help_heading = "Front ends")]
     pub(crate) redis_flush: bool,
@@ -278,6 +287,8 @@ impl Flags {
         set_option(&mut config.tls, self.tls.as_ref());
         set_option(&mut config.redis, self.redis.as_ref());
         set_option(&mut config.redis_db0, self.redis_db0.as_ref());
+        set(&mut config.redis_master_name, self.redis_master_name.as_ref());
+        set_option(&mut config.redis_announce, self.redis_announce.as_ref());
         set_option(&mut config.http, self.http.as_ref());
         set(&mut config.http_hosts, Some(&self.http_hosts).filter(|names| !names.is_empty()));
         set(&mut config.durability, self.durability.as_ref());

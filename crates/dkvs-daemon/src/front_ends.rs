@@ -247,6 +247,9 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         request_bytes_max: config.redis_request_bytes_max,
         flush: config.redis_flush.unwrap_or(is_local),
         db0: config.redis_db0.map(Into::into),
+        master_name: config.redis_master_name.clone(),
+        announce: settings.redis_announce.clone(),
+        inbox: settings.redis_inbox.clone(),
         metrics: settings.redis_metrics.clone(),
         ..dkvs_redis::Config::default()
     }

@@ -81,8 +81,8 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
             quorum = config.quorum;
         }
         if !running.is_empty() {
-            // The servers share one Redis front end, whose refusals `status` must count once.
-            config.refused_commands = Arc::new(Vec::new);
+            // The servers share one Redis front end, which must get each message once, and be counted once.
+            (config.refused_commands, config.front_end) = (Arc::new(Vec::new), None);
         }
         let server = Running::start(port, data, Vec::new(), config).await?;
         rows.push(Row { name: entry.name.clone(), listen: server.local_addr(), data_dir, start });

@@ -17,7 +17,7 @@ use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
 use dkvs_core::membership::view::View;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{Addresses, EndpointConfig};
 use dkvs_storage::DiskConfig;
 use dkvs_tls::Tls;
@@ -45,6 +45,9 @@ pub(crate) struct Settings {
     pub(crate) connections: ConnectionLimits,
     /// What the Redis front end counts. The servers report its refusals to `status`.
     pub(crate) redis_metrics: Arc<dkvs_redis::Metrics>,
+    /// The way from the servers to the Redis front end.
+    pub(crate) redis_inbox: dkvs_redis::Inbox,
+    pub(crate) redis_announce: Option<dkvs_redis::Address>,
     endpoint: EndpointConfig,
 }
 
@@ -59,6 +62,11 @@ impl Settings {
         within("redis_connections_max", config.redis_connections_max, 1..=COUNT_MAX)?;
         within("redis_request_bytes_max", config.redis_request_bytes_max, 1 << 20..=usize::MAX >> 3)?;
         within("redis_idle_max_ms", config.redis_idle_max_ms, 0..=MS_MAX)?;
+        let name = &config.redis_master_name;
+        ensure!(
+            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic()),
+            "redis_master_name must be one word of ASCII, such as mymaster, not {name:?}"
+        );
         within("calls_max", config.calls_max, 1..=COUNT_MAX)?;
         within("requests_max", config.requests_max, 1..=COUNT_MAX)?;
         within("table_bytes_max", config.table_bytes_max, 1 << 20..=usize::MAX)?;
@@ -104,6 +112,8 @@ impl Settings {
             tls: tls(&config)?,
             connections: ConnectionLimits::wanted(&config),
             redis_metrics: Arc::default(),
+            redis_inbox: dkvs_redis::Inbox::default(),
+            redis_announce: config.redis_announce.as_deref().map(announced).transpose()?,
             config,
         })
     }
@@ -159,7 +169,8 @@ impl Settings {
         let Config { n, r, w, .. } = self.config;
         // Messages show an absolute path, because operators may not know the working directory.
         let data_dir = data_dir.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
-        let (tls, redis_metrics) = (self.tls.clone(), self.redis_metrics.clone());
+        let (tls, redis_metrics, inbox) =
+            (self.tls.clone(), self.redis_metrics.clone(), self.redis_inbox.clone());
         Ok(ServerConfig {
             quorum: Quorum::with_defaults(ring.servers().len(), n, r, w)
                 .map_err(|error| anyhow!("the default quorum is impossible: {error}"))?,
@@ -187,9 +198,16 @@ impl Settings {
             certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
             redis_db0: self.config.redis_db0.map(Into::into),
             refused_commands: Arc::new(move || redis_metrics.refused_commands()),
+            front_end: Some(Arc::new(move |ask| inbox.ask(ask))),
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })
     }
+}
+
+fn announced(text: &str) -> anyhow::Result<dkvs_redis::Address> {
+    let name: ServerName =
+        text.parse().with_context(|| format!("redis_announce must be HOST:PORT, not {text:?}"))?;
+    Ok(dkvs_redis::Address { host: name.host().to_string(), port: name.port() })
 }
 
 /// Reads the cluster's secrets and the names of revoked clients. `None` without a cluster key.

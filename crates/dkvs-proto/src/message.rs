@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod client;
+pub mod front_end;
 pub mod health;
 pub mod reap;
 pub mod register;
@@ -15,6 +16,7 @@ pub mod view;
 use admin::{AdminAnswer, AdminRequest};
 use client::{ClientAnswer, ClientRequest};
 use dkvs_core::ring::RingId;
+use front_end::FrontEndAsk;
 use replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use serde::{Deserialize, Serialize};
 
@@ -114,7 +116,8 @@ impl Request {
                 | ClientRequest::Get(_)
                 | ClientRequest::List(_)
                 | ClientRequest::Propose(_)
-                | ClientRequest::ListRegisters { .. },
+                | ClientRequest::ListRegisters { .. }
+                | ClientRequest::FrontEnd(_),
             ) => true,
             Self::Replica(request) => match request.ask {
                 Ask::Merge { .. } | Ask::Fetch { .. } | Ask::Ping => false,
@@ -148,6 +151,7 @@ impl Request {
     pub fn is_idempotent(&self) -> bool {
         match self {
             Self::Client(ClientRequest::Put(_)) => false,
+            Self::Client(ClientRequest::FrontEnd(ask)) => !matches!(ask, FrontEndAsk::Publish(_)),
             Self::Client(ClientRequest::Propose(propose)) => {
                 !propose.orders.iter().any(|order| order.action.is_first_copy())
             }

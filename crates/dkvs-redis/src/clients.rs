@@ -12,6 +12,8 @@ use dkvs_auth::{Credential, Keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::peers::Address;
+
 /// The user name of a client without a credential.
 pub(crate) const DEFAULT_USER: &str = "default";
 
@@ -29,6 +31,8 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) address: SocketAddr,
     pub(crate) local: SocketAddr,
+    /// The front end's address, as Sentinel tells it to this client.
+    pub(crate) announced: Address,
     since: Instant,
     /// Cancelled to close the connection at once.
     pub(crate) closed: CancellationToken,
@@ -53,6 +57,8 @@ pub(crate) struct About {
     pub(crate) request_len: usize,
     /// The number of commands queued by `MULTI`.
     pub(crate) queued: Option<usize>,
+    /// The numbers of channels, patterns and shard channels.
+    pub(crate) subscriptions: [usize; 3],
     pub(crate) state: State,
     /// When `state` was last set.
     pub(crate) changed: Instant,
@@ -71,7 +77,13 @@ pub(crate) enum State {
 
 impl Clients {
     /// Adds a connection. `None` if there are `max` already.
-    pub(crate) fn add(&self, address: SocketAddr, local: SocketAddr, max: usize) -> Option<Arc<Client>> {
+    pub(crate) fn add(
+        &self,
+        address: SocketAddr,
+        local: SocketAddr,
+        announced: Address,
+        max: usize,
+    ) -> Option<Arc<Client>> {
         let id = self.accepted.fetch_add(1, Ordering::Relaxed) + 1;
         let now = Instant::now();
         let about = About {
@@ -84,11 +96,12 @@ impl Clients {
             version: 2,
             request_len: 0,
             queued: None,
+            subscriptions: [0; 3],
             state: State::Idle,
             changed: now,
         };
         let closed = CancellationToken::new();
-        let client = Client { id, address, local, since: now, closed, about: Mutex::new(about) };
+        let client = Client { id, address, local, announced, since: now, closed, about: Mutex::new(about) };
         let client = Arc::new(client);
         let mut open = self.lock();
         if open.len() >= max {
@@ -128,11 +141,12 @@ impl Clients {
     pub(crate) fn check(&self, idle_max: Option<Duration>, credentials: &Keys) {
         let open = Credential::open();
         for client in self.lock().values() {
-            let About { state, changed, ref credential, .. } = *client.about();
+            let about = client.about();
+            let About { state, changed, ref credential, .. } = *about;
             credentials.shown(credential.as_ref().unwrap_or(&open));
             let max = match state {
                 State::Idle if credential.is_none() && !credentials.is_open() => Some(STALL_MAX),
-                State::Idle => idle_max,
+                State::Idle => idle_max.filter(|_| !about.is_subscriber()),
                 State::Stalled => Some(STALL_MAX),
                 State::Busy => None,
             };
@@ -148,6 +162,10 @@ impl Clients {
 }
 
 impl About {
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions != [0; 3]
+    }
+
     /// The name of the client's credential.
     pub(crate) fn user(&self) -> &str {
         self.credential.as_ref().map_or(DEFAULT_USER, Credential::name)
@@ -172,13 +190,14 @@ impl Client {
         } = &*about;
         let Self { id, address, local, since, .. } = self;
         let (age, idle) = (since.elapsed().as_secs(), changed.elapsed().as_secs());
-        let (flags, multi) = queued.map_or(("N", "-1".into()), |queued| ("x", queued.to_string()));
+        let (flags, [sub, psub, ssub]) = (if about.is_subscriber() { "P" } else { "N" }, about.subscriptions);
+        let (flags, multi) = queued.map_or((flags, "-1".into()), |queued| ("x", queued.to_string()));
         let mut line =
             format!("id={id} addr={address} laddr={local} fd=0 name={} ", String::from_utf8_lossy(name));
         // Writing to a string does not fail.
         let _ = write!(
             line,
-            "age={age} idle={idle} flags={flags} db={db} sub=0 psub=0 ssub=0 multi={multi} \
+            "age={age} idle={idle} flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} \
              qbuf={request_len} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 \
              events=r cmd={command} user={} redir=-1 resp={version} lib-name={} lib-ver={}",
             about.user(),

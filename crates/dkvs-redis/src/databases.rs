@@ -67,10 +67,11 @@ impl Databases {
         Self { store, setting, started: Instant::now(), has_asked, is_awaited }
     }
 
-    /// Keeps the client's view fresh. It never returns.
-    pub(crate) async fn follow(&self) {
+    /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
+    pub(crate) async fn follow(&self, refreshed: impl Fn()) {
         loop {
             self.store.refresh().await;
+            refreshed();
             self.has_asked.store(true, Ordering::Relaxed);
             sleep(POLL_INTERVAL).await;
             let _ = timeout(REFRESH_INTERVAL, self.is_awaited.notified()).await;

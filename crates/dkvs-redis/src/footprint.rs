@@ -25,14 +25,28 @@ pub(crate) struct Footprint {
 
 impl Footprint {
     pub(crate) fn new(spec: &Spec, access: Access, arguments: &[Bytes]) -> Self {
+        let generation = (usize::try_from(spec.places.last) == Ok(spec.places.first)).then_some(0);
+        Self { generation, ..Self::of(access, spec.places.keys(arguments)) }
+    }
+
+    pub(crate) fn of<'a>(access: Access, keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
         let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        let keys: SmallVec<_> = spec.places.keys(arguments).take(KEYS_MAX + 1).map(hash).collect();
+        let keys: SmallVec<_> = keys.into_iter().take(KEYS_MAX + 1).map(hash).collect();
         let access = if keys.len() > KEYS_MAX { Access::All } else { access };
-        Self {
-            access,
-            keys,
-            generation: (usize::try_from(spec.places.last) == Ok(spec.places.first)).then_some(0),
+        Self { access, keys, generation: None }
+    }
+
+    /// Lets a command on one register join the transactions of its key instead of waiting for `earlier`, if `earlier` is
+    /// one of them or `is_worth` it. Returns whether it does.
+    pub(crate) fn join(&mut self, earlier: &Self, is_worth: bool) -> bool {
+        let joins = self.access == Access::Change
+            && self.keys.len() == 1
+            && self.keys == earlier.keys
+            && (is_worth || earlier.access == Access::Replace);
+        if joins {
+            self.access = Access::Replace;
         }
+        joins
     }
 
     /// Records the generation in which the command would start now.
@@ -43,8 +57,8 @@ impl Footprint {
     /// Whether a later command has to wait for this one.
     pub(crate) fn excludes(&self, later: &Self) -> bool {
         match (self.access, later.access) {
-            (Access::All, _) | (_, Access::All) => true,
-            (Access::Replace, Access::Replace) => false,
+            (Access::Replace, Access::Replace) | (Access::Publish, Access::Publish) => false,
+            (Access::All | Access::Publish, _) | (_, Access::All | Access::Publish) => true,
             (Access::Read, Access::Read)
                 if self.generation.is_some() && self.generation == later.generation =>
             {

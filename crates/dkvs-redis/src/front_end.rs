@@ -8,6 +8,7 @@ use dkvs::register::{DATABASES, Db0};
 use dkvs::{Client, Socket};
 use dkvs_auth::Keys;
 use dkvs_metrics::Budget;
+use dkvs_proto::message::front_end::Published;
 use dkvs_tls::Tls;
 use tokio::time::Instant;
 
@@ -17,8 +18,13 @@ use crate::coalesce::{Reads, Writes};
 use crate::databases::Databases;
 use crate::failure::Failure;
 use crate::metrics::Metrics;
+use crate::peers::inbox::Inbox;
+use crate::peers::{Address, Peers};
+use crate::pubsub::Subscriptions;
 use crate::registers::Registers;
+use crate::scripts::Cache;
 use crate::store::{Cluster, Store};
+use crate::workers::Workers;
 
 /// The settings of the Redis front end.
 #[derive(Clone, Debug)]
@@ -39,6 +45,12 @@ pub struct Config {
     pub flush: bool,
     /// The mode that database 0 must have. `None` follows the cluster.
     pub db0: Option<Db0>,
+    /// The name by which Sentinel clients ask for the master.
+    pub master_name: String,
+    /// The address that Sentinel clients are given. `None` for the one at which each has reached the front end.
+    pub announce: Option<Address>,
+    /// Where the server of this process leaves the requests of other front ends.
+    pub inbox: Inbox,
     /// Where the front end counts its requests and connections.
     pub metrics: Arc<Metrics>,
 }
@@ -54,6 +66,9 @@ impl Default for Config {
             tls: None,
             flush: false,
             db0: None,
+            master_name: "mymaster".into(),
+            announce: None,
+            inbox: Inbox::default(),
             metrics: Arc::default(),
         }
     }
@@ -65,6 +80,10 @@ pub(crate) struct FrontEnd {
     pub(crate) writes: Arc<Writes>,
     pub(crate) registers: Arc<Registers>,
     pub(crate) databases: Databases,
+    pub(crate) scripts: Cache,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) peers: Arc<Peers>,
     /// The registers of each database, as `INFO` has last counted them.
     pub(crate) register_counts: [AtomicU64; DATABASES as usize],
     /// Held while they are counted.
@@ -86,7 +105,11 @@ impl FrontEnd {
     pub(crate) fn new<S: Socket>(client: Client<S>, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
         let backpressure = Backpressure::new(client.timeout(), budget.clone());
-        let registers = Registers::new(Arc::new(client.clone()), backpressure.clone(), budget.clone());
+        let workers = Arc::<Workers>::default();
+        let registers =
+            Registers::new(Arc::new(client.clone()), backpressure.clone(), budget.clone(), workers.clone());
+        let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
+        let peers = Peers::new(Arc::new(client.clone()), subscriptions.clone());
         let store: Arc<dyn Store> = Arc::new(Cluster::new(client, backpressure));
         let reads = Reads::new(store.clone(), budget.clone());
         Self {
@@ -95,6 +118,10 @@ impl FrontEnd {
             store,
             databases: Databases::new(registers.store.clone(), config.db0),
             registers,
+            scripts: Cache::default(),
+            workers,
+            subscriptions,
+            peers,
             register_counts: Default::default(),
             counting: Arc::default(),
             budget,
@@ -118,6 +145,13 @@ impl FrontEnd {
             );
         }
         Failure::needs_register(command)
+    }
+
+    /// Sends a message to the subscribers of all servers. The result is their number.
+    pub(crate) fn publish(&self, message: Published) -> Result<impl Future<Output = usize> + use<>, Failure> {
+        let elsewhere = self.peers.publish(&message)?;
+        let here = self.subscriptions.deliver(message);
+        Ok(async move { here + elsewhere.await })
     }
 
     pub(crate) fn count_commands(&self, commands: u64) {

@@ -2,7 +2,9 @@
 //!
 //! ```text
 //!   client ──> connection ──> commands ─┬─> coalesce ──> store ──> quorum keys   database 0
-//!                 │                     └─> registers ───────────> registers     databases 1 to 15
+//!                 │                     ├─> registers ───────────> registers     databases 1 to 15
+//!                 │                     │       └─ scripts ─ lua                 on workers
+//!                 │                     └─> pubsub ──> peers ────> other front ends
 //!                 │  protocol: bytes <─> requests and replies
 //!                 └─ session: the state of the connection
 //! ```
@@ -25,16 +27,21 @@ mod failure;
 mod footprint;
 mod front_end;
 mod glob;
+mod lua;
 mod metrics;
+mod peers;
 mod plan;
 pub mod protocol;
+mod pubsub;
 mod queue;
 mod registers;
 mod reply_memory;
+mod scripts;
 mod session;
 mod spec;
 mod store;
 mod time;
+mod workers;
 
 use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
@@ -44,6 +51,8 @@ use std::time::Duration;
 use dkvs::{Client, Socket};
 pub use front_end::Config;
 pub use metrics::Metrics;
+pub use peers::Address;
+pub use peers::inbox::Inbox;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -82,7 +91,11 @@ pub async fn serve<S: Socket>(
     // Its task ends when the set is dropped.
     let mut background = JoinSet::new();
     let following = front_end.clone();
-    background.spawn(async move { following.databases.follow().await });
+    background.spawn(async move { following.databases.follow(|| drop(following.peers.follow_ring())).await });
+    if let Ok(bound) = listener.local_addr() {
+        let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
+        background.spawn(front_end.config.inbox.clone().serve(front_end.subscriptions.clone(), address));
+    }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
     let mut key_changes = front_end.config.credentials.changes();
@@ -118,7 +131,9 @@ pub async fn serve<S: Socket>(
 fn open(front_end: &Arc<FrontEnd>, stream: &TcpStream, address: SocketAddr) -> io::Result<Option<Session>> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE)?;
-    let client = front_end.clients.add(address, stream.local_addr()?, front_end.config.connections_max);
+    let local = stream.local_addr()?;
+    let announced = front_end.config.announce.clone().unwrap_or_else(|| Address::of(local));
+    let client = front_end.clients.add(address, local, announced, front_end.config.connections_max);
     Ok(client.map(|client| Session::new(client, front_end.clone())))
 }
 

@@ -13,6 +13,7 @@ use crate::coalesce::{Edit, Fetched, Updated};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::protocol::Version;
+use crate::pubsub::Subscriber;
 use crate::registers::Name;
 use crate::store::{Change, Numbers};
 
@@ -27,6 +28,8 @@ pub(crate) struct Session {
     pub(crate) db: u8,
     /// Boxed, to keep the task of an idle connection small.
     pub(crate) watch: Option<Box<Watch>>,
+    /// Present while the client has a subscription.
+    pub(crate) subscriber: Option<Box<Subscriber>>,
     pub(crate) replies: Replies,
     /// The role of the client's credential. `None` until it authenticates.
     pub(crate) role: Option<Role>,
@@ -90,10 +93,16 @@ impl Session {
             keys,
             db: 0,
             watch: None,
+            subscriber: None,
             replies: Replies::On,
             role: None,
             is_ending: false,
         }
+    }
+
+    /// Whether the client could not tell a reply from a message, so that it may send only a few commands.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.version == Version::Two && self.subscriber.is_some()
     }
 
     /// Whether the client must still authenticate.

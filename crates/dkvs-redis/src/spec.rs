@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use dkvs::Operation;
 use dkvs_auth::Role;
+use dkvs_proto::message::front_end::TopicKind;
 use futures::future::BoxFuture;
 
 use crate::databases::Keyspace;
@@ -17,6 +18,7 @@ pub(crate) type Answer = Result<Reply, Failure>;
 /// A command in flight.
 pub(crate) type Running = BoxFuture<'static, Answer>;
 
+#[derive(Clone, Copy)]
 pub(crate) struct Spec {
     /// In lower case. A subcommand is named `command|subcommand`.
     pub(crate) name: &'static str,
@@ -53,8 +55,10 @@ pub(crate) enum Run {
     Watch,
     /// Has subcommands only.
     Subcommand,
-    /// Needs Lua, and is refused.
+    /// `EVAL` and its kin.
     Script,
+    Subscribe(TopicKind),
+    Unsubscribe(TopicKind),
 }
 
 /// How a command reaches the two kinds of keys.
@@ -82,10 +86,13 @@ pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
 pub(crate) enum Access {
     /// Reads keys. Runs concurrently with reads of other keys, and with reads that share its result.
     Read,
-    /// Overwrites keys blindly. Runs concurrently with others of its kind, because coalescing keeps their order.
+    /// Overwrites quorum keys blindly, or joins the transactions of a register. Runs concurrently with others of its
+    /// kind, because coalescing keeps their order.
     Replace,
     /// Reads and writes keys. Waits for all commands on the same keys.
     Change,
+    /// Like `All`, but runs concurrently with others of its kind, because outboxes keep their order.
+    Publish,
     /// Waits for all earlier commands, and blocks all later ones.
     All,
 }
@@ -102,12 +109,25 @@ impl Spec {
         matches!(self.run, Run::Watch | Run::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
     }
 
+    /// The planner, if the command is a plan on registers.
+    pub(crate) fn planner(&self) -> Option<Planner> {
+        let Run::Keys(_, Handler::Both(plan, _) | Handler::Reads(plan) | Handler::Atomic(plan)) = self.run
+        else {
+            return None;
+        };
+        Some(plan)
+    }
+
     /// Checks that a client may run it.
     pub(crate) fn check(&self, session: &Session) -> Result<(), Failure> {
         match session.role {
-            _ if self.is_for_strangers() => Ok(()),
-            None if session.is_strangers() => Err(Failure::NO_CREDENTIAL),
+            None if session.is_strangers() && !self.is_for_strangers() => Err(Failure::NO_CREDENTIAL),
             Some(role) if role < self.role() => Err(Failure::forbidden(self.name)),
+            _ if session.is_listening() && !self.is_for_listeners() => Err(Failure::other(format_args!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context",
+                self.name
+            ))),
             None | Some(_) => Ok(()),
         }
     }
@@ -117,11 +137,17 @@ impl Spec {
         matches!(self.name, "auth" | "hello" | "quit" | "reset")
     }
 
+    fn is_for_listeners(&self) -> bool {
+        matches!(self.run, Run::Subscribe(_) | Run::Unsubscribe(_))
+            || matches!(self.name, "ping" | "quit" | "reset")
+    }
+
     /// The role that a client needs.
     pub(crate) fn role(&self) -> Role {
         match self.name {
             // The flushes delete all keys, and `DKVS.EXPLAIN` shows servers' internal state.
             "flushall" | "flushdb" | "dkvs.explain" => Role::Admin,
+            "publish" | "spublish" | "script|flush" => Role::Write,
             _ if self.flags.contains(&"admin") => Role::Admin,
             _ if self.flags.contains(&"write") => Role::Write,
             _ => Role::Read,
@@ -130,9 +156,13 @@ impl Spec {
 
     /// The operation that it counts as in the metrics. `None` if it neither reads nor writes keys.
     pub(crate) fn operation(&self) -> Option<Operation> {
+        if matches!(self.run, Run::Script) {
+            return Some(if self.name.ends_with("_ro") { Operation::Get } else { Operation::Put });
+        }
         let Run::Keys(access, _) = self.run else { return None };
         match (access, self.name) {
-            (_, "info" | "wait") => None,
+            (Access::Publish, _) => None,
+            (Access::All, _) if self.flags.contains(&"loading") => None,
             (_, "del" | "unlink" | "dkvs.del" | "flushall" | "flushdb") => Some(Operation::Delete),
             (Access::Read, _) => Some(Operation::Get),
             (Access::Replace | Access::Change, _) => Some(Operation::Put),

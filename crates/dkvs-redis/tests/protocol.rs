@@ -127,12 +127,16 @@ fn replies() -> impl Strategy<Value = Reply> {
         any::<i64>().prop_map(Reply::Integer),
         vec(any::<u8>(), 0..20).prop_map(|value| Reply::Bulk(value.into())),
         "\\PC{0,10}".prop_map(Reply::Verbatim),
+        (-100..100).prop_map(|halves| Reply::Double(f64::from(halves) / 2.0)),
+        "[1-9][0-9]{0,30}".prop_map(Reply::BigNumber),
+        any::<bool>().prop_map(Reply::Boolean),
         Just(Reply::Null),
         Just(Reply::NullArray),
     ];
     single.prop_recursive(3, 20, 4, |inner| {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Reply::Array),
+            vec((inner.clone(), inner.clone()), 0..3).prop_map(Reply::Pairs),
             // The other implementation decodes into a hash map, which merges equal keys.
             inner.prop_map(|value| Reply::Map(vec![(Reply::text("key"), value)])),
         ]
@@ -146,12 +150,14 @@ fn in_resp2(reply: &Reply) -> resp2::types::OwnedFrame {
         Reply::Error(text) => OwnedFrame::Error(text.to_string()),
         Reply::Integer(number) => OwnedFrame::Integer(*number),
         Reply::Bulk(value) => OwnedFrame::BulkString(value.to_vec()),
-        Reply::Verbatim(text) => OwnedFrame::BulkString(text.as_bytes().to_vec()),
+        Reply::Verbatim(text) | Reply::BigNumber(text) => OwnedFrame::BulkString(text.as_bytes().to_vec()),
+        Reply::Double(number) => OwnedFrame::BulkString(number.to_string().into()),
+        Reply::Boolean(is_true) => OwnedFrame::Integer((*is_true).into()),
         Reply::Null | Reply::NullArray => OwnedFrame::Null,
-        Reply::Array(replies) | Reply::Set(replies) => {
+        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
             OwnedFrame::Array(replies.iter().map(in_resp2).collect())
         }
-        Reply::Map(pairs) => {
+        Reply::Map(pairs) | Reply::Pairs(pairs) => {
             let parts = pairs.iter().flat_map(|(key, value)| [in_resp2(key), in_resp2(value)]);
             OwnedFrame::Array(parts.collect())
         }
@@ -173,6 +179,14 @@ fn in_resp3(reply: &Reply) -> resp3::types::OwnedFrame {
         Reply::Null | Reply::NullArray => OwnedFrame::Null,
         Reply::Array(replies) | Reply::Set(replies) => {
             OwnedFrame::Array { data: replies.iter().map(in_resp3).collect(), attributes }
+        }
+        Reply::Push(replies) => OwnedFrame::Push { data: replies.iter().map(in_resp3).collect(), attributes },
+        Reply::Double(number) => OwnedFrame::Double { data: *number, attributes },
+        Reply::BigNumber(digits) => OwnedFrame::BigNumber { data: digits.as_bytes().to_vec(), attributes },
+        Reply::Boolean(is_true) => OwnedFrame::Boolean { data: *is_true, attributes },
+        Reply::Pairs(pairs) => {
+            let pair = |(first, second): &(Reply, Reply)| Reply::Array(vec![first.clone(), second.clone()]);
+            in_resp3(&Reply::Array(pairs.iter().map(pair).collect()))
         }
         Reply::Map(pairs) => {
             let data = pairs.iter().map(|(key, value)| (in_resp3(key), in_resp3(value))).collect();

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
-use dkvs_cluster::{HostError, Hosted, ServerConfig};
+use dkvs_cluster::{AskFrontEnd, HostError, Hosted, ServerConfig};
 use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::View;
 use dkvs_net::faults::FaultySocket;
-use dkvs_net::{Addresses, Bound, CallOptions, Endpoint, EndpointConfig, Port};
+use dkvs_net::{Addresses, Bound, CallOptions, Endpoint, EndpointConfig, LocalServer, Port};
 use dkvs_proto::PROTOCOL;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::front_end::FrontEndAnswer;
 use dkvs_proto::message::{Answer, Request};
 use dkvs_replica::{Kept, Target, decode_entry, decode_kept};
 use dkvs_storage::{Batch, Durability, Keyspace, Start, Store};
@@ -46,6 +47,7 @@ struct Member {
     protocol: u16,
     /// Whether its store was put back from a backup since its last start.
     is_copy: bool,
+    front_end: Arc<OnceLock<AskFrontEnd>>,
 }
 
 /// Servers in this process.
@@ -87,6 +89,7 @@ impl Cluster {
             starts: 0,
             protocol: PROTOCOL,
             is_copy: false,
+            front_end: Arc::default(),
         };
         let members = (0..ports.len()).map(member).collect();
         let silent = ports.split_off(ports.len() - plan.silent);
@@ -116,6 +119,17 @@ impl Cluster {
     pub async fn standing(&self, server: ServerIndex) -> (View, bool) {
         let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
         running.with(|server| async move { server.standing() }).await.expect("the server runs")
+    }
+
+    /// Makes a running server hand pub/sub to a Redis front end. Returns its name, and the way to it in this process.
+    #[doc(hidden)]
+    pub fn attach(&self, server: ServerIndex, front_end: AskFrontEnd) -> (ServerName, LocalServer) {
+        let member = &self.members[server.as_usize()];
+        member.front_end.get_or_init(|| front_end);
+        (
+            self.ring.servers()[server].name.clone(),
+            member.running.as_ref().expect("the server runs").local().clone(),
+        )
     }
 
     /// The ring.
@@ -186,6 +200,11 @@ impl Cluster {
         let faults = self.plan.faults;
         let open = move || Ok(FaultySocket::new(port.open()?, faults, unique));
         config.protocol = member.protocol;
+        let attached = member.front_end.clone();
+        config.front_end = Some(Arc::new(move |ask| match attached.get() {
+            Some(front_end) => front_end(ask),
+            None => Box::pin(async { Some(FrontEndAnswer::Absent) }),
+        }));
         config.is_original = !std::mem::take(&mut member.is_copy);
         (self.plan.configure)(&mut config);
         member.running = Some(Hosted::start(open, member.store.clone(), start, initial, config).await?);

@@ -230,6 +230,7 @@ impl<S: Socket> Get<S> {
             | ClientAnswer::Copies(_)
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
+            | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Failed(_) => None,
         };
         let task = Task {

@@ -79,6 +79,7 @@ mod connect;
 mod context;
 mod error;
 mod follow;
+mod front_ends;
 mod get;
 mod got;
 mod health;

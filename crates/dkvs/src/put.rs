@@ -242,6 +242,7 @@ impl<S: Socket> Put<S> {
             | ClientAnswer::Copies(_)
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
+            | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Failed(_) => None,
         };
         let task = Task {

@@ -101,6 +101,7 @@ impl World {
             ClientRequest::List(_)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Propose(_)
+            | ClientRequest::FrontEnd(_)
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }
     }

@@ -111,6 +111,7 @@ impl Reader {
             | ClientAnswer::Copies(_)
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
+            | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -132,6 +133,7 @@ impl Reader {
             | ClientAnswer::Copies(_)
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
+            | ClientAnswer::FrontEnd(_)
             | ClientAnswer::Failed(_) => None,
         }
     }

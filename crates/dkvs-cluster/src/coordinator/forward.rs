@@ -75,7 +75,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                         | ClientAnswer::List(_)
                         | ClientAnswer::Copies(_)
                         | ClientAnswer::Held(_)
-                        | ClientAnswer::Proposed(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
+                        | ClientAnswer::Proposed(_)
+                        | ClientAnswer::FrontEnd(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
                     };
                     if route.heard(reply, maybe_done_before) {
                         return Ok(answer);

@@ -8,6 +8,7 @@
 //!                                 └─no──> a task loads the key from disk
 //!   put, get ───────────────────────────> the coordinator
 //!   propose, vote ──────────────────────> the registers
+//!   publish ────────────────────────────> the Redis front end of this process
 //!   list, anti-entropy, GC, membership ─> a task
 //! ```
 //! Invariants:
@@ -16,6 +17,7 @@
 //!   A task that has waited for the disk therefore checks the ring again.
 
 pub(crate) mod current;
+mod front_end;
 mod merge;
 mod register;
 
@@ -35,6 +37,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
 };
+use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -98,7 +101,10 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::ListRegisters { .. },
         )
         | Request::Admin(AdminRequest::Ring | AdminRequest::Scan { .. }) => Role::Read,
-        Request::Client(ClientRequest::Put(_)) => Role::Write,
+        Request::Client(ClientRequest::Put(_) | ClientRequest::FrontEnd(FrontEndAsk::Publish(_))) => {
+            Role::Write
+        }
+        Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         Request::Client(ClientRequest::Propose(propose)) => {
             let needed = |order: &Order| match order.action {
                 Action::Read(_) => Role::Read,
@@ -153,7 +159,10 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         {
             *ring = self.owners.peers.ring.id();
         }
-        self.owners.replica.pieces.client_asked();
+        // Front ends probe each other all the time, which must not slow down background work.
+        if !matches!(request, ClientRequest::FrontEnd(_)) {
+            self.owners.replica.pieces.client_asked();
+        }
         let reply = ClientReply::new(reply, &request, &self.metrics);
         let refuse = |reply: ClientReply, refusal| {
             reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
@@ -169,6 +178,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),
+            ClientRequest::FrontEnd(_) => Ok(()),
         };
         if let Err(refusal) = checked {
             return refuse(reply, refusal);
@@ -212,6 +222,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 let copies = self.copies(&read, reply.reach());
                 reply.send(ClientAnswer::Copies(copies));
             }
+            ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::List(list) => self.list(list, None, reply),
             ClientRequest::ListRegisters { list, db } => self.list(list, Some(db), reply),
             ClientRequest::ReadRegisters(read) => {

@@ -9,6 +9,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
+use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::register::{Held, Outcome, Propose, ReadRegisters};
 use super::{Durability, Refusal};
 use crate::wire;
@@ -37,6 +38,8 @@ pub enum ClientRequest {
         /// The database.
         db: u8,
     },
+    /// For the server's Redis front end.
+    FrontEnd(FrontEndAsk),
 }
 
 /// Lists one owner's keys in a range of partitions, ordered by partition and then by key.
@@ -179,6 +182,8 @@ pub enum ClientAnswer {
     Held(#[serde(with = "wire::list")] Vec<Option<Held>>),
     /// The outcome of each order.
     Proposed(#[serde(with = "wire::list")] Vec<Outcome>),
+    /// From the server's Redis front end.
+    FrontEnd(FrontEndAnswer),
 }
 
 /// A value of a key, as a get finds it.

@@ -1,5 +1,6 @@
 //! All messages and formats must match `tests/vectors.txt`, so that no library upgrade changes them unnoticed.
 
+mod front_ends;
 mod registers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -667,7 +668,10 @@ fn to_hex(bytes: &[u8]) -> String {
 #[test]
 fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
     let mut vectors = vectors();
-    for golden in [messages(), layouts(), registers::messages(), registers::layouts()].into_iter().flatten() {
+    for golden in [messages(), layouts(), registers::messages(), registers::layouts(), front_ends::messages()]
+        .into_iter()
+        .flatten()
+    {
         let name = golden.name();
         let bytes = match golden {
             Golden::Request(_, request) => request.encode().1,
@@ -682,7 +686,7 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
 #[test]
 fn the_vectors_read_back() {
     let vectors = vectors();
-    for golden in messages().into_iter().chain(registers::messages()) {
+    for golden in messages().into_iter().chain(registers::messages()).chain(front_ends::messages()) {
         match golden {
             Golden::Request(name, request) => {
                 let read = Request::decode(request.encode().0, &vectors[name]);

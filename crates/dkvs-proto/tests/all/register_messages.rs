@@ -5,6 +5,7 @@ use dkvs_core::register::state::{self, CHANGES_MAX, Change, Condition, Stamp, St
 use dkvs_core::register::{ANSWER_LEN_MAX, Ballot, Kind, Value};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::front_end::{FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_proto::message::register::{
     Action, Held, Order, Outcome, Phase, Propose, ReadRegisters, RefusedCommand, RegisterAsk, RegisterReport,
     RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
@@ -82,6 +83,12 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
+fn published() -> impl Strategy<Value = Published> {
+    let bytes = || vec(any::<u8>(), 0..20).prop_map(bytes::Bytes::from);
+    (bytes(), bytes())
+        .prop_map(|(name, payload)| Published { topic: Topic { kind: TopicKind::Channel, name }, payload })
+}
+
 fn client_request() -> impl Strategy<Value = ClientRequest> {
     let order = (bytes(), action()).prop_map(|(name, action)| Order { name, action });
     prop_oneof![
@@ -94,6 +101,7 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
             }
         ),
         (list(), any::<u8>()).prop_map(|(list, db)| ClientRequest::ListRegisters { list, db }),
+        vec(published(), 0..5).prop_map(|messages| ClientRequest::FrontEnd(FrontEndAsk::Publish(messages))),
     ]
 }
 

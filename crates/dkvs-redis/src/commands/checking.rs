@@ -22,14 +22,6 @@ pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'st
     if spec.takes(arguments.len()) { Ok(spec) } else { Err((Some(spec), Failure::arity(spec.name))) }
 }
 
-/// The error for a command without a handler.
-pub(crate) fn refused(spec: &Spec) -> Failure {
-    Failure::other(format_args!(
-        "{} is not supported: DKVS runs no scripts. Use MULTI and WATCH on one key of database 1",
-        spec.name.to_uppercase()
-    ))
-}
-
 /// Redis quotes the arguments, up to this length.
 const QUOTED_LEN_MAX: usize = 128;
 

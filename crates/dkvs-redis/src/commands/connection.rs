@@ -1,5 +1,7 @@
 //! Commands about the connection itself.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dkvs_auth::Credential;
 use dkvs_commands::is;
@@ -17,8 +19,12 @@ use crate::store::Numbers;
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 /// `PING [message]`
-pub(super) fn ping(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(super) fn ping(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
     match arguments {
+        [_] | [_, _] if session.is_listening() => Ok(Reply::Array(vec![
+            Reply::text("pong"),
+            Reply::Bulk(arguments.get(1).cloned().unwrap_or_default()),
+        ])),
         [_] => Ok(Reply::Status("PONG".into())),
         [_, message] => Ok(Reply::Bulk(message.clone())),
         _ => Err(Failure::arity("ping")),
@@ -40,6 +46,7 @@ pub(super) fn quit(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
 pub(super) fn reset(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     (session.version, session.replies, session.role) = (Version::Two, Replies::On, None);
     (session.keys.numbers, session.db, session.watch) = (Numbers::default(), 0, None);
+    session.subscriber = None;
     let mut about = session.client.about();
     about.db = 0;
     (about.name, about.version, about.queued, about.credential) = (Bytes::new(), 2, None, None);
@@ -217,9 +224,7 @@ pub(super) fn list(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
     match &arguments[2..] {
         [] => {}
         [option, kind] if is(option, "TYPE") => {
-            if !is_normal(kind)? {
-                clients.clear();
-            }
+            keep_type(&mut clients, kind)?;
         }
         [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => {
             let wrong = Failure::fixed("ERR Invalid client ID");
@@ -232,17 +237,13 @@ pub(super) fn list(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
     Ok(Reply::Verbatim(clients.iter().map(|client| client.describe() + "\n").collect()))
 }
 
-/// Whether `kind` is `normal`, the type of every client here.
-fn is_normal(kind: &[u8]) -> Result<bool, Failure> {
-    if ["master", "slave", "replica", "pubsub"].iter().any(|other| is(kind, other)) {
-        return Ok(false);
+/// Keeps the clients of one type. There are only `normal` and `pubsub` ones here.
+fn keep_type(clients: &mut Vec<Arc<Client>>, kind: &[u8]) -> Result<(), Failure> {
+    if !["normal", "pubsub", "master", "slave", "replica"].iter().any(|known| is(kind, known)) {
+        return Err(Failure::other(format_args!("Unknown client type '{}'", String::from_utf8_lossy(kind))));
     }
-    let kind_shown = String::from_utf8_lossy(kind);
-    if is(kind, "normal") {
-        Ok(true)
-    } else {
-        Err(Failure::other(format_args!("Unknown client type '{kind_shown}'")))
-    }
+    clients.retain(|client| is(kind, if client.about().is_subscriber() { "pubsub" } else { "normal" }));
+    Ok(())
 }
 
 /// `CLIENT KILL address`, or `CLIENT KILL` with `ID`, `ADDR`, `LADDR`, `TYPE`, `USER` and `SKIPME`
@@ -266,10 +267,7 @@ pub(super) fn kill(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
             }
             () if is(name, "ADDR") => chosen.retain(|client| address_is(client.address, value)),
             () if is(name, "LADDR") => chosen.retain(|client| address_is(client.local, value)),
-            () if is(name, "TYPE") => {
-                let is_normal = is_normal(value)?;
-                chosen.retain(|_| is_normal);
-            }
+            () if is(name, "TYPE") => keep_type(&mut chosen, value)?,
             () if is(name, "USER") => {
                 // With a key, any name may belong to a client.
                 if !front_end.config.credentials.has_secrets() && value != DEFAULT_USER {

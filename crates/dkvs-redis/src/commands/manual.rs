@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_commands::is;
 
 use crate::protocol::Reply;
-use crate::spec::{Answer, Run, Spec};
+use crate::spec::{Answer, Spec};
 
 /// The release that introduced the commands.
 const SINCE: &str = "0.1.0";
@@ -14,11 +14,14 @@ const SINCE: &str = "0.1.0";
 /// A name, the arguments, and the effect. Arguments in brackets are optional.
 type Entry = (&'static str, &'static str, &'static str);
 
-/// The commands by Redis group, as in `HELP @string`. Refused commands are not listed.
+/// The commands by Redis group, as in `HELP @string`.
 const GROUPS: &[(&str, &[Entry])] = &[
     ("string", STRING),
     ("generic", GENERIC),
     ("transactions", TRANSACTIONS),
+    ("scripting", SCRIPTING),
+    ("pubsub", PUBSUB),
+    ("sentinel", SENTINEL),
     ("connection", CONNECTION),
     ("server", SERVER),
 ];
@@ -115,6 +118,49 @@ const TRANSACTIONS: &[Entry] = &[
     ),
 ];
 
+const SCRIPTING: &[Entry] = &[
+    ("eval", "script numkeys [key ...] [arg ...]", "Runs a Lua script on one atomic key, or on none"),
+    ("eval_ro", "script numkeys [key ...] [arg ...]", "Is EVAL for a script that only reads"),
+    ("evalsha", "sha1 numkeys [key ...] [arg ...]", "Runs a script that this server has cached"),
+    ("evalsha_ro", "sha1 numkeys [key ...] [arg ...]", "Is EVALSHA for a script that only reads"),
+    ("script", "", "Commands about this server's cache of scripts"),
+    ("script|exists", "sha1 [sha1 ...]", "Tells which scripts are cached"),
+    ("script|flush", "[ASYNC|SYNC]", "Empties the cache"),
+    ("script|help", "", "Lists the subcommands"),
+    ("script|kill", "", "Does nothing, because scripts end at their limit"),
+    ("script|load", "script", "Caches a script, and tells its hash"),
+];
+
+const PUBSUB: &[Entry] = &[
+    ("psubscribe", "pattern [pattern ...]", "Listens to the channels that match"),
+    ("publish", "channel message", "Sends a message to the subscribers of all servers, and counts them"),
+    ("pubsub", "", "Commands about the subscriptions on all servers"),
+    ("pubsub|channels", "[pattern]", "Lists the channels that have a subscriber"),
+    ("pubsub|help", "", "Lists the subcommands"),
+    ("pubsub|numpat", "", "Counts the patterns that have a subscriber"),
+    ("pubsub|numsub", "[channel ...]", "Counts the subscribers of each channel"),
+    ("pubsub|shardchannels", "[pattern]", "Lists the shard channels that have a subscriber"),
+    ("pubsub|shardnumsub", "[channel ...]", "Counts the subscribers of each shard channel"),
+    ("punsubscribe", "[pattern ...]", "Stops listening to these patterns, or to all"),
+    ("spublish", "channel message", "Is PUBLISH for a shard channel"),
+    ("ssubscribe", "channel [channel ...]", "Listens to shard channels"),
+    ("subscribe", "channel [channel ...]", "Listens to channels"),
+    ("sunsubscribe", "[channel ...]", "Stops listening to these shard channels, or to all"),
+    ("unsubscribe", "[channel ...]", "Stops listening to these channels, or to all"),
+];
+
+const SENTINEL: &[Entry] = &[
+    ("sentinel", "", "Commands by which clients find a server that is up"),
+    ("sentinel|get-master-addr-by-name", "name", "Tells the address of this server"),
+    ("sentinel|help", "", "Lists the subcommands"),
+    ("sentinel|master", "name", "Describes this server"),
+    ("sentinel|masters", "", "Describes this server, in a list"),
+    ("sentinel|myid", "", "Tells an id of this server"),
+    ("sentinel|replicas", "name", "Lists nothing, because every server takes writes"),
+    ("sentinel|sentinels", "name", "Lists the other servers that serve Redis clients"),
+    ("sentinel|slaves", "name", "Is SENTINEL REPLICAS"),
+];
+
 const CONNECTION: &[Entry] = &[
     ("auth", "[user] credential", "Shows a credential, for a cluster with a key"),
     ("client", "", "Has commands about connections"),
@@ -207,11 +253,7 @@ fn find(name: &str) -> Option<(&'static str, &'static Entry)> {
 }
 
 fn describe(spec: &'static Spec) -> (Reply, Reply) {
-    let (group, (_, arguments, summary)) = match (find(spec.name), spec.run) {
-        (Some(found), _) => found,
-        (None, Run::Script) => ("generic", &("", "", "Is refused: DKVS runs no scripts")),
-        (None, _) => ("generic", &("", "", "")),
-    };
+    let (group, (_, arguments, summary)) = find(spec.name).unwrap_or(("generic", &("", "", "")));
     let text = |name: &str, value: &str| (Reply::text(name), Reply::text(value));
     let mut fields = vec![text("summary", summary), text("since", SINCE), text("group", group)];
     let arguments: Vec<Reply> = split(arguments)
@@ -258,7 +300,7 @@ mod tests {
     #[test]
     fn every_command_is_described_with_the_arguments_that_it_takes() {
         let all = || COMMANDS.iter().flat_map(|command| iter::once(command).chain(command.subcommands));
-        for spec in all().filter(|spec| !matches!(spec.run, Run::Script)) {
+        for spec in all() {
             let (_, (_, arguments, _)) =
                 find(spec.name).unwrap_or_else(|| panic!("{} has no entry", spec.name));
             // As in Redis, QUIT ignores its arguments.

@@ -8,15 +8,21 @@ mod listing;
 mod manual;
 mod own;
 mod plans;
+mod pubsub;
 mod rename;
 mod running;
+mod scripting;
+mod sentinel;
 mod server;
 mod table;
 mod values;
 mod waiting;
 
-pub(crate) use checking::{checked, refused};
-pub(crate) use running::begin;
+pub(crate) use checking::checked;
+pub(crate) use pubsub::message;
+pub(crate) use running::{begin, begin_in_line, reply_of};
+pub(crate) use scripting::eval;
+pub(crate) use server::time_reply;
 pub(crate) use table::{COMMANDS, refused_by_quorum_keys};
 
 use bytes::Bytes;

@@ -10,12 +10,16 @@ use super::{BESIDE_MAX, all_written, each, start, start_holding};
 use crate::coalesce::Fetched;
 use crate::databases::Keyspace;
 use crate::failure::Failure;
-use crate::plan::{Plan, Step};
-use crate::registers::{Charged, Name};
+use crate::front_end::FrontEnd;
+use crate::plan::{Finish, Plan, Step};
+use crate::registers::{Charged, Done, Job, Name};
 use crate::reply_memory::Gathered;
 use crate::session::{Keys, shown};
-use crate::spec::{Handler, Running, Spec};
+use crate::spec::{Answer, Handler, Running, Spec};
 use crate::time;
+
+/// The front end's own thread combines values of at most this many bytes, as for `SINTER`.
+const INLINE_LEN_MAX: usize = 64 << 10;
 
 /// Starts a command, whether or not the result is polled.
 pub(crate) fn begin(
@@ -36,8 +40,46 @@ pub(crate) fn begin(
         (Handler::Sequence(_), Keyspace::Quorum) => Err(keys.front_end.refuse(&spec.name.to_uppercase())),
         (Handler::Sequence(start), Keyspace::Atomic(db)) => start(keys, db, arguments),
         (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
-            run(keys, keyspace, plan(arguments)?)
+            let plan = plan(arguments)?;
+            // The table of `LCS` takes long to fill.
+            if spec.name == "lcs" {
+                read_all(keys.clone(), keyspace, plan, true)
+            } else {
+                run(keys, keyspace, plan)
+            }
         }
+    }
+}
+
+/// Starts a command on one register as a transaction, behind the earlier transactions of that key.
+pub(crate) fn begin_in_line(
+    keys: &Keys,
+    db: u8,
+    Plan { mut steps, finish }: Plan,
+) -> Result<Running, Failure> {
+    let Step { key, command, count } = steps.remove(0);
+    enqueue(keys, Name { db, key }, Job::Command(command, count), Some(finish))
+}
+
+/// Queues a job as a transaction of its own. A command needs its plan's `finish`.
+pub(super) fn enqueue(keys: &Keys, name: Name, job: Job, finish: Option<Finish>) -> Result<Running, Failure> {
+    keys.unsettled.add_register();
+    let front_end = keys.front_end.clone();
+    let transaction = front_end.registers.transact(name, vec![job], None);
+    start_holding(async move {
+        let (results, charge) = transaction.await?;
+        let done =
+            results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
+        Ok((reply_of(&front_end, done, finish).await?, charge))
+    })
+}
+
+/// The client's reply for a job that is done.
+pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
+    match done {
+        Done::Command(reply) => finish.expect("a command has a plan")(&[reply]),
+        Done::Script(returned) => returned.finish(front_end).await,
+        Done::Refused(failure) => Err(failure),
     }
 }
 
@@ -49,7 +91,7 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
     }
     if plan.steps.len() > 1 {
         return if is_read {
-            read_all(keys.clone(), keyspace, plan)
+            read_all(keys.clone(), keyspace, plan, false)
         } else {
             write_all(keys.clone(), keyspace, plan)
         };
@@ -71,7 +113,13 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
     }
 }
 
-fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
+/// `is_slow` leaves the plan's finish to a worker, as long values do.
+fn read_all(
+    keys: Keys,
+    keyspace: Keyspace,
+    Plan { steps, finish }: Plan,
+    is_slow: bool,
+) -> Result<Running, Failure> {
     start_holding(async move {
         let (mut gathered, mut replies) =
             (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
@@ -83,7 +131,12 @@ fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Res
             gathered.add(reply.carried_len(), counts[replies.len()]).await?;
             replies.push(reply);
         }
-        Ok((finish(&replies)?, gathered))
+        let reply = if is_slow || replies.iter().map(StepReply::carried_len).sum::<usize>() > INLINE_LEN_MAX {
+            keys.front_end.workers.run(move || finish(&replies)).await?
+        } else {
+            finish(&replies)
+        };
+        Ok((reply?, gathered))
     })
 }
 

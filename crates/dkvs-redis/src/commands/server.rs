@@ -9,6 +9,7 @@ use bytes::Bytes;
 use dkvs::Quorum;
 use dkvs::register::{DATABASES, Db0};
 use dkvs_commands::is;
+use dkvs_proto::message::front_end::TopicKind;
 use tokio::time::timeout;
 
 use super::connection::REDIS_VERSION;
@@ -20,16 +21,19 @@ use crate::glob;
 use crate::protocol::{BULK_LEN_MAX, Reply, integer};
 use crate::session::{Keys, Session};
 use crate::spec::{Answer, Run, Running, Spec};
-use crate::time;
+use crate::{scripts, time};
 
 /// Timeout for the key count in `INFO`. Many clients send it first, so it must not wait for down servers.
 const COUNTING_MAX: Duration = Duration::from_millis(100);
 
 /// `TIME`
 pub(super) fn now(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
-    let now = time::since_1970();
+    Ok(time_reply(time::since_1970()))
+}
+
+pub(crate) fn time_reply(now: Duration) -> Reply {
     let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
-    Ok(Reply::Array(parts.map(Reply::text).to_vec()))
+    Reply::Array(parts.map(Reply::text).to_vec())
 }
 
 /// `ROLE`: a primary without replicas, because each server takes writes.
@@ -48,7 +52,7 @@ pub(super) fn function_flush(_: &mut Session, _: &FrontEnd, arguments: &[Bytes])
 }
 
 /// The arity error of a subcommand that counts its own arguments.
-fn too_many(command: &str, subcommand: &[u8]) -> Failure {
+pub(super) fn too_many(command: &str, subcommand: &[u8]) -> Failure {
     let name = String::from_utf8_lossy(subcommand);
     Failure::other(format_args!(
         "unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."
@@ -153,6 +157,7 @@ fn add(info: &mut String, section: &str, lines: &str) {
 /// All sections but `Keyspace`, each as space-separated fields.
 fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
     let uptime = front_end.started.elapsed().as_secs();
+    let topics = |kind| front_end.subscriptions.count(kind);
     let (memory, clients, clients_max) =
         (resident(), front_end.clients.len(), front_end.config.connections_max);
     [
@@ -171,16 +176,24 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
         ("Clients", format!("connected_clients:{clients} maxclients:{clients_max} blocked_clients:0")),
         (
             "Memory",
-            format!("used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction"),
+            format!(
+                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction \
+                 number_of_cached_scripts:{}",
+                front_end.scripts.len()
+            ),
         ),
         ("Persistence", "loading:0 async_loading:0".into()),
         (
             "Stats",
             format!(
-                "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{}",
+                "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
+                 pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{}",
                 front_end.clients.accepted(),
                 front_end.commands(),
-                front_end.commands_per_s()
+                front_end.commands_per_s(),
+                topics(TopicKind::Channel),
+                topics(TopicKind::Pattern),
+                topics(TopicKind::Shard)
             ),
         ),
         ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),
@@ -341,6 +354,9 @@ pub(super) fn command_info(all: &'static [Spec], arguments: &[Bytes]) -> Answer 
 pub(super) fn command_getkeys(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let command = &arguments[2..];
     let spec = find(all, &command[0]).ok_or(Failure::fixed("ERR Invalid command specified"))?;
+    if matches!(spec.run, Run::Script) && spec.takes(command.len()) {
+        return Ok(Reply::Array(scripts::split(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
+    }
     if spec.places.first == 0 {
         return Err(Failure::fixed("ERR The command has no key arguments"));
     }
@@ -369,11 +385,8 @@ fn find(all: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
 
 /// The ten fields of Redis 7.
 fn describe(command: &Spec) -> Reply {
-    let Spec { name, arity, flags, places, run, subcommands } = command;
-    let mut flags: Vec<Reply> = flags.iter().map(|flag| Reply::Status((*flag).into())).collect();
-    if matches!(run, Run::Script) && !command.flags.contains(&"write") {
-        flags.push(Reply::Status("write".into()));
-    }
+    let Spec { name, arity, flags, places, subcommands, .. } = command;
+    let flags = flags.iter().map(|flag| Reply::Status((*flag).into())).collect();
     let number = |place: usize| Reply::count(place);
     Reply::Array(vec![
         Reply::text(*name),

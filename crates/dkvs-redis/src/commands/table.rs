@@ -1,11 +1,18 @@
 //! The command table. docs/redis.md describes the same commands by topic.
 
-use super::{connection, expiry, lcs, listing, manual, own, plans, rename, server, values, waiting};
+use std::sync::LazyLock;
+
+use dkvs_proto::message::front_end::TopicKind::{Channel, Pattern, Shard};
+
+use super::{
+    connection, expiry, lcs, listing, manual, own, plans, pubsub, rename, scripting, sentinel, server,
+    values, waiting,
+};
 use crate::spec::{Access, Handler, Places, Run, Spec};
 
-use Access::{All, Change, Read, Replace};
+use Access::{All, Change, Publish, Read, Replace};
 use Handler::{Atomic, Both, Database, Own, Reads, Sequence};
-use Run::{Commands, Discard, Exec, Keys, Multi, Script, Session, Subcommand, Watch};
+use Run::{Commands, Discard, Exec, Keys, Multi, Script, Session, Subcommand, Subscribe, Unsubscribe, Watch};
 
 const READ: &[&str] = &["readonly", "fast"];
 const READ_ALL: &[&str] = &["readonly"];
@@ -13,6 +20,11 @@ const WRITE: &[&str] = &["write", "fast"];
 const WRITE_NEW: &[&str] = &["write", "denyoom"];
 const TALK: &[&str] = &["noscript", "loading", "stale", "fast"];
 const ADMIN: &[&str] = &["admin", "noscript", "loading", "stale"];
+
+const EVAL: &[&str] = &["noscript", "stale", "movablekeys"];
+const EVAL_RO: &[&str] = &["readonly", "noscript", "stale", "movablekeys"];
+const PUBSUB: &[&str] = &["pubsub", "loading", "stale", "fast"];
+const LISTEN: &[&str] = &["pubsub", "noscript", "loading", "stale"];
 
 const NONE: Places = Places::NONE;
 const FIRST: Places = Places::FIRST;
@@ -22,7 +34,13 @@ const EACH: Places = Places::ALL;
 const PAIRS: Places = Places::PAIRS;
 
 /// Sorted by name.
-pub(crate) static COMMANDS: &[Spec] = &[
+pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
+    let mut all = [GENERAL, MESSAGES].concat();
+    all.sort_by_key(|spec| spec.name);
+    all
+});
+
+static GENERAL: &[Spec] = &[
     with("acl", -2, ACL, Subcommand),
     spec("append", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
     spec("auth", -2, TALK, NONE, Session(connection::auth)),
@@ -42,10 +60,10 @@ pub(crate) static COMMANDS: &[Spec] = &[
     spec("dkvs.put", -4, WRITE_NEW, FIRST, Keys(Change, Own(own::put))),
     spec("dkvs.quorum", -1, TALK, NONE, Session(own::quorum)),
     spec("echo", 2, TALK, NONE, Session(connection::echo)),
-    spec("eval", -3, WRITE_NEW, NONE, Script),
-    spec("eval_ro", -3, READ_ALL, NONE, Script),
-    spec("evalsha", -3, WRITE_NEW, NONE, Script),
-    spec("evalsha_ro", -3, READ_ALL, NONE, Script),
+    spec("eval", -3, EVAL, NONE, Script),
+    spec("eval_ro", -3, EVAL_RO, NONE, Script),
+    spec("evalsha", -3, EVAL, NONE, Script),
+    spec("evalsha_ro", -3, EVAL_RO, NONE, Script),
     spec("exec", 1, TALK, NONE, Exec),
     spec("exists", -2, READ, EACH, Keys(Read, Reads(plans::exists))),
     spec("expire", -3, WRITE, FIRST, Keys(Change, Both(plans::one, expiry::expire))),
@@ -88,8 +106,9 @@ pub(crate) static COMMANDS: &[Spec] = &[
     spec("reset", 1, TALK, NONE, Session(connection::reset)),
     spec("role", 1, TALK, NONE, Session(server::role)),
     spec("scan", -2, READ_ALL, NONE, Keys(All, Database(listing::scan))),
-    spec("script", -2, TALK, NONE, Script),
+    with("script", -2, SCRIPT, Subcommand),
     spec("select", 2, TALK, NONE, Session(connection::select)),
+    with("sentinel", -2, SENTINEL, Subcommand),
     spec("set", -3, WRITE_NEW, FIRST, Keys(Replace, Both(plans::one, values::set))),
     spec("setex", 4, WRITE_NEW, FIRST, Keys(Replace, Both(plans::one, values::set))),
     spec("setnx", 3, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::one))),
@@ -105,6 +124,27 @@ pub(crate) static COMMANDS: &[Spec] = &[
     spec("unwatch", 1, TALK, NONE, Session(connection::unwatch)),
     spec("wait", 3, TALK, NONE, Keys(All, Own(waiting::wait))),
     spec("watch", -2, TALK, EACH, Watch),
+];
+
+static MESSAGES: &[Spec] = &[
+    spec("psubscribe", -2, LISTEN, NONE, Subscribe(Pattern)),
+    spec("publish", 3, PUBSUB, NONE, Keys(Publish, Own(pubsub::publish))),
+    with("pubsub", -2, TOPICS, Subcommand),
+    spec("punsubscribe", -1, LISTEN, NONE, Unsubscribe(Pattern)),
+    spec("spublish", 3, PUBSUB, NONE, Keys(Publish, Own(pubsub::publish))),
+    spec("ssubscribe", -2, LISTEN, NONE, Subscribe(Shard)),
+    spec("subscribe", -2, LISTEN, NONE, Subscribe(Channel)),
+    spec("sunsubscribe", -1, LISTEN, NONE, Unsubscribe(Shard)),
+    spec("unsubscribe", -1, LISTEN, NONE, Unsubscribe(Channel)),
+];
+
+const TOPICS: &[Spec] = &[
+    spec("pubsub|channels", -2, LISTEN, NONE, Keys(All, Own(pubsub::channels))),
+    spec("pubsub|help", 2, TALK, NONE, Commands(server::help)),
+    spec("pubsub|numpat", 2, LISTEN, NONE, Keys(All, Own(pubsub::numpat))),
+    spec("pubsub|numsub", -2, LISTEN, NONE, Keys(All, Own(pubsub::numsub))),
+    spec("pubsub|shardchannels", -2, LISTEN, NONE, Keys(All, Own(pubsub::channels))),
+    spec("pubsub|shardnumsub", -2, LISTEN, NONE, Keys(All, Own(pubsub::numsub))),
 ];
 
 const ACL: &[Spec] = &[
@@ -176,6 +216,25 @@ const OBJECT: &[Spec] = &[
     spec("object|refcount", 3, READ_ALL, SECOND, Keys(Read, Reads(plans::refcount))),
 ];
 
+const SCRIPT: &[Spec] = &[
+    spec("script|exists", -3, TALK, NONE, Session(scripting::exists)),
+    spec("script|flush", -2, TALK, NONE, Session(scripting::flush)),
+    spec("script|help", 2, TALK, NONE, Commands(server::help)),
+    spec("script|kill", 2, TALK, NONE, Session(scripting::kill)),
+    spec("script|load", 3, TALK, NONE, Keys(All, Own(scripting::load))),
+];
+
+const SENTINEL: &[Spec] = &[
+    spec("sentinel|get-master-addr-by-name", 3, TALK, NONE, Session(sentinel::master_address)),
+    spec("sentinel|help", 2, TALK, NONE, Commands(server::help)),
+    spec("sentinel|master", 3, TALK, NONE, Session(sentinel::master)),
+    spec("sentinel|masters", 2, TALK, NONE, Session(sentinel::masters)),
+    spec("sentinel|myid", 2, TALK, NONE, Session(sentinel::myid)),
+    spec("sentinel|replicas", 3, TALK, NONE, Session(sentinel::replicas)),
+    spec("sentinel|sentinels", 3, TALK, NONE, Session(sentinel::sentinels)),
+    spec("sentinel|slaves", 3, TALK, NONE, Session(sentinel::replicas)),
+];
+
 const SLOWLOG: &[Spec] = &[
     spec("slowlog|get", -2, ADMIN, NONE, Session(server::slowlog_get)),
     spec("slowlog|help", 2, TALK, NONE, Commands(server::help)),
@@ -200,7 +259,7 @@ const fn with(name: &'static str, arity: i32, subcommands: &'static [Spec], run:
 /// The commands that quorum keys refuse, as the metrics name them.
 pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
     let commands = COMMANDS.iter().filter(|spec| spec.needs_register()).map(|spec| spec.name);
-    commands.chain(values::READING_SETS).map(str::to_uppercase)
+    commands.chain(values::READING_SETS).chain(["eval"]).map(str::to_uppercase)
 }
 
 /// Case-insensitive lookup.
@@ -217,7 +276,7 @@ mod tests {
     #[test]
     fn the_documentation_has_every_command() {
         let page = include_str!("../../../../docs/redis.md");
-        for command in COMMANDS {
+        for command in &*COMMANDS {
             let name = command.name.to_uppercase();
             let quoted = ["`", " "].iter().any(|end| page.contains(&format!("`{name}{end}")));
             assert!(quoted, "docs/redis.md lacks {name}");
@@ -232,12 +291,12 @@ mod tests {
 
     #[test]
     fn every_command_is_found_by_its_name() {
-        for command in COMMANDS {
+        for command in &*COMMANDS {
             for name in [command.name.to_owned(), command.name.to_uppercase()] {
                 assert_eq!(find(name.as_bytes()).map(|found| found.name), Some(command.name));
             }
         }
-        for name in ["", "ge", "gett", "GET ", "lpush", "zzz"] {
+        for name in ["", "ge", "gett", "GET ", "zzz"] {
             assert!(find(name.as_bytes()).is_none(), "{name}");
         }
     }

@@ -6,14 +6,15 @@ use tokio::time::Instant;
 use super::io::WRITE_LEN;
 use super::pipeline::UnderWay;
 use super::{Connection, End};
-use crate::commands::{COMMANDS, begin, checked, refused};
+use crate::commands::{COMMANDS, begin, begin_in_line, checked, eval};
 use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::footprint::Footprint;
 use crate::protocol::Reply;
 use crate::queue::Queue;
+use crate::scripts::Invocation;
 use crate::session::Replies;
-use crate::spec::{Access, Answer, Handler, Run, Spec};
+use crate::spec::{Access, Answer, Handler, Run, Running, Spec};
 
 impl Connection {
     /// Starts a command, which may still be in flight when this returns.
@@ -37,12 +38,16 @@ impl Connection {
             (Some(_), Run::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
             }
-            (Some(_), Run::Script) => self.reject(Some(spec), refused(spec)).await,
-            (Some(queue), Run::Keys(..) | Run::Session(_) | Run::Commands(_) | Run::Subcommand)
-                if !matches!(spec.name, "quit" | "reset") =>
-            {
-                self.enqueue(spec, queue.db, arguments).await
-            }
+            (
+                Some(queue),
+                Run::Keys(..)
+                | Run::Session(_)
+                | Run::Commands(_)
+                | Run::Subcommand
+                | Run::Script
+                | Run::Subscribe(_)
+                | Run::Unsubscribe(_),
+            ) if !matches!(spec.name, "quit" | "reset") => self.enqueue(spec, queue.db, arguments).await,
             _ => {
                 if spec.name == "reset" {
                     self.queue = None;
@@ -113,29 +118,19 @@ impl Connection {
 
     pub(super) async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         match spec.run {
-            Run::Keys(access, handler) => {
-                let begun = Instant::now();
-                let keyspace = self.keyspace_of(spec, self.session.db).await;
-                // Commands on a register are not coalesced here, so only waiting keeps their order.
-                let is_ordered = matches!(keyspace, Ok(Keyspace::Atomic(_))) && access != Access::All;
-                let mut footprint =
-                    Footprint::new(spec, if is_ordered { Access::Change } else { access }, &arguments);
-                self.make_way(&mut footprint).await?;
-                let running = keyspace
-                    .and_then(|keyspace| begin(&self.session.keys, spec, handler, keyspace, &arguments));
-                let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
-                let version = self.wants_reply().then_some(self.session.version);
-                self.under_way.push_back(UnderWay { spec, footprint, running, begun, version });
-                Ok(())
-            }
+            Run::Keys(access, handler) => self.start(spec, access, handler, &arguments).await,
+            // Boxed, to keep the future of other commands small.
+            Run::Script => Box::pin(self.start_script(spec, &arguments)).await,
+            Run::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments[1..])).await,
+            Run::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
             Run::Session(run) => {
                 self.settle().await?;
                 let front_end = self.session.keys.front_end.clone();
                 let answer = run(&mut self.session, &front_end, &arguments);
                 self.answer(answer).await
             }
-            Run::Commands(run) => self.answer(run(COMMANDS, &arguments)).await,
-            Run::Script | Run::Subcommand => self.answer(Err(refused(spec))).await,
+            Run::Commands(run) => self.answer(run(&COMMANDS, &arguments)).await,
+            Run::Subcommand => self.answer(Err(Failure::arity(spec.name))).await,
             Run::Multi if self.queue.is_some() => {
                 self.answer(Err(Failure::fixed("ERR MULTI calls can not be nested"))).await
             }
@@ -151,7 +146,6 @@ impl Connection {
                 self.end_multi();
                 self.answer(Ok(Reply::OK)).await
             }
-            // Boxed, to keep the future of other commands small.
             Run::Watch => {
                 self.settle().await?;
                 let answer = Box::pin(self.watch(&arguments[1..])).await;
@@ -159,6 +153,67 @@ impl Connection {
             }
             Run::Exec => Box::pin(self.exec()).await,
         }
+    }
+
+    async fn start(
+        &mut self,
+        spec: &'static Spec,
+        access: Access,
+        handler: Handler,
+        arguments: &[Bytes],
+    ) -> Result<(), End> {
+        let begun = Instant::now();
+        let mut keyspace = self.keyspace_of(spec, self.session.db).await;
+        if access == Access::Publish
+            && let Err(failure) = Box::pin(self.session.keys.front_end.peers.check_protocol()).await
+        {
+            keyspace = Err(failure);
+        }
+        // Commands on a register run one after the other, unless they share a transaction.
+        let is_ordered = matches!(keyspace, Ok(Keyspace::Atomic(_))) && access != Access::All;
+        let mut footprint = Footprint::new(spec, if is_ordered { Access::Change } else { access }, arguments);
+        // A transaction costs a round trip more, and saves a sync for each further change in the pipeline.
+        let is_worth = access != Access::Read && !self.input.is_empty();
+        let in_line = spec.planner().filter(|_| {
+            is_ordered && self.under_way.iter().any(|earlier| footprint.join(&earlier.footprint, is_worth))
+        });
+        self.make_way(&mut footprint).await?;
+        let keys = &self.session.keys;
+        let running = keyspace.and_then(|keyspace| match in_line {
+            Some(plan) => begin_in_line(keys, self.session.db, plan(arguments)?),
+            None => begin(keys, spec, handler, keyspace, arguments),
+        });
+        self.push(spec, footprint, running, begun);
+        Ok(())
+    }
+
+    async fn start_script(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Result<(), End> {
+        let (begun, db) = (Instant::now(), self.session.db);
+        // A `SCRIPT LOAD` may be under way.
+        self.make_way(&mut Footprint::of(Access::Read, None)).await?;
+        let invocation = match Invocation::parse(&self.session, db, spec, arguments).await {
+            Ok(invocation) => invocation,
+            Err(failure) => return self.answer(Err(failure)).await,
+        };
+        let keyspace = if invocation.has_keys() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) };
+        let key = invocation.only_key().filter(|_| matches!(keyspace, Ok(Keyspace::Atomic(_))));
+        let mut footprint = Footprint::of(if key.is_some() { Access::Replace } else { Access::All }, key);
+        self.make_way(&mut footprint).await?;
+        let running = keyspace.and_then(|keyspace| eval(&self.session.keys, keyspace, invocation));
+        self.push(spec, footprint, running, begun);
+        Ok(())
+    }
+
+    fn push(
+        &mut self,
+        spec: &'static Spec,
+        footprint: Footprint,
+        running: Result<Running, Failure>,
+        begun: Instant,
+    ) {
+        let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
+        let version = self.wants_reply().then_some(self.session.version);
+        self.under_way.push_back(UnderWay { spec, footprint, running, begun, version });
     }
 
     /// Appends a reply that is ready.

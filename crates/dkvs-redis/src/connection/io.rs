@@ -43,7 +43,7 @@ enum Progress {
 }
 
 impl Connection {
-    /// Waits for more bytes. An idle connection has no buffers.
+    /// Waits for more bytes, or for a message to deliver. An idle connection has no buffers.
     pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<(), End> {
         if self.input.is_empty() {
             self.input = BytesMut::new();
@@ -59,7 +59,13 @@ impl Connection {
             tokio::task::yield_now().await;
             return Ok(());
         }
-        let Self { stream, input, .. } = self;
+        let Self { stream, input, session, .. } = self;
+        let has_message = async {
+            match &session.subscriber {
+                Some(subscriber) => subscriber.has_message().await,
+                None => std::future::pending().await,
+            }
+        };
         let read = poll_fn(|cx| {
             input.reserve(len);
             let read = pin!(stream.read_buf(input)).poll(cx);
@@ -68,12 +74,13 @@ impl Connection {
             }
             read
         });
-        let read = tokio::select! {
-            read = read => read?,
-            () = stop.cancelled() => 0,
+        let is_open = tokio::select! {
+            read = read => read? > 0,
+            () = has_message => true,
+            () = stop.cancelled() => false,
         };
         self.session.client.enter(State::Busy);
-        if read == 0 { Err(End::Closed) } else { Ok(()) }
+        if is_open { Ok(()) } else { Err(End::Closed) }
     }
 
     /// Grows or releases the permit for the incoming request. Returns how many bytes to read.

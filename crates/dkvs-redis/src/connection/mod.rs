@@ -4,13 +4,15 @@
 //!   socket ──> io ──> dispatch ──> pipeline ──> io ──> socket
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
-//! [`transaction`] runs `WATCH` and `EXEC`.
+//! [`transaction`] runs `WATCH` and `EXEC`, and [`subscribe`] the commands of subscribers.
 
 mod dispatch;
 
 mod io;
 
 mod pipeline;
+
+mod subscribe;
 
 mod transaction;
 
@@ -140,7 +142,11 @@ impl Connection {
             }
         }
         self.session.keys.front_end.count_commands(commands);
-        self.finish().await?;
+        self.settle().await?;
+        if self.session.subscriber.is_some() {
+            self.deliver().await?;
+        }
+        self.write().await?;
         Ok(())
     }
 }

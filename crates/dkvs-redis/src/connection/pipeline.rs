@@ -69,14 +69,9 @@ impl Connection {
     }
 
     /// Waits for all commands in flight, and flushes their replies.
-    pub(super) async fn finish(&mut self) -> std::io::Result<()> {
-        while let Some(first) = self.under_way.pop_front() {
-            self.reply(first).await?;
-            if self.output.len() >= WRITE_LEN {
-                self.write().await?;
-            }
-        }
-        self.write().await
+    pub(super) async fn finish(&mut self) -> Result<(), End> {
+        self.settle().await?;
+        Ok(self.write().await?)
     }
 
     /// Waits for the oldest command, and appends its reply.

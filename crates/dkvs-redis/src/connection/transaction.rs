@@ -2,36 +2,50 @@
 //!
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a batch, which others may see half done. A batch cannot honor a `WATCH`, so after one it is refused.
+//! Commands without a key, such as `PUBLISH`, run once the transaction is done.
+
+use std::collections::VecDeque;
+use std::iter;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::pipeline::outcome;
 use super::{Connection, End};
+use crate::commands::reply_of;
 use crate::databases::Keyspace;
 use crate::failure::Failure;
-use crate::plan::Finish;
+use crate::plan::{Finish, Plan};
 use crate::protocol::Reply;
 use crate::queue::Queued;
-use crate::registers::{Commands, Name};
+use crate::registers::{Job, Name};
+use crate::scripts::Invocation;
 use crate::session::Watch;
-use crate::spec::{Answer, Handler, Run};
+use crate::spec::{Answer, Run};
 
-/// The queued commands, as a transaction on one register.
-struct Transaction {
-    name: Name,
-    commands: Commands,
-    /// One for each queued command.
-    parts: Vec<Part>,
-}
-
+/// What a queued command does.
 enum Part {
-    /// It is the next of the transaction's commands.
-    Command(Finish),
+    /// It works on this register. A command comes with the finish of its plan.
+    Job(Name, Job, Option<Finish>),
     /// Its arguments are wrong.
     Wrong(Failure),
     /// It touches no key, and runs after the transaction.
     Keyless,
+    /// It cannot be part of a transaction.
+    Alone,
+}
+
+impl Part {
+    fn name(&self) -> Option<&Name> {
+        if let Self::Job(name, ..) = self { Some(name) } else { None }
+    }
+}
+
+/// The register, if the watched one and those of all commands are the same.
+fn only_register(watched: Option<Name>, parts: &VecDeque<(Part, Queued)>) -> Option<Name> {
+    let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name().cloned()))?;
+    let fits = |part: &Part| !matches!(part, Part::Alone) && part.name().is_none_or(|own| *own == name);
+    parts.iter().all(|(part, _)| fits(part)).then_some(name)
 }
 
 impl Connection {
@@ -83,86 +97,117 @@ impl Connection {
             }
         };
         self.settle().await?;
-        match self.as_transaction(&queue.commands, name).await {
+        let mut parts = VecDeque::with_capacity(queue.commands.len());
+        for queued in queue.commands {
+            parts.push_back((self.part(&queued).await, queued));
+        }
+        match only_register(name, &parts) {
             // A single command is atomic by itself.
-            Some(transaction) if watched.is_some() || transaction.commands.len() > 1 => {
-                self.transact(transaction, watched, queue.commands).await
+            Some(name) if watched.is_some() || parts.len() > 1 => {
+                self.transact(name, parts.into(), watched, true).await
             }
             None if watched.is_some() => {
                 let reason = "after WATCH all commands must have the watched key and no other: DKVS cannot change \
                               several keys in one step";
                 self.answer(Err(Failure::aborted(reason))).await
             }
-            None | Some(_) => {
-                self.begin_replies(queue.commands.len());
-                for queued in queue.commands {
-                    self.execute_queued(queued).await?;
-                }
-                self.settle().await
-            }
+            None | Some(_) => self.batch(parts).await,
         }
     }
 
-    /// `None` unless the commands and the watched key, `name`, come to exactly one register.
-    async fn as_transaction(&mut self, queued: &[Queued], mut name: Option<Name>) -> Option<Transaction> {
-        let (mut commands, mut parts) = (Vec::new(), Vec::new());
-        for Queued { spec, db, arguments } in queued {
-            if spec.operation().is_none() {
-                parts.push(Part::Keyless);
-                continue;
+    async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
+        let (key, job, finish) = if matches!(spec.run, Run::Script) {
+            match Invocation::parse(&self.session, *db, spec, arguments).await {
+                Ok(invocation) => match invocation.only_key() {
+                    Some(key) => (key.clone(), Job::Script(invocation), None),
+                    None => return if invocation.has_keys() { Part::Alone } else { Part::Keyless },
+                },
+                Err(failure) => return Part::Wrong(failure),
             }
-            let Run::Keys(_, Handler::Both(plan, _) | Handler::Reads(plan) | Handler::Atomic(plan)) =
-                spec.run
-            else {
-                return None;
-            };
-            let Ok(Keyspace::Atomic(db)) = self.keyspace(*db).await else { return None };
-            parts.push(match plan(arguments) {
-                Ok(plan) => {
-                    let [step] = plan.steps.into_inner().ok()?;
-                    let own = Name { db, key: step.key };
-                    if *name.get_or_insert_with(|| own.clone()) != own {
-                        return None;
-                    }
-                    commands.push((step.command, step.count));
-                    Part::Command(plan.finish)
-                }
-                Err(failure) => Part::Wrong(failure),
-            });
+        } else {
+            match spec.planner().map(|plan| plan(arguments)) {
+                Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
+                    Ok([step]) => (step.key, Job::Command(step.command, step.count), Some(finish)),
+                    Err(_) => return Part::Alone,
+                },
+                Some(Err(failure)) => return Part::Wrong(failure),
+                None => return if spec.operation().is_some() { Part::Alone } else { Part::Keyless },
+            }
+        };
+        match self.keyspace(*db).await {
+            Ok(Keyspace::Atomic(db)) => Part::Job(Name { db, key }, job, finish),
+            Ok(Keyspace::Quorum) | Err(_) => Part::Alone,
         }
-        Some(Transaction { name: name?, commands, parts })
     }
 
+    /// Runs the commands in order. Neighbors with the same register are one step.
+    async fn batch(&mut self, mut parts: VecDeque<(Part, Queued)>) -> Result<(), End> {
+        self.begin_replies(parts.len());
+        while let Some((part, queued)) = parts.pop_front() {
+            let neighbors = parts
+                .iter()
+                .take_while(|(next, _)| next.name().is_some() && next.name() == part.name())
+                .count();
+            match part.name().cloned() {
+                Some(name) if neighbors > 0 => {
+                    self.settle().await?;
+                    let step = iter::once((part, queued)).chain(parts.drain(..neighbors)).collect();
+                    self.transact(name, step, None, false).await?;
+                }
+                None | Some(_) => self.execute_queued(queued).await?,
+            }
+        }
+        self.settle().await
+    }
+
+    /// Runs the jobs among `parts` in one step. `is_whole` if they are all that `EXEC` replies with.
     async fn transact(
         &mut self,
-        transaction: Transaction,
+        name: Name,
+        parts: Vec<(Part, Queued)>,
         watched: Option<u64>,
-        queued: Vec<Queued>,
+        is_whole: bool,
     ) -> Result<(), End> {
-        let (Transaction { name, commands, parts }, begun) = (transaction, Instant::now());
-        let front_end = self.session.keys.front_end.clone();
+        let (front_end, begun) = (self.session.keys.front_end.clone(), Instant::now());
         let count = |queued: &Queued, answer: &Answer| {
             if let Some(operation) = queued.spec.operation() {
                 front_end.config.metrics.answered(operation, outcome(answer), begun.elapsed());
             }
         };
+        let mut jobs = Vec::new();
+        let mut split = |part| match part {
+            Part::Job(_, job, finish) => {
+                jobs.push(job);
+                Some(Ok(finish))
+            }
+            Part::Wrong(failure) => Some(Err(failure)),
+            Part::Keyless | Part::Alone => None,
+        };
+        let parts: Vec<_> = parts.into_iter().map(|(part, queued)| (split(part), queued)).collect();
         self.session.keys.unsettled.add_register();
-        let (replies, _charge) = match front_end.registers.transact(name, commands, watched).await {
-            Ok((Some(replies), charge)) => (replies, charge),
+        let (results, _charge) = match front_end.registers.transact(name, jobs, watched).await {
+            Ok((Some(results), charge)) => (results, charge),
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
             Err(failure) => {
                 let answer = Err(failure);
-                queued.iter().for_each(|queued| count(queued, &answer));
-                return self.answer(answer).await;
+                parts.iter().for_each(|(_, queued)| count(queued, &answer));
+                for _ in 0..if is_whole { 1 } else { parts.len() } {
+                    self.answer(answer.clone()).await?;
+                }
+                return Ok(());
             }
         };
-        self.begin_replies(parts.len());
-        let mut replies = replies.into_iter();
-        for (part, queued) in parts.into_iter().zip(queued) {
-            let answer = match part {
-                Part::Command(finish) => finish(replies.next().as_slice()),
-                Part::Wrong(failure) => Err(failure),
-                Part::Keyless => {
+        if is_whole {
+            self.begin_replies(parts.len());
+        }
+        let mut results = results.into_iter();
+        for (finish, queued) in parts {
+            let answer = match finish {
+                Some(Ok(finish)) => {
+                    reply_of(&front_end, results.next().expect("each job has a result"), finish).await
+                }
+                Some(Err(failure)) => Err(failure),
+                None => {
                     self.execute_queued(queued).await?;
                     continue;
                 }

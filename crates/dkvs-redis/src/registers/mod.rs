@@ -8,18 +8,21 @@ mod store;
 
 mod transactions;
 
+mod jobs;
+
 use std::sync::Arc;
 
 use dkvs::register::Changed;
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 
+pub(crate) use self::jobs::{Done, Job};
 pub(crate) use self::store::{Name, RegisterStore};
-pub(crate) use self::transactions::Commands;
 use self::transactions::Waiting;
 use crate::backpressure::{Backpressure, SHORT_LEN};
 use crate::failure::Failure;
 use crate::reply_memory;
+use crate::workers::Workers;
 
 /// Reads a value if it is short, and otherwise its length.
 #[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
@@ -30,6 +33,7 @@ pub(crate) struct Registers {
     backpressure: Arc<Backpressure>,
     /// The budget of replies.
     budget: Budget,
+    workers: Arc<Workers>,
     waiting: Waiting,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
@@ -43,11 +47,13 @@ impl Registers {
         store: Arc<dyn RegisterStore>,
         backpressure: Arc<Backpressure>,
         budget: Budget,
+        workers: Arc<Workers>,
     ) -> Arc<Self> {
         Arc::new(Self {
             store,
             backpressure,
             budget,
+            workers,
             waiting: Waiting::default(),
             transacted_len: LenEstimate::new(0),
         })
@@ -62,9 +68,11 @@ impl Registers {
         if command.class() != Class::Long || command.is_too_long() {
             return self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
         }
-        let (replies, charge) = self.transact(name, vec![(command, 1)], None).await?;
-        let reply = replies.and_then(|mut replies| replies.pop());
-        Ok((reply.expect("without a watch, each command has a reply"), charge))
+        let (results, charge) = self.transact(name, vec![Job::Command(command, 1)], None).await?;
+        let Some(Done::Command(reply)) = results.and_then(|mut results| results.pop()) else {
+            unreachable!("without a watch, each command has a reply");
+        };
+        Ok((reply, charge))
     }
 
     /// Runs a read or a short change, and tells the version too.

@@ -1,4 +1,4 @@
-//! Transactions: `MULTI` on one key, and changes whose reply may be long.
+//! Transactions: scripts, `MULTI` on one key, and changes whose reply may be long.
 //!
 //! The front end has one transaction under way for each key. Those that arrive meanwhile run in order on one copy of
 //! the value, and share the next write. So many connections on a hot key neither conflict nor each wait for a sync.
@@ -7,202 +7,142 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dkvs_commands::{Command, Reply, Slot};
+use dkvs_commands::{Reply, Slot};
+use futures::FutureExt;
 use tokio::sync::oneshot;
 
+use super::jobs::{JOBS_MAX, Job, Results, Transaction, run_prefix};
 use super::{Charged, FETCH_SHORT, Name, Registers};
 use crate::failure::Failure;
-use crate::reply_memory::{self, VALUES_LEN_MAX};
+use crate::reply_memory;
 
-/// No further transaction joins a write once this many commands have run, or their replies have this many bytes.
-const COMMANDS_MAX: usize = 4_096;
-const REPLIES_LEN_MAX: usize = 16 << 20;
-
-/// Each command comes with how often the client's reply will have its result, as in `MGET a a`.
-pub(crate) type Commands = Vec<(Command, usize)>;
-
-/// The replies to a transaction's commands. `None` if the watched key has changed, so that none ran.
-type Replies = Option<Vec<Reply>>;
+/// Transactions run on the front end's own thread if they have no script, and touch at most this many bytes.
+const INLINE_LEN_MAX: usize = 1 << 20;
 
 /// For each key with a transaction under way, those that have arrived since.
 #[derive(Default)]
-pub(super) struct Waiting(Mutex<HashMap<Name, Vec<Transaction>>>);
+pub(super) struct Waiting(Mutex<HashMap<Name, Vec<Queued>>>);
 
-struct Transaction {
-    commands: Commands,
-    /// The version that `WATCH` has seen.
-    watched: Option<u64>,
-    caller: oneshot::Sender<Result<Charged<Replies>, Failure>>,
-}
+/// A transaction and its caller.
+type Queued = (Arc<Transaction>, oneshot::Sender<Result<Charged<Results>, Failure>>);
+
+/// The outcomes of a prefix of the transactions, each with the length of its replies.
+type Outcomes = Vec<Result<(Results, usize), Failure>>;
 
 impl Registers {
-    /// Runs `commands` in one step, if the register still has the `watched` version.
-    pub(crate) async fn transact(
+    /// Runs `jobs` in one step, if the register still has the `watched` version. They are queued at once, so the
+    /// transactions of a key run in the order of these calls.
+    pub(crate) fn transact(
         self: &Arc<Self>,
         name: Name,
-        commands: Commands,
+        jobs: Vec<Job>,
         watched: Option<u64>,
-    ) -> Result<Charged<Replies>, Failure> {
+    ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
-        let transaction = Transaction { commands, watched, caller };
-        match self.waiting.lock().entry(name) {
+        let transaction = (Arc::new(Transaction { jobs, watched }), caller);
+        match lock(&self.waiting.0).entry(name) {
             Entry::Occupied(mut waiting) => waiting.get_mut().push(transaction),
             Entry::Vacant(vacant) => {
                 tokio::spawn(self.clone().run_all(vacant.key().clone()));
                 vacant.insert(vec![transaction]);
             }
         }
-        outcome.await.map_err(|_| Failure::STOPPING)?
+        async { outcome.await.map_err(|_| Failure::STOPPING)? }
     }
 
     async fn run_all(self: Arc<Self>, name: Name) {
-        let mut transactions = VecDeque::new();
+        let mut queue = VecDeque::new();
         loop {
-            {
-                let mut waiting = self.waiting.lock();
-                transactions.extend(waiting.get_mut(&name).map(std::mem::take).unwrap_or_default());
-                if transactions.is_empty() {
-                    waiting.remove(&name);
-                    return;
-                }
+            self.take(&name, &mut queue);
+            if queue.is_empty() {
+                lock(&self.waiting.0).remove(&name);
+                return;
             }
-            self.run_some(&name, &mut transactions).await;
+            self.run_some(&name, &mut queue).await;
         }
     }
 
-    /// Answers a non-empty prefix of `transactions` with one write.
-    async fn run_some(&self, name: &Name, transactions: &mut VecDeque<Transaction>) {
-        let mut outcomes = Vec::new();
-        if let Err(failure) = self.write(name, transactions.make_contiguous(), &mut outcomes).await {
+    /// Moves the transactions that have arrived to the end of `queue`.
+    fn take(&self, name: &Name, queue: &mut VecDeque<Queued>) {
+        queue.extend(lock(&self.waiting.0).get_mut(name).map(std::mem::take).unwrap_or_default());
+    }
+
+    /// Answers a non-empty prefix of `queue` with one write.
+    async fn run_some(&self, name: &Name, queue: &mut VecDeque<Queued>) {
+        let (waited, last) = (queue.len(), Mutex::new(Outcomes::new()));
+        let written = self.write(name, &Mutex::new(&mut *queue), &last).await;
+        let mut outcomes = std::mem::take(&mut *lock(&last));
+        if let Err(failure) = written {
             // Without the value, none could run.
-            let failed = if outcomes.is_empty() { transactions.len() } else { outcomes.len() };
-            outcomes = vec![Err(failure); failed];
+            outcomes = vec![Err(failure); if outcomes.is_empty() { waited } else { outcomes.len() }];
         }
-        for (transaction, outcome) in transactions.drain(..outcomes.len()).zip(outcomes) {
-            let charged = outcome.map(|replies| {
-                let charge = reply_memory::charge(&self.budget, transaction.len(&replies));
-                (replies, charge)
-            });
+        for ((_, caller), outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
             // A connection may have ended meanwhile.
-            drop(transaction.caller.send(charged));
+            drop(
+                caller.send(outcome.map(|(results, len)| (results, reply_memory::charge(&self.budget, len)))),
+            );
         }
     }
 
-    /// Leaves the outcomes of the last attempt in `outcomes`, also if its write has failed.
+    /// Leaves the outcomes of the last attempt in `last`, also if its write has failed.
     async fn write(
         &self,
         name: &Name,
-        transactions: &[Transaction],
-        outcomes: &mut Vec<Result<Replies, Failure>>,
+        queue: &Mutex<&mut VecDeque<Queued>>,
+        last: &Mutex<Outcomes>,
     ) -> Result<(), Failure> {
         if self.budget.is_overdrawn()
             && matches!(self.store.run(name, &FETCH_SHORT, None).await?.result, Reply::Integer(_))
         {
             reply_memory::admit(&self.budget).await?;
         }
-        let carried = transactions
-            .iter()
-            .flat_map(|transaction| &transaction.commands)
-            .map(|(command, _)| command.carried_len())
-            .max();
+        let carried =
+            lock(queue).iter().flat_map(|(transaction, _)| &transaction.jobs).map(Job::carried_len).max();
         let turn = self.backpressure.write_turn(carried.unwrap_or(0).max(self.transacted_len.get())).await;
-        let outcomes = Mutex::new(outcomes);
-        let body = |mut slot: Slot, version| -> futures::future::BoxFuture<'_, Slot> {
-            self.transacted_len.saw(slot.value.as_ref().map_or(0, |value| value.bytes.len()));
-            **outcomes.lock().unwrap_or_else(PoisonError::into_inner) =
-                run_prefix(transactions, &mut slot, version);
-            Box::pin(std::future::ready(slot))
+        let body = |slot, version| {
+            // Those that have arrived during the wait for the reservation join in.
+            let mut queue = lock(queue);
+            self.take(name, &mut queue);
+            let transactions =
+                queue.iter().take(JOBS_MAX).map(|(transaction, _)| transaction.clone()).collect();
+            let attempt = self.attempt(name, transactions, slot, version);
+            attempt
+                .map(|(slot, outcomes)| {
+                    *lock(last) = outcomes;
+                    slot
+                })
+                .boxed()
         };
         Ok(self.store.transact(name, &body, turn.as_ref().map(|turn| turn.timeout)).await?)
     }
-}
 
-fn run_prefix(transactions: &[Transaction], slot: &mut Slot, version: u64) -> Vec<Result<Replies, Failure>> {
-    let (mut outcomes, mut commands, mut replies_len) = (Vec::new(), 0, 0);
-    for transaction in transactions {
-        let outcome = transaction.run(slot, version);
-        commands += transaction.commands.len();
-        replies_len += outcome.as_ref().map_or(0, |replies| transaction.len(replies));
-        outcomes.push(outcome);
-        if commands >= COMMANDS_MAX || replies_len >= REPLIES_LEN_MAX {
-            break;
+    async fn attempt(
+        &self,
+        name: &Name,
+        transactions: Vec<Arc<Transaction>>,
+        slot: Slot,
+        version: u64,
+    ) -> (Slot, Outcomes) {
+        let value_len = slot.value.as_ref().map_or(0, |value| value.bytes.len());
+        self.transacted_len.saw(value_len);
+        let cost = |job: &Job| {
+            if matches!(job, Job::Script(_)) { usize::MAX } else { value_len + job.carried_len() }
+        };
+        let jobs = transactions.iter().flat_map(|transaction| &transaction.jobs);
+        let is_quick = jobs.map(cost).fold(0, usize::saturating_add) <= INLINE_LEN_MAX;
+        let (key, mut copy) = (name.key.clone(), slot.clone());
+        let run = move || {
+            let outcomes = run_prefix(&transactions, &key, &mut copy, version);
+            (copy, outcomes)
+        };
+        if is_quick {
+            run()
+        } else {
+            self.workers.run(run).await.unwrap_or_else(|failure| (slot, vec![Err(failure)]))
         }
     }
-    outcomes
 }
 
-impl Transaction {
-    /// `version` is that of the slot before any transaction changed it.
-    fn run(&self, slot: &mut Slot, version: u64) -> Result<Replies, Failure> {
-        if self.watched.is_some_and(|watched| watched != version || slot.is_changed) {
-            return Ok(None);
-        }
-        let (before, mut replies, mut replies_len) =
-            (slot.clone(), Vec::with_capacity(self.commands.len()), 0);
-        for (command, count) in &self.commands {
-            let reply = command.run(slot);
-            replies_len += reply.carried_len() * count;
-            if replies_len > VALUES_LEN_MAX {
-                *slot = before;
-                return Err(Failure::aborted(format_args!(
-                    "its replies have more than {VALUES_LEN_MAX} bytes"
-                )));
-            }
-            replies.push(reply);
-        }
-        Ok(Some(replies))
-    }
-
-    /// The bytes of values that the client will get.
-    fn len(&self, replies: &Replies) -> usize {
-        replies
-            .iter()
-            .flatten()
-            .zip(&self.commands)
-            .map(|(reply, (_, count))| reply.carried_len() * count)
-            .sum()
-    }
-}
-
-impl Waiting {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Name, Vec<Transaction>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use dkvs::register::{VALUE_LEN_MAX, Value};
-    use dkvs_commands::StringCommand;
-
-    use super::*;
-
-    const INCR: Command = Command::Add { by: 1, ttl_ms: None };
-    const GET: Command = Command::String(StringCommand::Get);
-
-    fn transaction(commands: Vec<Command>, watched: Option<u64>) -> Transaction {
-        let commands = commands.into_iter().map(|command| (command, 1)).collect();
-        Transaction { commands, watched, caller: oneshot::channel().0 }
-    }
-
-    #[test]
-    fn a_watch_sees_the_changes_of_transactions_that_share_its_write() {
-        let table = [(INCR, Some(6)), (GET, Some(7)), (INCR, Some(7)), (INCR, Some(7)), (INCR, None)];
-        let transactions = table.map(|(command, watched)| transaction(vec![command], watched));
-        let replies = [None, Some(Reply::Nil), Some(Reply::Integer(1)), None, Some(Reply::Integer(2))];
-        let outcomes = run_prefix(&transactions, &mut Slot::new(None, 0), 7);
-        assert_eq!(outcomes, replies.map(|reply| Ok(reply.map(|reply| vec![reply]))));
-    }
-
-    #[test]
-    fn long_replies_end_a_write_and_too_long_ones_undo_their_transaction() {
-        let value = Value::string(bytes::Bytes::from(vec![0; VALUE_LEN_MAX]));
-        let set = Command::Store { value: Some(value.clone()), ttl_ms: Some(1) };
-        let too_long = [vec![set], vec![GET; VALUES_LEN_MAX / VALUE_LEN_MAX + 1]].concat();
-        let commands = [too_long, vec![GET; REPLIES_LEN_MAX / VALUE_LEN_MAX], vec![Command::DELETE]];
-        let mut slot = Slot::new(Some(value), 0);
-        let outcomes = run_prefix(&commands.map(|commands| transaction(commands, None)), &mut slot, 1);
-        assert_eq!(outcomes.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true]);
-        assert!(!slot.is_changed && slot.value.is_some_and(|value| value.expires.is_none()));
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

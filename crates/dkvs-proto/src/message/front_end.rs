@@ -1,0 +1,71 @@
+//! What the Redis front ends of different servers ask each other: pub/sub, and their addresses for Sentinel clients.
+//!
+//! A server only hands these to the front end of its process. They need protocol 2, and do not depend on the ring.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::wire;
+
+/// A request to the front end of a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FrontEndAsk {
+    /// Where do clients reach it?
+    Address,
+    /// Delivers messages in this order, and counts the receivers of each. Executed at most once.
+    Publish(#[serde(with = "wire::list")] Vec<Published>),
+    /// Counts the subscribers of each topic.
+    Subscribers(#[serde(with = "wire::list")] Vec<Topic>),
+    /// Lists the topics of one kind that have a subscriber, and whose name matches the given one as a glob pattern.
+    Topics(Topic),
+}
+
+/// A front end's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FrontEndAnswer {
+    /// The server has no Redis front end.
+    Absent,
+    /// To [`FrontEndAsk::Address`].
+    Address {
+        /// A name or an IP address. Empty for the host in the server's name.
+        #[serde(with = "wire::text")]
+        host: String,
+        /// The TCP port.
+        port: u16,
+    },
+    /// A number for each message or topic of the request.
+    Counts(#[serde(with = "wire::list")] Vec<u32>),
+    /// To [`FrontEndAsk::Topics`].
+    Topics(#[serde(with = "wire::list")] Vec<Topic>),
+}
+
+/// A message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Published {
+    /// Its channel.
+    pub topic: Topic,
+    /// Any bytes.
+    #[serde(with = "wire::bytes")]
+    pub payload: Bytes,
+}
+
+/// What a client can subscribe to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Topic {
+    /// The namespace.
+    pub kind: TopicKind,
+    /// Any bytes.
+    #[serde(with = "wire::bytes")]
+    pub name: Bytes,
+}
+
+/// The namespaces of topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum TopicKind {
+    /// `SUBSCRIBE` and `PUBLISH`.
+    Channel,
+    /// `PSUBSCRIBE`: the channels that match a glob pattern.
+    Pattern,
+    /// `SSUBSCRIBE` and `SPUBLISH`. No pattern matches these channels.
+    Shard,
+}

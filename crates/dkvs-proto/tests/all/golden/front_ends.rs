@@ -1,0 +1,24 @@
+//! The messages between Redis front ends that have test vectors.
+
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
+use dkvs_proto::message::{Answer, Request};
+
+use super::Golden;
+
+pub(super) fn messages() -> Vec<Golden> {
+    let asks = |name, ask| Golden::Request(name, Request::Client(ClientRequest::FrontEnd(ask)));
+    let answers = |name, answer| Golden::Answer(name, Answer::Client(ClientAnswer::FrontEnd(answer)));
+    let topic = |kind| Topic { kind, name: "a".into() };
+    let message = Published { topic: topic(TopicKind::Channel), payload: "hi".into() };
+    vec![
+        asks("front_end_ask/address", FrontEndAsk::Address),
+        asks("front_end_ask/publish", FrontEndAsk::Publish(vec![message])),
+        asks("front_end_ask/subscribers", FrontEndAsk::Subscribers(vec![topic(TopicKind::Shard)])),
+        asks("front_end_ask/topics", FrontEndAsk::Topics(topic(TopicKind::Pattern))),
+        answers("front_end_answer/absent", FrontEndAnswer::Absent),
+        answers("front_end_answer/address", FrontEndAnswer::Address { host: "a".into(), port: 6_379 }),
+        answers("front_end_answer/counts", FrontEndAnswer::Counts(vec![0, 300])),
+        answers("front_end_answer/topics", FrontEndAnswer::Topics(vec![topic(TopicKind::Channel)])),
+    ]
+}

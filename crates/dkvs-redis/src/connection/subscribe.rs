@@ -1,0 +1,80 @@
+//! `SUBSCRIBE` and its kin, and the messages that follow.
+
+use bytes::Bytes;
+use dkvs_proto::message::front_end::TopicKind;
+
+use super::io::WRITE_LEN;
+use super::{Connection, End};
+use crate::protocol::Reply;
+use crate::pubsub::Subscriber;
+use crate::spec::Spec;
+
+impl Connection {
+    /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
+    pub(super) async fn subscribe(
+        &mut self,
+        spec: &Spec,
+        kind: TopicKind,
+        names: &[Bytes],
+    ) -> Result<(), End> {
+        self.settle().await?;
+        for name in names {
+            let session = &mut self.session;
+            let new = || Box::new(Subscriber::new(session.keys.front_end.clone(), session.client.clone()));
+            if let Err(failure) = session.subscriber.get_or_insert_with(new).subscribe(kind, name) {
+                return self.answer(Err(failure)).await;
+            }
+            self.confirm(spec, kind, Reply::Bulk(name.clone()));
+        }
+        // A confirmation is sent whatever `CLIENT REPLY` says, but it counts as the reply to skip.
+        self.wants_reply();
+        Ok(())
+    }
+
+    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`: without names, from all.
+    pub(super) async fn unsubscribe(
+        &mut self,
+        spec: &Spec,
+        kind: TopicKind,
+        names: &[Bytes],
+    ) -> Result<(), End> {
+        self.settle().await?;
+        let mut names = names.to_vec();
+        if let Some(subscriber) = self.session.subscriber.as_ref().filter(|_| names.is_empty()) {
+            names = subscriber.names(kind);
+        }
+        if names.is_empty() {
+            self.confirm(spec, kind, Reply::Null);
+        }
+        for name in names {
+            self.session.subscriber.iter_mut().for_each(|subscriber| subscriber.unsubscribe(kind, &name));
+            // No message may follow the confirmation, nor stand in the reply to `EXEC`.
+            if !self.session.keys.is_batch {
+                self.deliver().await?;
+            }
+            self.confirm(spec, kind, Reply::Bulk(name));
+        }
+        self.session.subscriber.take_if(|subscriber| subscriber.is_empty());
+        self.wants_reply();
+        Ok(())
+    }
+
+    /// Appends the messages that wait now. Later ones must not keep the client's requests waiting.
+    pub(super) async fn deliver(&mut self) -> std::io::Result<()> {
+        for _ in 0..self.session.subscriber.as_deref().map_or(0, Subscriber::waiting) {
+            if let Some(message) = self.session.subscriber.as_deref().and_then(Subscriber::pop) {
+                self.output.push(&message, self.session.version);
+            }
+            if self.output.len() >= WRITE_LEN {
+                self.write().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn confirm(&mut self, spec: &Spec, kind: TopicKind, name: Reply) {
+        let count = self.session.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(kind));
+        let parts = vec![Reply::text(spec.name), name, Reply::count(count)];
+        self.output.push(&Reply::Push(parts), self.session.version);
+    }
+}

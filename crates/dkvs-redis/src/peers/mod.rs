@@ -1,0 +1,152 @@
+//! The front ends of the other servers: which are up, where clients reach them, and the messages on their way to them.
+//!
+//! Each server has an [`Outbox`]. The set of them follows the ring.
+
+mod outbox;
+
+pub(crate) mod inbox;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dkvs::{Client, Error, ServerName, Socket};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
+use futures::future::{BoxFuture, join_all};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::outbox::Outbox;
+pub(crate) use self::outbox::Peer;
+use crate::failure::Failure;
+use crate::pubsub::Subscriptions;
+
+/// A client of the cluster, without the type of its socket.
+pub(crate) trait Servers: Send + Sync + 'static {
+    /// See [`Client::remote_servers`].
+    fn remote(&self) -> (Vec<ServerName>, usize);
+
+    /// Whether all servers understand [`Servers::ask`].
+    fn is_ready(&self) -> bool;
+
+    fn await_ready(&self) -> BoxFuture<'_, Result<(), Error>>;
+
+    fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>>;
+}
+
+/// Where clients reach a front end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// A name or an IP address, without brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
+
+pub(crate) struct Peers {
+    servers: Arc<dyn Servers>,
+    /// Told when a front end goes down.
+    subscriptions: Arc<Subscriptions>,
+    /// The guard ends the outbox's task.
+    outboxes: Mutex<BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>>,
+}
+
+impl Address {
+    /// The host is empty for a wildcard address.
+    pub(crate) fn of(address: SocketAddr) -> Self {
+        let ip = address.ip().to_canonical();
+        Self { host: if ip.is_unspecified() { String::new() } else { ip.to_string() }, port: address.port() }
+    }
+}
+
+impl Peers {
+    pub(crate) fn new(servers: Arc<dyn Servers>, subscriptions: Arc<Subscriptions>) -> Arc<Self> {
+        Arc::new(Self { servers, subscriptions, outboxes: Mutex::default() })
+    }
+
+    /// Fails while a server may be too old for pub/sub.
+    pub(crate) async fn check_protocol(&self) -> Result<(), Failure> {
+        if !self.servers.is_ready() {
+            self.servers.await_ready().await.map_err(|error| {
+                Failure::new(format!("TRYAGAIN pub/sub begins together with atomic keys: {error}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Opens and closes outboxes to match the client's ring, and returns them.
+    pub(crate) fn follow_ring(self: &Arc<Self>) -> Vec<Arc<Outbox>> {
+        let remote = if self.servers.is_ready() { self.servers.remote().0 } else { Vec::new() };
+        let mut outboxes = self.lock();
+        outboxes.retain(|name, _| remote.contains(name));
+        let open = |name: &ServerName| {
+            let (outbox, closed) = (Arc::new(Outbox::new(name.clone())), CancellationToken::new());
+            let peers = Arc::downgrade(self);
+            let went_down =
+                move |address| peers.upgrade().into_iter().for_each(|peers| peers.went_down(&address));
+            let sending = outbox.clone().run(self.servers.clone(), went_down);
+            tokio::spawn(closed.clone().run_until_cancelled_owned(sending));
+            (outbox, closed.drop_guard())
+        };
+        remote.into_iter().map(|name| outboxes.entry(name).or_insert_with_key(open).0.clone()).collect()
+    }
+
+    /// Queues a message for all servers. The result is the number of its receivers on those that are up.
+    pub(crate) fn publish(
+        self: &Arc<Self>,
+        message: &Published,
+    ) -> Result<impl Future<Output = usize> + use<>, Failure> {
+        let outboxes = self.follow_ring();
+        if outboxes.iter().any(|outbox| outbox.is_full() && outbox.peer().is_up) {
+            return Err(Failure::fixed("TRYAGAIN messages come faster than another server takes them"));
+        }
+        let counts = join_all(outboxes.iter().filter_map(|outbox| outbox.push(message.clone())));
+        Ok(async { counts.await.into_iter().map(|count| count.unwrap_or(0) as usize).sum() })
+    }
+
+    /// The answers of the servers that are up.
+    pub(crate) async fn ask_all(self: &Arc<Self>, ask: &FrontEndAsk) -> Vec<FrontEndAnswer> {
+        let outboxes = self.follow_ring();
+        let up = outboxes.iter().filter(|outbox| outbox.peer().is_up);
+        let answers = join_all(up.map(|outbox| self.servers.ask(&outbox.server, ask.clone()))).await;
+        answers.into_iter().flatten().collect()
+    }
+
+    pub(crate) fn all(self: &Arc<Self>) -> Vec<Peer> {
+        self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
+    }
+
+    /// Whether fewer than half of the servers answer, so that clients are better off elsewhere.
+    pub(crate) fn is_cut_off(self: &Arc<Self>) -> bool {
+        let (peers, local) = (self.all(), self.servers.remote().1);
+        peers.iter().filter(|peer| !peer.is_up).count() * 2 > peers.len() + local
+    }
+
+    /// Some clients follow any sentinel that tells of a failover, so one that is cut off must stay silent.
+    fn went_down(self: &Arc<Self>, address: &Address) {
+        if !self.is_cut_off() {
+            self.subscriptions.tell_failover(address);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>> {
+        self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: Socket> Servers for Client<S> {
+    fn remote(&self) -> (Vec<ServerName>, usize) {
+        self.remote_servers()
+    }
+
+    fn is_ready(&self) -> bool {
+        self.has_registers()
+    }
+
+    fn await_ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.await_protocol())
+    }
+
+    fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>> {
+        Box::pin(self.ask_front_end(server, ask))
+    }
+}

@@ -1,0 +1,153 @@
+//! The messages for one other server, and the probe that tells whether it is up.
+//!
+//! One request is under way at a time, so messages keep their order, and those that wait share the next request. None is
+//! sent twice. Messages go to a server that seems down too, since it may just have returned, but nobody waits for it.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs::ServerName;
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Address, Servers};
+use crate::pubsub::message_len;
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pause after a failed request, because one to a closed port fails at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Limit on the bytes that wait for one server.
+const WAITING_LEN_MAX: usize = 64 << 20;
+
+/// No further message joins a request of this many bytes.
+const REQUEST_LEN: usize = 128 << 10;
+
+pub(crate) struct Outbox {
+    pub(super) server: ServerName,
+    state: Mutex<State>,
+    has_messages: Notify,
+}
+
+/// What is known about another server.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    /// Whether it has answered the last request, or none has ended yet.
+    pub(crate) is_up: bool,
+    /// Where clients reach its front end, if it has one.
+    pub(crate) address: Option<Address>,
+}
+
+struct State {
+    peer: Peer,
+    waiting: VecDeque<Waiting>,
+    waiting_len: usize,
+}
+
+/// A message, and the publisher that waits for the number of its receivers.
+type Waiting = (Published, Option<oneshot::Sender<u32>>);
+
+impl Outbox {
+    pub(super) fn new(server: ServerName) -> Self {
+        let state =
+            State { peer: Peer { is_up: true, address: None }, waiting: VecDeque::new(), waiting_len: 0 };
+        Self { server, state: Mutex::new(state), has_messages: Notify::new() }
+    }
+
+    pub(super) fn peer(&self) -> Peer {
+        self.lock().peer.clone()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.lock().waiting_len >= WAITING_LEN_MAX
+    }
+
+    /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
+    pub(super) fn push(&self, message: Published) -> Option<oneshot::Receiver<u32>> {
+        let mut state = Some(self.lock()).filter(|state| state.waiting_len < WAITING_LEN_MAX)?;
+        let (publisher, count) = state.peer.is_up.then(oneshot::channel).unzip();
+        state.waiting_len += message_len(&message);
+        state.waiting.push_back((message, publisher));
+        self.has_messages.notify_one();
+        count
+    }
+
+    /// Sends messages and probes. It never returns. `went_down` gets the address of a front end that has failed.
+    pub(super) async fn run(self: Arc<Self>, servers: Arc<dyn Servers>, went_down: impl Fn(Address)) {
+        let (mut next_probe, mut failures) = (Instant::now(), 0_u32);
+        loop {
+            let is_up = if Instant::now() >= next_probe {
+                let is_up = self.probe(&*servers).await;
+                next_probe = Instant::now() + PROBE_INTERVAL;
+                is_up
+            } else if let Some(batch) = self.take() {
+                self.send(&*servers, batch).await
+            } else {
+                let _ = timeout_at(next_probe, self.has_messages.notified()).await;
+                continue;
+            };
+            self.note(is_up);
+            failures = if is_up { 0 } else { failures.saturating_add(1) };
+            match failures {
+                0 => continue,
+                1 => next_probe = Instant::now(),
+                // By now the other outboxes know whether it is this server that is cut off, or was paused.
+                2 => self.peer().address.into_iter().for_each(&went_down),
+                _ => {}
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn probe(&self, servers: &dyn Servers) -> bool {
+        let Some(answer) = servers.ask(&self.server, FrontEndAsk::Address).await else { return false };
+        self.lock().peer.address = match answer {
+            FrontEndAnswer::Address { host, port } if host.is_empty() => {
+                Some(Address { host: self.server.host().to_string(), port })
+            }
+            FrontEndAnswer::Address { host, port } => Some(Address { host, port }),
+            FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_) => None,
+        };
+        true
+    }
+
+    async fn send(&self, servers: &dyn Servers, batch: Vec<Waiting>) -> bool {
+        let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let answer = servers.ask(&self.server, FrontEndAsk::Publish(messages)).await;
+        if let Some(FrontEndAnswer::Counts(counts)) = &answer {
+            for (publisher, count) in publishers.into_iter().zip(counts) {
+                // The publisher may have left.
+                let _ = publisher.map(|publisher| publisher.send(*count));
+            }
+        }
+        answer.is_some()
+    }
+
+    fn take(&self) -> Option<Vec<Waiting>> {
+        let (mut state, mut batch, mut len) = (self.lock(), Vec::new(), 0);
+        while len < REQUEST_LEN
+            && let Some(waiting) = state.waiting.pop_front()
+        {
+            len += message_len(&waiting.0);
+            batch.push(waiting);
+        }
+        state.waiting_len -= len;
+        Some(batch).filter(|batch| !batch.is_empty())
+    }
+
+    /// Records how a request has ended.
+    fn note(&self, is_up: bool) {
+        let mut state = self.lock();
+        state.peer.is_up = is_up;
+        if !is_up {
+            (state.waiting, state.waiting_len) = (VecDeque::new(), 0);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

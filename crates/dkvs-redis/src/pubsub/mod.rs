@@ -1,0 +1,145 @@
+//! Pub/sub: who has subscribed to what on this front end.
+//!
+//! ```text
+//!   PUBLISH ─┬─> Subscriptions::deliver ──> a Mailbox for each subscriber ──> its connection
+//!            └─> an outbox for each other server ──> that server's inbox ──> Subscriptions::deliver
+//! ```
+//! Subscriptions stay where they are made, and each message goes to all servers. Delivery is at most once, and in each
+//! publisher's order. Nothing is stored.
+
+mod subscriber;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use dkvs_metrics::Budget;
+use dkvs_proto::limits::LIST_LEN_MAX;
+use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
+
+pub(crate) use self::subscriber::Subscriber;
+use self::subscriber::{Delivery, Mailbox};
+use crate::glob;
+use crate::peers::Address;
+
+/// Longest message, with its channel.
+pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
+
+/// What a message or a subscription costs in a queue or a table, beside its bytes.
+const ENTRY_LEN: usize = 64;
+
+pub(crate) struct Subscriptions {
+    /// Indexed by [`TopicKind`].
+    tables: Mutex<[Table; 3]>,
+    /// The budget of replies, which undelivered messages count against.
+    budget: Budget,
+    master_name: String,
+}
+
+/// The subscribers of each name, by the id of their client.
+type Table = HashMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
+
+/// A subscriber, and the pattern by which it gets a message.
+type Receiver = (Arc<Mailbox>, Option<Bytes>);
+
+/// The memory that a message takes in a queue.
+pub(crate) fn message_len(message: &Published) -> usize {
+    ENTRY_LEN + message.topic.name.len() + message.payload.len()
+}
+
+impl Subscriptions {
+    pub(crate) fn new(budget: Budget, master_name: String) -> Self {
+        Self { tables: Mutex::default(), budget, master_name }
+    }
+
+    /// Queues a message for its subscribers here, and counts them.
+    pub(crate) fn deliver(&self, message: Published) -> usize {
+        let receivers = self.receivers(&message.topic);
+        let count = receivers.len();
+        if count > 0 {
+            let _charge = self.budget.charge(message_len(&message) + count * ENTRY_LEN);
+            let delivery = Arc::new(Delivery { message, _charge });
+            receivers.into_iter().for_each(|(mailbox, pattern)| mailbox.push(delivery.clone(), pattern));
+        }
+        count
+    }
+
+    /// Tells Sentinel clients that the master has moved from `down` to the address at which each reaches this front end.
+    pub(crate) fn tell_failover(&self, down: &Address) {
+        let old = format!("{} {} {}", self.master_name, down.host, down.port);
+        self.tell("+sdown", |_| format!("master {old}"));
+        self.tell("+switch-master", |own| format!("{old} {} {}", own.host, own.port));
+    }
+
+    fn tell(&self, channel: &'static str, payload: impl Fn(&Address) -> String) {
+        let topic = Topic { kind: TopicKind::Channel, name: channel.into() };
+        for (mailbox, pattern) in self.receivers(&topic) {
+            let message =
+                Published { topic: topic.clone(), payload: payload(&mailbox.client.announced).into() };
+            mailbox.push(Arc::new(Delivery { message, _charge: self.budget.empty_permit() }), pattern);
+        }
+    }
+
+    /// How often a message on this channel would be delivered here.
+    pub(crate) fn deliveries(&self, channel: &Topic) -> usize {
+        self.receivers(channel).len()
+    }
+
+    /// The number of clients here that have subscribed to exactly this topic.
+    pub(crate) fn subscribers(&self, topic: &Topic) -> usize {
+        self.lock()[topic.kind as usize].get(&topic.name).map_or(0, BTreeMap::len)
+    }
+
+    /// The number of topics of a kind that have a subscriber here.
+    pub(crate) fn count(&self, kind: TopicKind) -> usize {
+        self.lock()[kind as usize].len()
+    }
+
+    /// The topics of the pattern's kind that match it, as many as fit an answer.
+    pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
+        let (tables, mut len) = (self.lock(), 0);
+        let names = tables[pattern.kind as usize].keys().filter(|name| glob::matches(&pattern.name, name));
+        let fits = |name: &&Bytes| {
+            len += name.len();
+            len <= MESSAGE_LEN_MAX
+        };
+        let topic = |name: &Bytes| Topic { kind: pattern.kind, name: name.clone() };
+        names.take(LIST_LEN_MAX).take_while(fits).map(topic).collect()
+    }
+
+    fn receivers(&self, channel: &Topic) -> Vec<Receiver> {
+        let tables = self.lock();
+        let direct = tables[channel.kind as usize].get(&channel.name).map(|mailboxes| (None, mailboxes));
+        let matches =
+            |pattern: &Bytes| channel.kind == TopicKind::Channel && glob::matches(pattern, &channel.name);
+        let patterns = tables[TopicKind::Pattern as usize].iter().filter(|(pattern, _)| matches(pattern));
+        direct
+            .into_iter()
+            .chain(patterns.map(|(pattern, mailboxes)| (Some(pattern), mailboxes)))
+            .flat_map(|(pattern, mailboxes)| {
+                mailboxes.values().map(move |mailbox| (mailbox.clone(), pattern.cloned()))
+            })
+            .collect()
+    }
+
+    fn add(&self, topic: Topic, mailbox: &Arc<Mailbox>) {
+        self.lock()[topic.kind as usize]
+            .entry(topic.name)
+            .or_default()
+            .insert(mailbox.client.id, mailbox.clone());
+    }
+
+    fn remove(&self, kind: TopicKind, name: &Bytes, client: u64) {
+        let table = &mut self.lock()[kind as usize];
+        if let Some(mailboxes) = table.get_mut(name) {
+            mailboxes.remove(&client);
+            if mailboxes.is_empty() {
+                table.remove(name);
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, [Table; 3]> {
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,147 @@
+//! One connection's subscriptions, and the messages that wait for it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use dkvs_metrics::Permit;
+use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
+use tokio::sync::Notify;
+
+use super::{ENTRY_LEN, message_len};
+use crate::clients::Client;
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::metrics::Metrics;
+use crate::protocol::Reply;
+
+/// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
+const WAITING_LEN_MAX: usize = 32 << 20;
+
+/// Dropping it ends all its subscriptions.
+pub(crate) struct Subscriber {
+    front_end: Arc<FrontEnd>,
+    mailbox: Arc<Mailbox>,
+    /// Indexed by [`TopicKind`]. The names count against the budget of requests.
+    names: [BTreeMap<Bytes, Permit>; 3],
+}
+
+pub(super) struct Mailbox {
+    pub(super) client: Arc<Client>,
+    metrics: Arc<Metrics>,
+    waiting: Mutex<Waiting>,
+    has_messages: Notify,
+}
+
+#[derive(Default)]
+struct Waiting {
+    /// Each with the pattern that it has matched.
+    messages: VecDeque<(Arc<Delivery>, Option<Bytes>)>,
+    len: usize,
+}
+
+/// A message that its subscribers share.
+pub(super) struct Delivery {
+    pub(super) message: Published,
+    pub(super) _charge: Permit,
+}
+
+impl Subscriber {
+    pub(crate) fn new(front_end: Arc<FrontEnd>, client: Arc<Client>) -> Self {
+        let metrics = front_end.config.metrics.clone();
+        let mailbox = Mailbox { client, metrics, waiting: Mutex::default(), has_messages: Notify::new() };
+        Self { front_end, mailbox: Arc::new(mailbox), names: Default::default() }
+    }
+
+    pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &Bytes) -> Result<(), Failure> {
+        if self.names[kind as usize].contains_key(name) {
+            return Ok(());
+        }
+        let full = Failure::fixed("OOM subscriptions and long requests take all of redis_request_bytes_max");
+        let permit = self.front_end.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(full)?;
+        // Copy the name, because a slice would pin the whole request buffer.
+        let name = Bytes::copy_from_slice(name);
+        self.front_end.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
+        self.names[kind as usize].insert(name, permit);
+        self.mailbox.client.about().subscriptions[kind as usize] += 1;
+        Ok(())
+    }
+
+    pub(crate) fn unsubscribe(&mut self, kind: TopicKind, name: &Bytes) {
+        if self.names[kind as usize].remove(name).is_some() {
+            self.front_end.subscriptions.remove(kind, name, self.mailbox.client.id);
+            self.mailbox.client.about().subscriptions[kind as usize] -= 1;
+        }
+    }
+
+    pub(crate) fn names(&self, kind: TopicKind) -> Vec<Bytes> {
+        self.names[kind as usize].keys().cloned().collect()
+    }
+
+    /// The number that Redis confirms a change with: channels and patterns count together, and shard channels apart.
+    pub(crate) fn count(&self, kind: TopicKind) -> usize {
+        let [channels, patterns, shards] = self.names.each_ref().map(BTreeMap::len);
+        if kind == TopicKind::Shard { shards } else { channels + patterns }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.iter().all(BTreeMap::is_empty)
+    }
+
+    /// The number of messages that wait.
+    pub(crate) fn waiting(&self) -> usize {
+        self.mailbox.lock().messages.len()
+    }
+
+    /// Completes when a message waits.
+    pub(crate) async fn has_message(&self) {
+        while self.waiting() == 0 {
+            self.mailbox.has_messages.notified().await;
+        }
+    }
+
+    /// Takes the oldest message.
+    pub(crate) fn pop(&self) -> Option<Reply> {
+        let mut waiting = self.mailbox.lock();
+        let (delivery, pattern) = waiting.messages.pop_front()?;
+        let message @ Published { topic, payload } = &delivery.message;
+        waiting.len -= message_len(message);
+        if waiting.len == 0 {
+            waiting.messages.shrink_to(4);
+        }
+        let word = match pattern {
+            Some(_) => "pmessage",
+            None if topic.kind == TopicKind::Shard => "smessage",
+            None => "message",
+        };
+        let parts = [Some(word.into()), pattern, Some(topic.name.clone()), Some(payload.clone())];
+        Some(Reply::Push(parts.into_iter().flatten().map(Reply::Bulk).collect()))
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
+            self.names(kind).iter().for_each(|name| self.unsubscribe(kind, name));
+        }
+    }
+}
+
+impl Mailbox {
+    pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>) {
+        let mut waiting = self.lock();
+        if waiting.len < WAITING_LEN_MAX {
+            waiting.len += message_len(&delivery.message);
+            waiting.messages.push_back((delivery, pattern));
+            self.has_messages.notify_one();
+        } else if !self.client.closed.is_cancelled() {
+            self.metrics.evicted();
+            tracing::warn!(client = %self.client.address, "a Redis subscriber does not keep up, so its connection is closed");
+            self.client.closed.cancel();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,86 @@
+//! The scripts that `EVALSHA` finds. Each front end has its own, and forgets those that were not used for longest.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::lua::Script;
+
+/// The digits of a SHA-1 hash.
+pub(super) const SHA_LEN: usize = 40;
+
+/// The bytes of scripts in one generation.
+const GENERATION_LEN: usize = 16 << 20;
+
+/// What a script costs beside its source.
+const ENTRY_LEN: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct Cache(Mutex<Generations>);
+
+/// A script that is used moves to `young`. When that is full, it replaces `old`.
+#[derive(Default)]
+struct Generations {
+    young: HashMap<Vec<u8>, Arc<Script>>,
+    young_len: usize,
+    old: HashMap<Vec<u8>, Arc<Script>>,
+}
+
+impl Cache {
+    /// Finds a script by its hash, in any case.
+    pub(crate) fn get(&self, sha: &[u8]) -> Option<Arc<Script>> {
+        let mut sha = <[u8; SHA_LEN]>::try_from(sha).ok()?;
+        sha.make_ascii_lowercase();
+        let mut scripts = self.lock();
+        if let Some(script) = scripts.young.get(&sha[..]) {
+            return Some(script.clone());
+        }
+        scripts.old.remove(&sha[..]).inspect(|script| scripts.insert(script.clone()))
+    }
+
+    pub(super) fn insert(&self, script: Arc<Script>) {
+        self.lock().insert(script);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        let scripts = self.lock();
+        scripts.young.len() + scripts.old.len()
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.lock() = Generations::default();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Generations> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Generations {
+    fn insert(&mut self, script: Arc<Script>) {
+        if self.young_len >= GENERATION_LEN {
+            (self.old, self.young_len) = (std::mem::take(&mut self.young), 0);
+        }
+        self.young_len += ENTRY_LEN + script.len();
+        self.young.insert(script.sha().into(), script);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_in_use_outlasts_a_flood_of_others() {
+        let script =
+            |number: usize| Arc::new(Script::new(format!("return {number}{}", " ".repeat(1 << 20)).into()));
+        let (cache, used, unused) = (Cache::default(), script(0), script(1));
+        cache.insert(used.clone());
+        cache.insert(unused.clone());
+        for number in 2..50 {
+            cache.insert(script(number));
+            assert!(cache.get(used.sha().to_uppercase().as_bytes()).is_some());
+        }
+        assert!(cache.get(unused.sha().as_bytes()).is_none());
+        assert!(cache.len() <= 34, "{} scripts", cache.len());
+    }
+}

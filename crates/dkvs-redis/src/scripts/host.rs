@@ -1,0 +1,129 @@
+//! `redis.call`: runs a script's commands on the copy of its key, with the caller's role.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_auth::Role;
+use dkvs_commands::Slot;
+use dkvs_proto::message::front_end::Published;
+
+use super::Invocation;
+use crate::commands::{self, checked};
+use crate::failure::Failure;
+use crate::protocol::Reply;
+use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
+use crate::spec::{Answer, Run, Spec};
+use crate::{databases, lua};
+
+pub(super) struct Host<'a> {
+    invocation: &'a Invocation,
+    /// The key of `slot`. `None` in a run that looks for it.
+    key: Option<&'a Bytes>,
+    slot: &'a mut Slot,
+    /// The key that such a run has found.
+    pub(super) touched: Option<Bytes>,
+    pub(super) messages: Vec<Published>,
+    messages_len: usize,
+    /// Why the script must end without any effect.
+    refusal: Option<Failure>,
+}
+
+impl<'a> Host<'a> {
+    pub(super) fn new(invocation: &'a Invocation, key: Option<&'a Bytes>, slot: &'a mut Slot) -> Self {
+        Self { invocation, key, slot, touched: None, messages: Vec::new(), messages_len: 0, refusal: None }
+    }
+
+    fn run(&mut self, words: &[Bytes]) -> Answer {
+        let spec = self.check(words)?;
+        if let Some(plan) = spec.planner() {
+            let plan = plan(words)?;
+            plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
+            let replies: Vec<_> = plan.steps.iter().map(|step| step.command.run(self.slot)).collect();
+            return (plan.finish)(&replies);
+        }
+        match (spec.name, words) {
+            // All scripts on a key see the clock of its proposer.
+            ("time", _) => Ok(commands::time_reply(Duration::from_millis(self.slot.now))),
+            ("ping", [_]) => Ok(Reply::Status("PONG".into())),
+            ("ping" | "echo", [_, text]) => Ok(Reply::Bulk(text.clone())),
+            ("publish" | "spublish", _) => self.publish(commands::message(words)?),
+            ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),
+            _ if matches!(spec.run, Run::Keys(..)) && !spec.flags.contains(&"noscript")
+                || spec.name == "select" =>
+            {
+                self.refuse(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
+            }
+            _ => Err(Failure::fixed("ERR This Redis command is not allowed from script")),
+        }
+    }
+
+    fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {
+        let spec = checked(words).map_err(|(spec, _)| match spec {
+            Some(_) => Failure::fixed("ERR Wrong number of args calling Redis command from script"),
+            None => Failure::fixed("ERR Unknown Redis command called from script"),
+        })?;
+
+        if !self.may_run(spec) {
+            let text = "ACL failure in script: this user has no permissions to run the";
+            Err(Failure::other(format_args!("{text} '{}' command", spec.name)))
+        } else if spec.role() == Role::Write && self.invocation.is_read_only {
+            Err(Failure::fixed("ERR Write commands are not allowed from read-only scripts."))
+        } else {
+            Ok(spec)
+        }
+    }
+
+    fn may_run(&self, spec: &Spec) -> bool {
+        self.invocation.role.is_none_or(|role| role >= spec.role())
+    }
+
+    fn touch(&mut self, key: &Bytes) -> Result<(), Failure> {
+        let shown = |key: &Bytes| String::from_utf8_lossy(&key[..key.len().min(128)]).into_owned();
+        match self.key {
+            Some(own) if own == key => Ok(()),
+            Some(own) => {
+                self.refuse(format_args!("this one has touched '{}' and '{}'", shown(own), shown(key)))
+            }
+            None if self.invocation.keys.contains(key) => {
+                self.touched = Some(key.clone());
+                self.refuse("it runs again on that key")
+            }
+            None => self.refuse(format_args!("'{}' is not among its KEYS", shown(key))),
+        }
+    }
+
+    /// The message leaves later, so only the subscribers of this front end can be counted.
+    fn publish(&mut self, message: Published) -> Answer {
+        self.messages_len += message_len(&message);
+        if self.messages_len > MESSAGE_LEN_MAX {
+            let text =
+                format_args!("the script had no effect: its messages have more than {MESSAGE_LEN_MAX} bytes");
+            return Err(self.refusal.insert(Failure::other(text)).clone());
+        }
+        let receivers = self.invocation.subscriptions.deliveries(&message.topic);
+        self.messages.push(message);
+        Ok(Reply::count(receivers))
+    }
+
+    fn refuse<A>(&mut self, reason: impl std::fmt::Display) -> Result<A, Failure> {
+        let refusal = Failure::other(format_args!(
+            "a script may touch only one key here, which it declares, and {reason}. It had no effect: DKVS cannot \
+             change several keys in one step"
+        ));
+        Err(self.refusal.insert(refusal).clone())
+    }
+}
+
+impl lua::Host for Host<'_> {
+    fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
+        let answer = self.run(words);
+        match self.refusal.take() {
+            Some(refusal) => Err(refusal.into_text().into_owned()),
+            None => Ok(answer.unwrap_or_else(Reply::from)),
+        }
+    }
+
+    fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
+        checked(words).map_or_else(|(spec, _)| spec, Some).map(|spec| self.may_run(spec))
+    }
+}

@@ -1,0 +1,44 @@
+//! Threads for work that may take many milliseconds, such as scripts. The front end's own thread must never block.
+//!
+//! A thread starts when all others are busy, and ends when it has been idle for a while. So a slow script delays no
+//! other, up to [`THREADS_MAX`] at once.
+
+use std::sync::OnceLock;
+
+use tokio::runtime::{Builder, Runtime};
+
+use crate::failure::Failure;
+use crate::lua::STACK_LEN;
+
+/// Each may take the memory of one script.
+const THREADS_MAX: usize = 16;
+
+/// The runtime serves only as a pool of blocking threads, whose number and stacks are ours to choose.
+#[derive(Default)]
+pub(crate) struct Workers(OnceLock<std::io::Result<Runtime>>);
+
+impl Workers {
+    /// Runs `work` on a worker, also if the caller stops waiting.
+    pub(crate) async fn run<A: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> A + Send + 'static,
+    ) -> Result<A, Failure> {
+        let pool = self.0.get_or_init(|| {
+            let mut pool = Builder::new_current_thread();
+            pool.thread_name("redis-worker")
+                .thread_stack_size(STACK_LEN)
+                .max_blocking_threads(THREADS_MAX)
+                .build()
+        });
+        let pool =
+            pool.as_ref().map_err(|error| Failure::other(format_args!("cannot start a worker: {error}")))?;
+        pool.spawn_blocking(work).await.map_err(|_| Failure::STOPPING)
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        // A plain drop would wait for the threads, which async code must not.
+        self.0.take().into_iter().flatten().for_each(Runtime::shutdown_background);
+    }
+}

@@ -1,0 +1,49 @@
+//! Calls from one Redis front end to those of other servers. They are not part of the public API.
+
+use dkvs_core::ring::servers::ServerName;
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
+use dkvs_proto::message::{Answer, Request};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::error::Error;
+
+impl<S: Socket> Client<S> {
+    /// The servers of the ring that are neither lost nor in this process, and the number of those that are in it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
+        let snapshot = self.snapshot();
+        let (ring, local) = (&snapshot.ring, self.local_servers(&snapshot));
+        let counts = |server: &_| ring.layouts().iter().any(|layout| layout.has(*server));
+        let remote = ring.servers().indices().filter(|server| counts(server) && !local.contains(server));
+        (remote.map(|server| snapshot.name(server)).collect(), local.len())
+    }
+
+    /// Waits until all servers are known to understand [`Client::ask_front_end`].
+    ///
+    /// # Errors
+    /// Why they are not, after the client's timeout.
+    #[doc(hidden)]
+    pub async fn await_protocol(&self) -> Result<(), Error> {
+        self.with_registers(Instant::now() + self.timeout()).await.map(drop)
+    }
+
+    /// Asks the front end of a server. `None` without an answer, whether or not it has run the request.
+    #[doc(hidden)]
+    pub async fn ask_front_end(&self, server: &ServerName, ask: FrontEndAsk) -> Option<FrontEndAnswer> {
+        let snapshot = self.snapshot();
+        let server = snapshot.ring.servers().position(server)?;
+        // Subscribers of a restarted server may have had the message from its last process.
+        let options = CallOptions { passed_on: true, ..CallOptions::until(Instant::now() + self.timeout()) };
+        let request = Request::Client(ClientRequest::FrontEnd(ask));
+        let answered = self.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;
+        if let Ok(Answer::Client(ClientAnswer::FrontEnd(answer))) = answered.map(|answered| answered.answer) {
+            return Some(answer);
+        }
+        snapshot.look_again(server);
+        None
+    }
+}

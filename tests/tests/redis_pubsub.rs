@@ -1,0 +1,214 @@
+//! Pub/sub across servers, and the answers to Sentinel clients.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use dkvs_net::faults::Faults;
+use dkvs_redis::Config;
+use dkvs_tests::processes::Process;
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::tools::skip;
+use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, free_ports};
+use futures::future::join_all;
+
+async fn front_ends(cluster: &Cluster, timeout: Duration) -> Vec<RedisFrontEnd> {
+    join_all(cluster.servers().into_iter().map(|server| RedisFrontEnd::of(cluster, server, timeout))).await
+}
+
+async fn listener(front_end: &RedisFrontEnd, command: &str) -> RawClient {
+    let mut client = front_end.connect().await;
+    assert!(client.ask(command).await.ends_with(", 1]"));
+    client
+}
+
+#[tokio::test]
+async fn each_subscriber_gets_each_message_once_and_in_order_over_a_bad_network() {
+    const MESSAGES: usize = 300;
+    let faults = Faults { loss: 0.1, duplication: 0.2, ..Faults::default() };
+    let cluster = Cluster::start(Plan { faults, ..Plan::of(3) }).await;
+    let front_ends = front_ends(&cluster, PATIENCE).await;
+    let listeners = join_all(front_ends.iter().map(|front_end| listener(front_end, "SUBSCRIBE news"))).await;
+    let publish = async |(publisher, front_end): (usize, &RedisFrontEnd)| {
+        let mut client = front_end.select(u8::try_from(publisher).unwrap()).await;
+        // Long messages take another way than short ones, and must not fall behind.
+        let message =
+            |number| format!("PUBLISH news {publisher}:{number}:{}\r\n", "x".repeat(number % 3 * 900));
+        for first in (0..MESSAGES).step_by(10) {
+            client.send((first..first + 10).map(message).collect::<String>()).await;
+            for _ in 0..10 {
+                assert_eq!(client.reply().await, "3");
+            }
+        }
+    };
+    let listen = async |mut listener: RawClient| {
+        let mut next = [0; 3];
+        for _ in 0..3 * MESSAGES {
+            let message = listener.reply().await;
+            let mut numbers = message.strip_prefix("[message, news, ").unwrap().split(':');
+            let [publisher, number] = [(); 2].map(|()| numbers.next().unwrap().parse::<usize>().unwrap());
+            assert_eq!(number, next[publisher]);
+            next[publisher] += 1;
+        }
+        assert_eq!(listener.ask("PING").await, "[pong, ]");
+    };
+    tokio::join!(
+        join_all(front_ends.iter().enumerate().map(publish)),
+        join_all(listeners.into_iter().map(listen))
+    );
+}
+
+#[tokio::test]
+async fn counts_are_sums_and_messages_leave_after_the_write() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = front_ends(&cluster, PATIENCE).await;
+    let mut near = listener(&front_ends[0], "SUBSCRIBE job").await;
+    let mut far = listener(&front_ends[1], "PSUBSCRIBE j*").await;
+    let _others =
+        [listener(&front_ends[2], "SUBSCRIBE job").await, listener(&front_ends[2], "PSUBSCRIBE j*").await];
+    let mut client = front_ends[0].select(1).await;
+    let table = [
+        ("PUBSUB NUMSUB job none", "[job, 2, none, 0]"),
+        ("PUBSUB CHANNELS", "[job]"),
+        ("PUBSUB NUMPAT", "1"),
+        ("SPUBLISH job nobody", "0"),
+        ("EVAL \"redis.call('publish', 'job', 'lost') while true do end\" 1 job", "ERR…"),
+        ("WATCH job; SET job 0; MULTI; PUBLISH job lost; EXEC", "nil"),
+    ];
+    client.check(&table).await;
+    let mut reader = front_ends[1].select(1).await;
+    client.send("MULTI\r\nPUBLISH job 1\r\nSET job 1\r\nEXEC\r\n").await;
+    assert_eq!(far.reply().await, "[pmessage, j*, job, 1]");
+    assert_eq!(reader.ask("GET job").await, "1");
+    client.send("EVAL \"redis.call('publish', 'job', 2) redis.call('set', KEYS[1], 2)\" 1 job\r\n").await;
+    assert_eq!(far.reply().await, "[pmessage, j*, job, 2]");
+    assert_eq!(reader.ask("GET job").await, "2");
+    assert_eq!([near.reply().await, near.reply().await], ["[message, job, 1]", "[message, job, 2]"]);
+
+    drop(near);
+    eventually("a closed connection to unsubscribe", || async {
+        (front_ends[1].connect().await.ask("PUBSUB NUMSUB job").await == "[job, 1]").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_slow_subscriber_is_closed_and_an_idle_one_is_not() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let config = Config { idle_max: Some(Duration::from_millis(1)), ..Config::default() };
+    let impatient = RedisFrontEnd::open_with(&cluster, dkvs::ClientConfig::default(), config).await;
+    let mut idle = loop {
+        // Until it has subscribed, it may be closed like any other.
+        let mut client = impatient.connect().await;
+        client.send("SUBSCRIBE quiet\r\n").await;
+        if !client.reply_bytes().await.is_empty() {
+            break client;
+        }
+    };
+    assert_eq!(impatient.connect().await.line().await, None);
+    assert_eq!(idle.ask("PING").await, "[pong, ]");
+
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (_slow, mut quick) =
+        (listener(&front_end, "SUBSCRIBE a").await, listener(&front_end, "SUBSCRIBE a").await);
+    let (mut publisher, message) = (front_end.connect().await, "x".repeat(1 << 20));
+    for sent in 0.. {
+        publisher
+            .send(format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\na\r\n${}\r\n{message}\r\n", message.len()))
+            .await;
+        assert!(quick.reply().await.len() > message.len());
+        if publisher.reply().await == "1" {
+            return assert!(sent >= 32, "closed after {sent} MiB");
+        }
+        assert!(sent < 200, "the slow subscriber is still connected");
+    }
+}
+
+#[tokio::test]
+async fn a_sentinel_names_itself_unless_it_is_cut_off_and_tells_of_a_failover() {
+    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = front_ends(&cluster, Duration::from_secs(5)).await;
+    let [own, first, second] = [0, 1, 2].map(|server| front_ends[server].address().port());
+    let answers = async |command: &str, part: &str| {
+        let has_part =
+            || async { front_ends[0].connect().await.ask(command).await.contains(part).then_some(()) };
+        eventually(&format!("{part} in the reply to {command}"), has_part).await;
+    };
+    for port in [first, second] {
+        answers("SENTINEL SENTINELS mymaster", &format!("ip, 127.0.0.1, port, {port}, ")).await;
+    }
+    let table = [
+        ("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", &*format!("[127.0.0.1, {own}]")),
+        ("SENTINEL GET-MASTER-ADDR-BY-NAME other", "nil"),
+        ("SENTINEL MASTERS", &format!("[[name, mymaster, ip, 127.0.0.1, port, {own}, …")),
+        ("SENTINEL MASTER other", "ERR No such master with that name"),
+        ("SENTINEL REPLICAS mymaster", "[]"),
+    ];
+    let mut client = front_ends[0].connect().await;
+    client.check(&table).await;
+    answers("SENTINEL MASTER mymaster", "num-other-sentinels, 2").await;
+
+    let mut switches = listener(&front_ends[0], "SUBSCRIBE +switch-master").await;
+    let mut survivor = listener(&front_ends[2], "SUBSCRIBE a").await;
+    cluster.kill(cluster.servers()[1]);
+    let switch = format!("[message, +switch-master, mymaster 127.0.0.1 {first} 127.0.0.1 {own}]");
+    assert_eq!(switches.reply().await, switch);
+    assert_eq!([client.ask("PUBLISH a b").await, survivor.reply().await], ["1", "[message, a, b]"]);
+
+    cluster.kill(cluster.servers()[2]);
+    answers("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "nil").await;
+    answers("SENTINEL MASTERS", "flags, s_down").await;
+    cluster.restart(cluster.servers()[2]).await;
+    answers("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", &own.to_string()).await;
+    assert_eq!(switches.ask("PING").await, "[pong, ]", "a sentinel that is cut off tells of no failover");
+}
+
+/// Each line begins with the connection that sends it: a subscriber or a publisher.
+const DIALOGUE: &str = "s UNSUBSCRIBE|s PUNSUBSCRIBE x|s SUBSCRIBE a b a|s PSUBSCRIBE [ab]*|s SSUBSCRIBE a|s GET k|s PING|\
+    s PING x|s PING x y|s SUBSCRIBE|s MULTI|s DISCARD|p PUBLISH a 1|p PUBLISH bc 2|p PUBLISH c 3|p SPUBLISH a 4|p PUBLISH a|\
+    p PUBSUB NUMSUB a c|p PUBSUB NUMSUB|p PUBSUB SHARDNUMSUB a b|p PUBSUB NUMPAT|p PUBSUB CHANNELS b*|p PUBSUB CHANNELS a b|\
+    p PUBSUB SHARDCHANNELS|p PUBSUB WHAT|p PUBSUB|s UNSUBSCRIBE a c|s UNSUBSCRIBE|s SUNSUBSCRIBE|s PUNSUBSCRIBE|s GET k|\
+    s MULTI|s SUBSCRIBE m|s EXEC|p MULTI|p PUBLISH m 5|p PING|p EXEC|s RESET|p PUBLISH m 6|s QUIT|p QUIT";
+
+#[tokio::test]
+async fn subscribers_get_the_bytes_that_redis_sends() {
+    let version = Command::new("redis-server").arg("--version").output();
+    if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains(" v=7.")) {
+        return skip("there is no redis-server 7 (Debian package redis-server)");
+    }
+    let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
+    let _redis = Process::redis(directory.path(), port, &[]);
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    for version in [2, 3] {
+        let theirs = transcript(SocketAddr::from(([127, 0, 0, 1], port)), version).await;
+        assert_eq!(transcript(front_end.address(), version).await, theirs, "RESP{version}");
+    }
+}
+
+async fn transcript(server: SocketAddr, version: u8) -> Vec<String> {
+    let (mut clients, mut transcript) =
+        ([RawClient::connect(server).await, RawClient::connect(server).await], Vec::new());
+    for client in &mut clients {
+        client.send(format!("HELLO {version}\r\n")).await;
+        client.reply_bytes().await;
+    }
+    let mut is_multi = false;
+    for line in DIALOGUE.split('|') {
+        let client = &mut clients[usize::from(line.starts_with('p'))];
+        is_multi =
+            line.ends_with(" MULTI") || is_multi && !line.ends_with(" EXEC") && !line.ends_with(" DISCARD");
+        // A command may have several replies. An unknown command marks their end, but would spoil a transaction.
+        let is_single = is_multi || line.ends_with(" QUIT");
+        client.send(format!("{}\r\n{}", &line[2..], if is_single { "" } else { "END\r\n" })).await;
+        loop {
+            let reply = client.reply_bytes().await.escape_ascii().to_string();
+            let is_end = is_single || reply.is_empty() || reply.contains("unknown command");
+            transcript.push(format!("{line}: {reply}"));
+            if is_end {
+                break;
+            }
+        }
+    }
+    transcript
+}

@@ -1,0 +1,115 @@
+//! Scripts, where they go beyond one connection or differ from Redis. `redis_replies` compares the rest with Redis.
+
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::{Cluster, Plan};
+use futures::future::join_all;
+
+/// Admits a call while fewer than `ARGV[1]` were admitted.
+const LIMITER: &str = "local n = tonumber(redis.call('get', KEYS[1]) or 0) \
+    if n >= tonumber(ARGV[1]) then return 0 end return redis.call('incr', KEYS[1])";
+
+fn eval(script: &str, rest: &str) -> String {
+    format!("EVAL \"{script}\" {rest}")
+}
+
+#[tokio::test]
+async fn a_rate_limit_through_three_front_ends_is_exact_and_nobody_starves() {
+    const CONNECTIONS: usize = 200;
+    const LIMIT: usize = 4_000;
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = join_all((0..3).map(|_| RedisFrontEnd::open(&cluster))).await;
+    let (mut clients, call) = (Vec::new(), eval(LIMITER, &format!("1 calls {LIMIT}")));
+    for connection in 0..CONNECTIONS {
+        let mut client = front_ends[connection % 3].select(1).await;
+        client.ask(&eval(LIMITER, "1 calls 0")).await;
+        clients.push(client);
+    }
+    let until_refused = async |mut client: RawClient| {
+        let mut admitted = Vec::new();
+        while let number @ 1.. = client.ask(&call).await.parse::<usize>().unwrap() {
+            admitted.push(number);
+        }
+        admitted
+    };
+    let admitted = join_all(clients.into_iter().map(until_refused)).await;
+    assert!(admitted.iter().all(|numbers| !numbers.is_empty()), "a connection has starved");
+    let mut admitted = admitted.concat();
+    admitted.sort_unstable();
+    assert_eq!(admitted, Vec::from_iter(1..=LIMIT));
+}
+
+#[tokio::test]
+async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let after_set = |more: &str, keys: &str| eval(&format!("redis.call('set', 'a', 1) {more}"), keys);
+    let one_key = "ERR a script may touch only one key here…";
+    let table = [
+        (&*after_set("", "0"), one_key),
+        (&after_set("", "1 b"), one_key),
+        (&after_set("redis.pcall('get', 'b')", "2 a b"), one_key),
+        (&after_set("pcall(redis.call, 'del', 'a', 'b')", "2 a b"), one_key),
+        (&after_set("redis.call('keys', '*')", "1 a"), one_key),
+        (&after_set("redis.call('select', 2)", "1 a"), one_key),
+        (&after_set("while true do pcall(function() while true do end end) end", "1 a"), "ERR…"),
+        (&after_set("local s = 'x' while true do s = s .. s end", "1 a"), "ERR…"),
+        ("EXISTS a b", "0"),
+        (&eval("return {KEYS[1], KEYS[2]}", "2 a b"), "[a, b]"),
+        (&after_set("return redis.call('incr', KEYS[2])", "2 b a"), "2"),
+        // As in Redis, an error of the script itself undoes nothing.
+        (&after_set("error('late')", "1 a"), "ERR…"),
+        (&format!("MULTI; INCR a; {}; INCR a; EXEC", after_set("while true do end", "1 a")), "[2, ERR…"),
+        ("GET a", "3"),
+        ("SELECT 0", "OK"),
+        (&eval("return KEYS[1]", "1 a"), "a"),
+        (&after_set("", "1 a"), "ERR EVAL needs a consistent key…"),
+    ];
+    front_end.select(1).await.check(&table).await;
+}
+
+#[tokio::test]
+async fn endless_scripts_keep_no_other_key_waiting() {
+    const ENDLESS: usize = 250;
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (mut hog, mut other) = (front_end.select(1).await, front_end.select(1).await);
+    hog.send(format!("{}\r\n", eval("while true do end", "1 a")).repeat(ENDLESS) + "DBSIZE\r\n").await;
+    hog.send("SET after 1\r\n").await;
+    let table = [(&*eval(LIMITER, "1 b 9"), "1"), ("INCR b", "2"), ("EXISTS after", "0")];
+    other.check(&table).await;
+}
+
+#[tokio::test]
+async fn a_pipeline_on_one_key_keeps_its_order_and_shares_its_syncs() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(1).await;
+    let commands =
+        ["INCR n", &eval(LIMITER, "1 n 9999"), "INCRBYFLOAT n 1", "GET n"].map(|line| format!("{line}\r\n"));
+    client.send(commands.concat().repeat(200)).await;
+    for round in 0..200 {
+        for step in [1, 2, 3, 3] {
+            assert_eq!(client.reply().await, (3 * round + step).to_string());
+        }
+    }
+    let (library, mut proposed) = (cluster.client().await, 0);
+    for server in cluster.servers() {
+        proposed += library.register_status(server).await.unwrap().unwrap().done;
+    }
+    assert!(proposed < 300, "600 changes took {proposed} commands");
+}
+
+#[tokio::test]
+async fn neighbors_with_one_key_are_one_step_in_a_batch() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_ends = join_all((0..3).map(|_| RedisFrontEnd::open(&cluster))).await;
+    let count = async |front_end: &RedisFrontEnd| {
+        let mut client = front_end.select(1).await;
+        for _ in 0..15 {
+            let replies = client.last("MULTI; INCR n; GET n; GET other; EXEC").await;
+            let replies = Vec::from_iter(replies[1..].split(", "));
+            assert_eq!(replies[0], replies[1]);
+        }
+    };
+    join_all(front_ends.iter().map(count)).await;
+}
