@@ -27,6 +27,12 @@ pub enum CommandError {
     /// The expiry is out of range.
     #[error("ERR invalid expire time in '{}' command", .0.name())]
     ExpireTime(TimedCommand),
+    /// The collection would be longer than [`VALUE_LEN_MAX`](dkvs_core::register::VALUE_LEN_MAX), or the arguments are.
+    #[error("ERR collection exceeds maximum allowed size (1 MiB)")]
+    CollectionTooLong,
+    /// The value's bytes are no collection of its kind.
+    #[error("ERR the value is not a well-formed collection")]
+    Malformed,
 }
 
 /// Why words are no command, whatever the key holds.

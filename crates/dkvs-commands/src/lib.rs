@@ -16,6 +16,7 @@
 mod command;
 mod slot;
 
+mod collections;
 mod keys;
 mod strings;
 
@@ -29,6 +30,7 @@ mod words;
 #[cfg(test)]
 mod tests;
 
+pub use collections::Collection;
 pub use command::Command;
 pub use double::double_text;
 pub use error::{CommandError, ParseError, TimedCommand};

@@ -1,0 +1,147 @@
+//! Writes a changed [table](super::table) in one pass, however many entries change.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, VALUE_LEN_MAX};
+
+use super::table::{Entry, Number, Table, has_index, number, read};
+use crate::error::CommandError;
+
+/// Changes to a table. All positions are those of the old table.
+#[derive(Default)]
+pub(super) struct Edit<'a> {
+    /// In any order. They may overlap.
+    pub(super) removed: Vec<Range<usize>>,
+    /// Each goes before its position. Those with the same position keep their order.
+    pub(super) added: Vec<(usize, Entry<'a>)>,
+}
+
+/// A part of the new table.
+enum Part<'a> {
+    Kept(Range<usize>),
+    Added(Entry<'a>),
+}
+
+impl<'a> Edit<'a> {
+    /// A table with these entries, which are in the order of their kind. `None` if there are none.
+    pub(super) fn build(
+        kind: Kind,
+        entries: impl IntoIterator<Item = Entry<'a>>,
+    ) -> Result<Option<Bytes>, CommandError> {
+        let added = entries.into_iter().map(|entry| (0, entry)).collect();
+        Self { removed: Vec::new(), added }.apply(Table::empty(kind))
+    }
+
+    /// The new table. `None` if no entry is left.
+    pub(super) fn apply(self, old: Table<'_>) -> Result<Option<Bytes>, CommandError> {
+        let (old, parts) = (old.checked()?, self.parts(old.len()));
+        let span = |kept: &Range<usize>| old.start(kept.start)..old.start(kept.end);
+        let (count, data_len) = parts.iter().fold((0, 0), |(count, len), part| match part {
+            Part::Kept(kept) => (count + kept.len(), len + span(kept).len()),
+            Part::Added(entry) => (count + 1, len + entry.stored_len(old.kind)),
+        });
+        let numbers = 1 + if has_index(old.kind) { 2 * count } else { count };
+        let len = numbers * size_of::<Number>() + data_len;
+        if count == 0 {
+            return Ok(None);
+        } else if len > VALUE_LEN_MAX {
+            return Err(CommandError::CollectionTooLong);
+        }
+
+        let mut bytes = Vec::with_capacity(len);
+        bytes.resize(len - data_len, 0);
+        let numbers = bytes.as_chunks_mut().0;
+        numbers[0] = number(count);
+        let (ends, index) = numbers[1..].split_at_mut(count);
+        write_ends(old, &parts, ends);
+        if has_index(old.kind) {
+            write_index(old, &parts, index).ok_or(CommandError::Malformed)?;
+        }
+        for part in &parts {
+            match part {
+                Part::Kept(kept) => bytes.extend_from_slice(&old.data[span(kept)]),
+                Part::Added(entry) => entry.write(old.kind, &mut bytes),
+            }
+        }
+        Ok(Some(bytes.into()))
+    }
+
+    /// The new table in order, for an old one of `len` entries.
+    fn parts(mut self, len: usize) -> Vec<Part<'a>> {
+        self.removed.sort_unstable_by_key(|removed| removed.start);
+        self.added.sort_by_key(|(position, _)| *position);
+        let mut parts = Vec::with_capacity(2 * self.added.len() + self.removed.len() + 1);
+        let (mut added, mut next) = (self.added.into_iter().peekable(), 0);
+        for removed in self.removed.into_iter().chain(std::iter::once(len..len)) {
+            let mut keep_until = |end: usize, parts: &mut Vec<_>| {
+                if next < end.min(len) {
+                    parts.push(Part::Kept(next..end.min(len)));
+                    next = end;
+                }
+            };
+            while let Some((position, entry)) = added.next_if(|(position, _)| *position <= removed.start) {
+                keep_until(position, &mut parts);
+                parts.push(Part::Added(entry));
+            }
+            keep_until(removed.start, &mut parts);
+            next = next.max(removed.end);
+        }
+        parts
+    }
+}
+
+fn write_ends(old: Table<'_>, parts: &[Part<'_>], ends: &mut [Number]) {
+    let (mut position, mut offset) = (0, 0);
+    for part in parts {
+        match part {
+            Part::Kept(kept) => {
+                let start = old.start(kept.start);
+                for (new, end) in ends[position..].iter_mut().zip(&old.ends[kept.clone()]) {
+                    *new = number(read(end) - start + offset);
+                }
+                (position, offset) = (position + kept.len(), offset + old.start(kept.end) - start);
+            }
+            Part::Added(entry) => {
+                offset += entry.stored_len(old.kind);
+                ends[position] = number(offset);
+                position += 1;
+            }
+        }
+    }
+}
+
+/// Merges the added names into the old index, without comparing the old ones. `None` if that index is junk.
+fn write_index(old: Table<'_>, parts: &[Part<'_>], index: &mut [Number]) -> Option<()> {
+    const REMOVED: Number = [u8::MAX; 4];
+    let (mut moved, mut added, mut position) = (vec![REMOVED; old.len()], Vec::new(), 0);
+    for part in parts {
+        match part {
+            Part::Kept(kept) => {
+                moved[kept.clone()].iter_mut().zip(position..).for_each(|(moved, to)| *moved = number(to));
+                position += kept.len();
+            }
+            Part::Added(entry) => {
+                added.push((old.place_in_index(entry.name), entry.name, number(position)));
+                position += 1;
+            }
+        }
+    }
+    added.sort_unstable();
+
+    let (mut free, mut copied) = (index.iter_mut(), 0);
+    let added = added.into_iter().map(|(place, _, position)| (place, Some(position)));
+    for (place, position) in added.chain([(old.len(), None)]) {
+        for before in &old.index[copied..place] {
+            let now = *moved.get(read(before))?;
+            if now != REMOVED {
+                *free.next()? = now;
+            }
+        }
+        copied = place;
+        if let Some(position) = position {
+            *free.next()? = position;
+        }
+    }
+    free.next().is_none().then_some(())
+}

@@ -1,0 +1,141 @@
+//! Collections as plain elements, for import and export.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dkvs_core::register::Kind;
+
+use super::edit::Edit;
+use super::table::{Entry, Table, set_order};
+use crate::error::CommandError;
+
+/// The elements of a value that is no string.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Collection {
+    /// Fields with their values, in the order of insertion.
+    Hash(Vec<(Bytes, Bytes)>),
+    /// Elements from left to right.
+    List(Vec<Bytes>),
+    /// Members.
+    Set(Vec<Bytes>),
+    /// Members with their scores.
+    SortedSet(Vec<(Bytes, f64)>),
+}
+
+impl Collection {
+    /// Undoes [`encode`](Self::encode). `None` for any other bytes, and for other kinds.
+    #[must_use]
+    pub fn decode(kind: Kind, bytes: &Bytes) -> Option<Self> {
+        let entries = Table::open(kind, bytes).and_then(Table::checked).ok()?.all();
+        let part = |part| bytes.slice_ref(part);
+        let collection = match kind {
+            Kind::HASH => Self::Hash(entries.map(|entry| (part(entry.name), part(entry.value))).collect()),
+            Kind::LIST => Self::List(entries.map(|entry| part(entry.name)).collect()),
+            Kind::SET => Self::Set(entries.map(|entry| part(entry.name)).collect()),
+            Kind::SORTED_SET => {
+                Self::SortedSet(entries.map(|entry| (part(entry.name), entry.score)).collect())
+            }
+            _ => return None,
+        };
+        // A collection has only one encoding, so this checks order, index and uniqueness.
+        (collection.encode().ok()? == bytes).then_some(collection)
+    }
+
+    /// The kind of the value.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        match self {
+            Self::Hash(_) => Kind::HASH,
+            Self::List(_) => Kind::LIST,
+            Self::Set(_) => Kind::SET,
+            Self::SortedSet(_) => Kind::SORTED_SET,
+        }
+    }
+
+    /// The bytes of the value. A field or member that is repeated counts once, with its last value or score.
+    ///
+    /// # Errors
+    /// [`TooLong`](CommandError::TooLong) if no register can hold it, [`NotFloat`](CommandError::NotFloat) if a score
+    /// is NaN, and [`Malformed`](CommandError::Malformed) if it is empty.
+    pub fn encode(&self) -> Result<Bytes, CommandError> {
+        let entries = match self {
+            Self::Hash(fields) => merged(fields.iter().map(|(name, value)| Entry::field(name, value))),
+            Self::List(elements) => elements.iter().map(|element| Entry::named(element)).collect(),
+            Self::Set(members) => {
+                let mut entries = merged(members.iter().map(|member| Entry::named(member)));
+                entries.sort_by_cached_key(|entry| set_order(entry.name));
+                entries
+            }
+            Self::SortedSet(members) if members.iter().any(|(_, score)| score.is_nan()) => {
+                return Err(CommandError::NotFloat);
+            }
+            Self::SortedSet(members) => {
+                let mut entries = merged(members.iter().map(|(name, score)| Entry::scored(name, *score)));
+                entries.sort_unstable_by(Entry::by_score);
+                entries
+            }
+        };
+        Edit::build(self.kind(), entries).map_err(|_| CommandError::TooLong)?.ok_or(CommandError::Malformed)
+    }
+}
+
+/// The last entry of each name, at the place of the first.
+pub(super) fn merged<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<Entry<'a>> {
+    let (mut merged, mut places) = (Vec::new(), BTreeMap::new());
+    for entry in entries {
+        let place = *places.entry(entry.name).or_insert(merged.len());
+        match merged.get_mut(place) {
+            Some(earlier) => *earlier = entry,
+            None => merged.push(entry),
+        }
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::register::VALUE_LEN_MAX;
+
+    use super::*;
+
+    fn words(text: &'static str) -> Vec<Bytes> {
+        text.split(' ').map(Bytes::from).collect()
+    }
+
+    #[test]
+    fn stored_bytes_stay_as_they_were_released() {
+        let table: [(Collection, &[u8]); 4] = [
+            (
+                Collection::Hash(words("b a b").into_iter().zip(words("old  xy")).collect()),
+                b"\x02\0\0\0\x07\0\0\0\x0c\0\0\0\x01\0\0\0\0\0\0\0\x01\0\0\0bxy\x01\0\0\0a",
+            ),
+            (Collection::List(words("b  b")), b"\x03\0\0\0\x01\0\0\0\x01\0\0\0\x02\0\0\0bb"),
+            (
+                Collection::Set(words("01 10 9 -1 9")),
+                b"\x04\0\0\0\x02\0\0\0\x03\0\0\0\x05\0\0\0\x07\0\0\0-191001",
+            ),
+            (
+                Collection::SortedSet(words("a b").into_iter().zip([1.5, -0.0]).collect()),
+                b"\x02\0\0\0\x09\0\0\0\x12\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0b\0\0\0\0\0\0\xf8\x3fa",
+            ),
+        ];
+        for (collection, stored) in table {
+            let (kind, stored) = (collection.kind(), Bytes::from(stored));
+            assert_eq!(collection.encode().as_ref(), Ok(&stored));
+            assert_eq!(Collection::decode(kind, &stored).unwrap().encode().as_ref(), Ok(&stored));
+            assert_eq!(Collection::decode(kind, &stored.slice(..stored.len() - 1)), None);
+            assert_eq!(Collection::decode(Kind::STRING, &stored), None);
+        }
+    }
+
+    #[test]
+    fn what_no_register_can_hold_is_refused() {
+        let list = |len| Collection::List(vec![vec![0; len].into()]).encode().map(|bytes| bytes.len());
+        assert_eq!(list(VALUE_LEN_MAX - 8), Ok(VALUE_LEN_MAX));
+        assert_eq!(list(VALUE_LEN_MAX - 7), Err(CommandError::TooLong));
+        assert_eq!(Collection::Set(Vec::new()).encode(), Err(CommandError::Malformed));
+        assert_eq!(Collection::SortedSet(vec![("a".into(), f64::NAN)]).encode(), Err(CommandError::NotFloat));
+        let unordered = Collection::List(words("b a")).encode().unwrap();
+        assert_eq!(Collection::decode(Kind::SET, &unordered), None);
+    }
+}

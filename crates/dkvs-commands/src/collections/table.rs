@@ -1,0 +1,173 @@
+//! The stored form of a collection, which a lookup reads without decoding it.
+//!
+//! Disks hold these bytes, so they never change. Numbers are little-endian, and have 32 bits unless they are scores.
+//!
+//! ```text
+//! count | ends: count numbers | index: count numbers (hashes and sorted sets only) | entries
+//! ```
+//!
+//! | kind | an entry | order of the entries |
+//! |---|---|---|
+//! | hash | length of the field, field, value | as inserted |
+//! | list | element | the list's |
+//! | set | member | integers by value, then the others by their bytes |
+//! | sorted set | score (IEEE 754, 64 bits, neither NaN nor -0), member | by score, then by member |
+//!
+//! An *end* is the offset, from the first entry, at which an entry ends and the next begins. The *index* lists the
+//! positions of the entries in the byte order of their fields or members. The count is never 0.
+//!
+//! Opening a table checks only its outline. An entry that lies outside it reads as empty, so junk gives wrong answers
+//! but no panic. Entries of junk may overlap, so work that has no other bound starts with [`Table::checked`].
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use dkvs_core::register::Kind;
+
+use crate::error::CommandError;
+use crate::words::integer;
+
+/// A stored count, offset, length or position.
+pub(super) type Number = [u8; 4];
+
+/// No 64-bit integer has a longer text.
+const INTEGER_LEN_MAX: usize = 20;
+
+/// A view of a stored collection.
+#[derive(Clone, Copy)]
+pub(super) struct Table<'a> {
+    pub(super) kind: Kind,
+    pub(super) ends: &'a [Number],
+    pub(super) index: &'a [Number],
+    pub(super) data: &'a [u8],
+}
+
+/// An element of any kind of collection.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Entry<'a> {
+    /// The field, member or element.
+    pub(super) name: &'a [u8],
+    /// Empty outside hashes.
+    pub(super) value: &'a [u8],
+    /// 0 outside sorted sets.
+    pub(super) score: f64,
+}
+
+impl<'a> Table<'a> {
+    pub(super) fn empty(kind: Kind) -> Self {
+        Self { kind, ends: &[], index: &[], data: &[] }
+    }
+
+    /// Takes constant time.
+    pub(super) fn open(kind: Kind, bytes: &'a [u8]) -> Result<Self, CommandError> {
+        let outline = || {
+            let (count, rest) = bytes.split_first_chunk()?;
+            let table_len = read(count).checked_mul(size_of::<Number>()).filter(|len| *len > 0)?;
+            let (ends, rest) = rest.split_at_checked(table_len)?;
+            let (index, data) = rest.split_at_checked(if has_index(kind) { table_len } else { 0 })?;
+            let table = Self { kind, ends: ends.as_chunks().0, index: index.as_chunks().0, data };
+            (table.start(table.len()) == data.len()).then_some(table)
+        };
+        outline().ok_or(CommandError::Malformed)
+    }
+
+    /// Checks that no entries overlap.
+    pub(super) fn checked(self) -> Result<Self, CommandError> {
+        if self.ends.iter().map(read).is_sorted() { Ok(self) } else { Err(CommandError::Malformed) }
+    }
+
+    pub(super) fn len(self) -> usize {
+        self.ends.len()
+    }
+
+    /// The offset in `data` of the entry at `position`, which may be the one after the last.
+    pub(super) fn start(self, position: usize) -> usize {
+        position.checked_sub(1).and_then(|before| self.ends.get(before)).map_or(0, read)
+    }
+
+    pub(super) fn entry(self, position: usize) -> Entry<'a> {
+        let bytes = self.ends.get(position).and_then(|end| self.data.get(self.start(position)..read(end)));
+        bytes.and_then(|bytes| Entry::read(self.kind, bytes)).unwrap_or_default()
+    }
+
+    pub(super) fn entries(self, positions: Range<usize>) -> impl DoubleEndedIterator<Item = Entry<'a>> {
+        positions.map(move |position| self.entry(position))
+    }
+
+    pub(super) fn all(self) -> impl DoubleEndedIterator<Item = Entry<'a>> {
+        self.entries(0..self.len())
+    }
+
+    /// The place in the index at which `name` is, or would be.
+    pub(super) fn place_in_index(self, name: &[u8]) -> usize {
+        self.index.partition_point(|position| self.entry(read(position)).name < name)
+    }
+}
+
+impl<'a> Entry<'a> {
+    pub(super) fn named(name: &'a [u8]) -> Self {
+        Self { name, ..Self::default() }
+    }
+
+    pub(super) fn field(name: &'a [u8], value: &'a [u8]) -> Self {
+        Self { name, value, score: 0.0 }
+    }
+
+    /// Like a small sorted set of Redis, it turns -0 into 0.
+    pub(super) fn scored(name: &'a [u8], score: f64) -> Self {
+        Self { name, value: &[], score: score + 0.0 }
+    }
+
+    /// The order of a sorted set.
+    pub(super) fn by_score(&self, other: &Self) -> Ordering {
+        self.score.total_cmp(&other.score).then_with(|| self.name.cmp(other.name))
+    }
+
+    pub(super) fn stored_len(self, kind: Kind) -> usize {
+        match kind {
+            Kind::HASH => size_of::<Number>() + self.name.len() + self.value.len(),
+            Kind::SORTED_SET => size_of::<f64>() + self.name.len(),
+            _ => self.name.len(),
+        }
+    }
+
+    pub(super) fn write(self, kind: Kind, to: &mut Vec<u8>) {
+        match kind {
+            Kind::HASH => to.extend_from_slice(&number(self.name.len())),
+            Kind::SORTED_SET => to.extend_from_slice(&self.score.to_le_bytes()),
+            _ => {}
+        }
+        to.extend_from_slice(self.name);
+        to.extend_from_slice(self.value);
+    }
+
+    fn read(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
+        match kind {
+            Kind::HASH => {
+                let (len, rest) = bytes.split_first_chunk()?;
+                rest.split_at_checked(read(len)).map(|(name, value)| Self::field(name, value))
+            }
+            Kind::SORTED_SET => {
+                bytes.split_first_chunk().map(|(score, name)| Self::scored(name, f64::from_le_bytes(*score)))
+            }
+            _ => Some(Self::named(bytes)),
+        }
+    }
+}
+
+pub(super) fn has_index(kind: Kind) -> bool {
+    matches!(kind, Kind::HASH | Kind::SORTED_SET)
+}
+
+/// The key by which a set orders its members.
+pub(super) fn set_order(member: &[u8]) -> Result<i64, &[u8]> {
+    Some(member).filter(|member| member.len() <= INTEGER_LEN_MAX).and_then(integer).ok_or(member)
+}
+
+pub(super) fn read(number: &Number) -> usize {
+    u32::from_le_bytes(*number) as usize
+}
+
+pub(super) fn number(number: usize) -> Number {
+    u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes()
+}
