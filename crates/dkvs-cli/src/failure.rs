@@ -129,7 +129,7 @@ pub(crate) enum Failure {
          imported"
     )]
     CutOff { file: String, keys: u64 },
-    /// Servers refused some keys of an import.
+    /// Some keys of an import were refused, or do not fit.
     #[error("{0} keys were not imported")]
     NotAllImported(u64),
     /// An import lost contact with the cluster partway.
@@ -138,6 +138,12 @@ pub(crate) enum Failure {
     /// The Redis server to import from does not answer as it should.
     #[error("{url}: {reason}")]
     Redis { url: String, reason: String },
+    /// The check of a Redis has found something that DKVS lacks.
+    #[error("this Redis does not fit")]
+    DoesNotFit,
+    /// A register has a type or an encoding that this release does not know.
+    #[error("cannot read the value of the register {}: use a newer dkvs-client", escaped(.0))]
+    UnknownType(Bytes),
     /// The runtime did not start. Nothing was sent.
     #[error("cannot start: {0}")]
     Runtime(io::Error),
@@ -251,6 +257,8 @@ impl Failure {
             Self::NotAllImported(_) | Self::NotChanged(_) | Self::NeedsAdmin(_) => ("refused", Exit::Other),
             Self::UnknownChange(_) => ("unknown", Exit::Unavailable),
             Self::Redis { .. } => ("redis", Exit::Other),
+            Self::DoesNotFit => ("does_not_fit", Exit::Other),
+            Self::UnknownType(_) => ("unknown_type", Exit::Other),
             Self::Terminal(_) | Self::File { .. } | Self::Spool(_) | Self::Stdout(_) | Self::Runtime(_) => {
                 ("io", Exit::Other)
             }

@@ -140,6 +140,8 @@ impl<W: Write> Output<W> {
         match failure {
             Failure::Usage(reason) => return usage(op, reason),
             Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
+            // The answer has the verdict.
+            Failure::DoesNotFit => {}
             // In JSON the answer has the reason already.
             Failure::NobodyAnswered
             | Failure::Unhealthy(_)
@@ -176,6 +178,7 @@ impl<W: Write> Output<W> {
             | Failure::EmptyFile(_)
             | Failure::Stopped { .. }
             | Failure::Redis { .. }
+            | Failure::UnknownType(_)
             | Failure::NotChanged(_)
             | Failure::UnknownChange(_)
             | Failure::Spool(_)

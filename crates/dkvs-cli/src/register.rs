@@ -5,12 +5,15 @@
 //!   text     OK [VERSION] VALUE  OK VERSION   OK [VERSION] SUM  OK
 //!   --raw    [VERSION] VALUE     VERSION      [VERSION] SUM
 //! ```
+//!
+//! A collection has its type in the place of the value, and then a line for each element.
 
 use std::io::Write;
 use std::time::Duration;
 
-use dkvs::register::{Change, Changed, RegisterError, VALUE_LEN_MAX};
-use dkvs::{Client, Socket};
+use dkvs::register::{Change, Changed, Collection, Kind, RegisterError, VALUE_LEN_MAX, Versioned};
+use dkvs::{Bytes, Client, Socket};
+use dkvs_commands::{Readable, double_text};
 use serde::Serialize;
 use serde_json::json;
 
@@ -20,12 +23,15 @@ use crate::connect::Cluster;
 use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::{Format, Output, ValueJson};
+use crate::printable::{counted, escaped};
 
 #[derive(Serialize)]
 struct GotJson<'a> {
     ok: bool,
     #[serde(flatten)]
-    found: ValueJson<'a>,
+    found: Option<ValueJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    elements: Option<Readable<'a>>,
     #[serde(rename = "type")]
     kind: &'a str,
     version: u64,
@@ -52,17 +58,23 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
         Ok::<_, Failure>((client.register(op.db, op.command.key().clone()), client))
     };
     match &op.command {
-        RegisterCommand::Get { with_version, .. } => {
+        RegisterCommand::Get { key, with_version } => {
             let (register, _) = open().await?;
             let got = register.get().await?.ok_or(Failure::NoRegister)?;
+            let collection = collection_of(key, &got)?;
             let json = GotJson {
                 ok: true,
-                found: ValueJson::of(&got.value),
+                found: collection.is_none().then(|| ValueJson::of(&got.value)),
+                elements: collection.as_ref().map(Readable),
                 kind: got.kind.name(),
                 version: got.version,
                 expires_ms: got.expires,
             };
-            show(out, with_version.then_some(got.version), &got.value, &json)
+            let version = with_version.then_some(got.version);
+            match &collection {
+                Some(collection) => show_collection(out, version, collection, &json),
+                None => show(out, version, &got.value, &json),
+            }
         }
         RegisterCommand::Set { value, ttl, if_absent, options, .. } => {
             let value = input::load(value, VALUE_LEN_MAX)?;
@@ -88,6 +100,44 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
                 Format::Json => out.json(&json!({"ok": true, "existed": existed, "version": version})),
             }
         }
+    }
+}
+
+/// The collection in a register. `None` if it holds a string.
+pub(crate) fn collection_of(key: &[u8], got: &Versioned) -> Result<Option<Collection>, Failure> {
+    let collection = || got.collection().ok_or_else(|| Failure::UnknownType(Bytes::copy_from_slice(key)));
+    (got.kind != Kind::STRING).then(collection).transpose()
+}
+
+fn show_collection(
+    out: &mut Output<impl Write>,
+    version: Option<u64>,
+    collection: &Collection,
+    json: &impl Serialize,
+) -> Result<(), Failure> {
+    let rows: Vec<Vec<Bytes>> = match collection {
+        Collection::Hash(fields) => fields.iter().map(|(field, value)| vec![field.clone(), value.clone()]).collect(),
+        Collection::List(elements) | Collection::Set(elements) => {
+            elements.iter().map(|element| vec![element.clone()]).collect()
+        }
+        Collection::SortedSet(members) => {
+            members.iter().map(|(member, score)| vec![member.clone(), double_text(*score).into()]).collect()
+        }
+    };
+    match out.format() {
+        Format::Text => {
+            let title = format!("{} with {}", collection.kind().name(), counted(rows.len() as u64, "element"));
+            show(out, version, title.as_bytes(), json)?;
+            rows.iter().try_for_each(|row| {
+                let cells: Vec<_> = row.iter().map(|cell| escaped(cell)).collect();
+                out.text(format_args!("{}\n", cells.join("\t")))
+            })
+        }
+        Format::Raw => {
+            version.map_or(Ok(()), |version| out.text(format_args!("{version}\n")))?;
+            rows.iter().try_for_each(|row| out.bytes(&[&row.join(&b'\t')[..], b"\n"].concat()))
+        }
+        Format::Json => out.json(json),
     }
 }
 

@@ -24,7 +24,9 @@ mod double;
 mod error;
 mod expiry;
 mod float;
+mod readable;
 mod reply;
+mod support;
 mod words;
 
 #[cfg(test)]
@@ -36,7 +38,9 @@ pub use double::double_text;
 pub use error::{CommandError, ParseError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use keys::KeyCommand;
+pub use readable::{Readable, plain_text};
 pub use reply::{Class, Reply};
 pub use slot::Slot;
 pub use strings::{Presence, StringCommand};
+pub use support::{Support, support};
 pub use words::{integer, is};

@@ -21,12 +21,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::register::{
-    Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, VALUE_LEN_MAX,
+    Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, VALUE_LEN_MAX, Versioned,
 };
 use dkvs::{KeyPage, Operation, Partition};
+use dkvs_commands::Readable;
 use dkvs_metrics::Outcome;
 use dkvs_net::Port;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::FrontEnd;
@@ -69,6 +70,14 @@ pub(crate) struct Listing {
     from: Option<String>,
 }
 
+#[derive(Serialize)]
+struct CollectionJson<'a> {
+    ok: bool,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    elements: Readable<'a>,
+}
+
 /// What the three kinds of changes have in common.
 struct Writing<'a> {
     front_end: &'a FrontEnd,
@@ -90,19 +99,27 @@ pub(crate) async fn get(
         let (register, NoSettings {}) = (register(&front_end, &uri)?, settings(query)?);
         let Preconditions { if_match, if_none_match } = Preconditions::parse(&headers)?;
         let found = register.get().await.map_err(|failed| not_done(&failed))?.ok_or_else(no_value)?;
-        let (outcome, mut answer) = if found.kind != Kind::STRING {
-            rejected(&CommandError::WrongType)
-        } else if if_match.is_some_and(|tags| !tags.contain(found.version)) {
+        let (outcome, mut answer) = if if_match.is_some_and(|tags| !tags.contain(found.version)) {
             conflict(Some(found.version))
         } else if if_none_match.is_some_and(|tags| tags.contain(found.version)) {
             (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
-        } else {
+        } else if found.kind == Kind::STRING {
             with_value(found.value, &front_end.value_bytes)?
+        } else {
+            with_body("application/json", elements(&found)?, &front_end.value_bytes)?
         };
         add_etag(&mut answer, found.version);
         Ok((outcome, answer))
     };
     front_end.count(Operation::Get, answer).await
+}
+
+/// The body for a collection.
+fn elements(found: &Versioned) -> Result<Bytes, Early> {
+    let reason = "this server cannot read the type of the value: ask a newer one";
+    let collection = found.collection().ok_or_else(|| refused(StatusCode::CONFLICT, "rejected", reason))?;
+    let body = CollectionJson { ok: true, kind: found.kind.name(), elements: Readable(&collection) };
+    Ok(serde_json::to_vec(&body).expect("elements are always JSON").into())
 }
 
 pub(crate) async fn list(
@@ -284,7 +301,7 @@ fn conflict(present: Option<u64>) -> Early {
 fn rejected(error: &CommandError) -> Early {
     let (status, kind, reason) = match error {
         CommandError::WrongType => {
-            (StatusCode::CONFLICT, "rejected", "the value is not a string: use a Redis client")
+            (StatusCode::CONFLICT, "rejected", "the value is a collection, not a counter: put one, or delete it")
         }
         CommandError::NotInteger => {
             (StatusCode::CONFLICT, "rejected", "the value is not a 64-bit integer: put one, or delete it")

@@ -20,7 +20,11 @@ mod bulk;
 
 mod registers;
 
+mod collections;
+
 mod redis;
+
+mod redis_check;
 
 #[cfg(target_os = "linux")]
 mod terminal;

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use dkvs_tests::free_ports;
 use dkvs_tests::processes::Process;
 use dkvs_tests::tools::has_tool;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, client, ran};
@@ -13,15 +15,15 @@ use crate::cluster::{Cluster, client, ran};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A Redis server that ends with the test.
-struct Redis {
+pub(crate) struct Redis {
     _process: Process,
-    port: u16,
+    pub(crate) port: u16,
     _directory: TempDir,
 }
 
 impl Redis {
     /// `None` if this machine has no Redis.
-    fn start(options: &[&str]) -> Option<Self> {
+    pub(crate) fn start(options: &[&str]) -> Option<Self> {
         has_tool("redis-server", &["--version"]).then(|| {
             let (directory, port) = (TempDir::new().expect("a directory"), free_ports(1)[0]);
             let options = [&["--requirepass", "secret"], options].concat();
@@ -29,11 +31,16 @@ impl Redis {
         })
     }
 
-    fn ask(&self, command: &str) -> String {
+    pub(crate) fn ask(&self, command: &str) -> String {
         let mut client = Command::new("redis-cli");
         client.args(["-a", "secret", "--no-auth-warning", "-p", &self.port.to_string()]);
         let answer = client.args(command.split(' ')).output().expect("redis-cli to start");
         String::from_utf8_lossy(&answer.stdout).into_owned()
+    }
+
+    /// Runs a script on any keys.
+    pub(crate) fn eval(&self, script: &str) {
+        assert_eq!(self.ask(&format!("EVAL {} 0", script.replace(' ', "\t"))).trim(), "", "{script}");
     }
 
     fn url(&self, database: u32) -> String {
@@ -47,8 +54,7 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
         return;
     };
     let cluster = Cluster::start();
-    // Tabs, because spaces separate the words of a command.
-    redis.ask("EVAL for\ti=1,3000\tdo\tredis.call('SET','key:'..i,i)\tend 0");
+    redis.eval("for i=1,3000 do redis.call('SET','key:'..i,i) end");
     for command in
         ["SET color green", "SET session user EX 3600", "HSET cart apples 3", "LPUSH jobs 1 2", "HSET b x 1"]
     {
@@ -58,6 +64,7 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
     assert!(first.code == 0 && first.text().starts_with("OK 3,002 keys in "), "{first:?}");
     assert!(first.stderr.contains("left out 2 keys, which have the type hash: "), "{first:?}");
     assert!(first.stderr.contains("left out 1 keys, which have the type list: jobs\n"), "{first:?}");
+    assert!(first.stderr.contains("to copy all five types, add --db 1\n"), "{first:?}");
     cluster.run("keys --count").is(0, "3002\n", "");
     cluster.run("get color").is(0, "OK green\n", "");
 
@@ -81,24 +88,87 @@ fn with_a_database_strings_become_registers() {
     let cluster = Cluster::start();
     // Two spaces make an empty key.
     for command in
-        ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 1048576 x", "HSET cart a 3"]
+        ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 1048576 x", "XADD log * a 3"]
     {
         redis.ask(command);
     }
     let import = format!("import --db 4 {}", redis.url(0));
     let first = cluster.run(&import);
-    assert!(first.code == 0 && first.text().starts_with("OK 3 keys in "), "{first:?}");
+    assert!(first.code == 4 && first.text().starts_with("OK 3 keys in "), "{first:?}");
     assert!(first.stderr.contains("whose values have more than 1048576 bytes: long\n"), "{first:?}");
-    assert!(first.stderr.contains("which have the type hash: cart\n"), "{first:?}");
+    assert!(first.stderr.contains("which have the type stream: log\n"), "{first:?}");
+    assert!(first.stderr.ends_with("\n2 keys were not imported\n"), "{first:?}");
     cluster.run("keys --count").is(0, "0\n", "");
     cluster.run("register add --db 4 visits").is(0, "OK 42\n", "");
 
     let again = cluster.run(&format!("{import} --json")).json();
     assert_eq!((&again["written"], &again["known"]), (&1.into(), &2.into()), "{again}");
+    assert_eq!(again["ok"], false);
     cluster.run("register get --db 4 visits").is(0, "OK 41\n", "");
     let expires = cluster.run("register get --db 4 --json lock").json()["expires_ms"].as_u64();
     let theirs = redis.ask("PEXPIRETIME lock").trim().parse().expect("a time");
     assert!(expires.is_some_and(|ours| ours.abs_diff(theirs) < 60_000), "{expires:?}, {theirs}");
+}
+
+#[test]
+fn collections_come_with_their_expiries_and_binary_elements() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    let cluster = Cluster::start();
+    redis.eval(r"redis.call('HSET','hash','a','1','\255','\0') redis.call('RPUSH','list','b','','\255','b')");
+    redis.eval(r"redis.call('SADD','set','a','\255') redis.call('ZADD','zset','inf','\255','0.1','a')");
+    let binary = json!({"base64": "/w=="});
+    let expected = [
+        ("hash", json!([["a", "1"], [binary, {"base64": "AA=="}]])),
+        ("list", json!(["b", "", binary, "b"])),
+        ("set", json!(["a", binary])),
+        ("zset", json!([["a", "0.1"], [binary, "inf"]])),
+    ];
+    for (key, _) in &expected {
+        redis.ask(&format!("PEXPIREAT {key} 4102444800000"));
+    }
+    let import = format!("import --json --db 2 {}", redis.url(0));
+    let first = cluster.run(&import);
+    assert_eq!((first.code, &first.json()["written"]), (0, &json!(4)), "{first:?}");
+    for (key, elements) in expected {
+        let got = cluster.run(&format!("register get --db 2 --json {key}")).json();
+        assert_eq!((&got["type"], &got["elements"]), (&json!(key), &elements));
+        assert!(got["expires_ms"].as_u64().is_some_and(|ms| ms.abs_diff(4_102_444_800_000) < 60_000), "{got}");
+    }
+
+    redis.ask("PERSIST hash");
+    redis.ask("SET list now-a-string");
+    assert_eq!(cluster.run(&import).code, 0);
+    assert_eq!(cluster.run("register get --db 2 --json hash").json()["expires_ms"], Value::Null);
+    cluster.run("register get --db 2 list").is(0, "OK now-a-string\n", "");
+    redis.ask("DEL set zset");
+    assert_eq!(cluster.run(&import).json()["known"], 2);
+}
+
+#[test]
+fn long_collections_are_named_without_being_downloaded() {
+    let Some(redis) = Redis::start(&["--list-compress-depth", "1"]) else { return };
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    let sent = || {
+        let stats = redis.ask("INFO stats");
+        let bytes = stats.lines().find_map(|line| line.strip_prefix("total_net_output_bytes:")?.parse().ok());
+        bytes.unwrap_or(u64::MAX)
+    };
+    redis.eval("redis.call('HSET','giant','a',string.rep('x',2e7))");
+    redis.eval("for i=1,2000 do redis.call('RPUSH','packed',string.rep('x',1e4)) end");
+    let import = |login: &str| {
+        let ran = cluster.run(&format!("import --json --db 1 redis://{login}@127.0.0.1:{}", redis.port));
+        assert_eq!(ran.code, 4, "{ran:?}");
+        ran.json()["left_out"]["whose values have more than 1048576 bytes"]["keys"].clone()
+    };
+    assert_eq!(import(":secret"), 2);
+    assert!(sent() < 5_000_000, "{}", sent());
+
+    // A list of one element has 8 bytes besides it. The limit is the same for a user who cannot ask for the memory.
+    redis.ask("DEL giant");
+    redis.eval("redis.call('RPUSH','full',string.rep('x',2^20-8)) redis.call('RPUSH','over',string.rep('x',2^20-7))");
+    redis.ask("ACL SETUSER ann on >pass ~* +@read +@connection +multi +exec -memory");
+    assert_eq!([import("ann:pass"), import(":secret")], [2, 2]);
+    cluster.run("keys --db 1").is(0, "full\n", "");
 }
 
 #[test]
@@ -138,6 +208,39 @@ fn rediss_is_tls_and_checks_the_certificate() {
 }
 
 #[test]
+fn a_private_authority_and_a_client_certificate_come_from_files() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    let key = || KeyPair::generate().expect("a key");
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "authority");
+    let authority = CertifiedIssuer::self_signed(authority, key()).expect("an authority");
+    let (key, leaf) = (key(), CertificateParams::new(["127.0.0.1".into()]).expect("an address"));
+    let leaf = leaf.signed_by(&key, &authority).expect("a certificate");
+    let files = [("ca.pem", authority.pem()), ("leaf.pem", leaf.pem()), ("leaf.key", key.serialize_pem())];
+    let [ca, cert, key] = files.map(|(name, pem)| {
+        cluster.file(name, pem.as_bytes());
+        cluster.directory.path().join(name).display().to_string()
+    });
+    let port = free_ports(1)[0].to_string();
+    let options =
+        ["--tls-port", &port, "--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-ca-cert-file", &ca];
+    let Some(redis) = Redis::start(&options) else { return };
+    redis.ask("HSET cart apples 3");
+    let import = |options: &str| cluster.run(&format!("import rediss://:secret@127.0.0.1:{port} {options}"));
+    for (options, hint) in [("--db 1", "with --cacert"), ("--db 1 --cacert ca.pem", "--cert and --key")] {
+        let ran = import(options);
+        assert!(ran.code == 4 && ran.stderr.contains(hint), "{ran:?}");
+    }
+    import("--cacert leaf.key").is_usage_error("leaf.key has no certificate");
+    let files = "--cacert ca.pem --cert leaf.pem --key leaf.key";
+    let checked = import(&format!("--check {files}"));
+    assert!(checked.code == 0 && checked.text().ends_with(&format!("/0 --db 0 {files}\n")), "{checked:?}");
+    assert_eq!(import(&format!("--db 1 {files}")).code, 0);
+    cluster.run("register get cart").is(0, "OK hash with 1 element\napples\t3\n", "");
+}
+
+#[test]
 fn an_error_of_redis_is_no_deleted_key() {
     let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());
@@ -147,6 +250,11 @@ fn an_error_of_redis_is_no_deleted_key() {
         let ran = cluster.run(&format!("import redis://ann:pass@127.0.0.1:{}", redis.port));
         assert!(ran.code == 4 && ran.stderr.contains("cannot read the key color: NOPERM"), "{ran:?}");
     }
+    redis.ask("ACL SETUSER bob on >pass ~* +@read +@connection");
+    let import = format!("import redis://bob:pass@127.0.0.1:{}", redis.port);
+    assert!(cluster.run(&import).text().starts_with("OK 1 keys"));
+    let ran = cluster.run(&format!("{import} --db 1"));
+    assert!(ran.code == 4 && ran.stderr.contains("allow this user MULTI and EXEC"), "{ran:?}");
 }
 
 #[test]
@@ -156,7 +264,7 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
         let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
         Some((Redis::start(&options)?, bus.clone()))
     };
-    let (Some((first, _)), Some((second, bus))) = (node(), node()) else { return };
+    let (Some((first, _)), Some((second, second_bus)), Some((third, third_bus))) = (node(), node(), node()) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let fails = |url: &str, part: &str| {
         let ran = cluster.run(&format!("import {url}"));
@@ -164,18 +272,32 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     };
     first.ask("CLUSTER ADDSLOTSRANGE 0 8191");
     fails(&first.url(0), "have 8192 of 16384 slots");
-    second.ask("CLUSTER ADDSLOTSRANGE 8192 16383");
-    first.ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", second.port));
+    second.ask("CLUSTER ADDSLOTSRANGE 12000 16383");
+    third.ask("CLUSTER ADDSLOTSRANGE 8192 11999");
+    for (node, port, bus) in
+        [(&first, second.port, &second_bus), (&first, third.port, &third_bus), (&second, third.port, &third_bus)]
+    {
+        node.ask(&format!("CLUSTER MEET 127.0.0.1 {port} {bus}"));
+    }
     let begun = Instant::now();
-    // The slots of these keys are 3300 and 15495.
-    while first.ask("SET b 1") != "OK\n" || second.ask("SET a 2") != "OK\n" {
+    // The slots of these keys are 3300, 15495 and 11298. A node takes writes once it knows the masters of all slots.
+    let writes = [(&first, "SET b 1"), (&second, "SET a 2"), (&third, "HMSET d x 3")];
+    while writes.iter().any(|(node, write)| node.ask(write) != "OK\n") {
         assert!(begun.elapsed() < DEADLINE, "the nodes do not form a cluster");
     }
     let ran = cluster.run(&format!("import {}", first.url(0)));
     assert!(ran.text().starts_with("OK 2 keys") && ran.stderr.contains("deletes nothing"), "{ran:?}");
+    let ran = cluster.run(&format!("import --db 1 {}", second.url(0)));
+    assert!(ran.code == 0 && ran.text().starts_with("OK 3 keys") && ran.stderr.contains("3 masters"), "{ran:?}");
+    let checked = cluster.run(&format!("import --check --json redis://:secret@127.0.0.1:{}", first.port)).json();
+    let types = &checked["databases"][0]["types"];
+    assert_eq!([&checked["masters"], &types["string"]["keys"], &types["hash"]["keys"]], [3, 2, 1], "{checked}");
+    assert!(checked["commands"]["atomic"].to_string().contains("hmset"), "{checked}");
 
     first.ask("ACL SETUSER ann on >pass ~* +@all -cluster -info");
     fails(&format!("redis://ann:pass@127.0.0.1:{}", first.port), "one node of a Redis Cluster");
     second.ask(&format!("CLUSTER SETSLOT 15495 MIGRATING {}", first.ask("CLUSTER MYID").trim()));
-    fails(&first.url(0), "slots of this Redis Cluster are moving");
+    for options in ["", "--db 1", "--check"] {
+        fails(&format!("{} {options}", third.url(0)), "slots of this Redis Cluster are moving");
+    }
 }

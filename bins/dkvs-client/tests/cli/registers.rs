@@ -213,10 +213,10 @@ fn exports_of_both_formats_are_imported_and_exported_again() {
 
     let counts =
         |json: Value| ["written", "registers", "registers_skipped", "expired"].map(|name| json[name].clone());
-    assert_eq!(counts(import(FORMAT_2)), [4, 3, 0, 1]);
+    assert_eq!(counts(import(FORMAT_2)), [8, 7, 0, 1]);
     let new = cluster.run("export -");
     assert!(new.text().starts_with("{\"dkvs_export\":2,"), "{new:?}");
-    assert!(new.stderr.starts_with("6 keys, 1 of them with siblings, 3 of them registers, in "), "{new:?}");
+    assert!(new.stderr.starts_with("10 keys, 1 of them with siblings, 7 of them registers, in "), "{new:?}");
     let mut expected = &without_versions(FORMAT_1) | &without_versions(FORMAT_2);
     expected.retain(|line| !line.contains("expired"));
     assert_eq!(without_versions(new.text()), expected);
@@ -234,7 +234,7 @@ fn exports_of_both_formats_are_imported_and_exported_again() {
     }
 
     cluster.run("register add visits").is(0, "OK 8\n", "");
-    assert_eq!(counts(import(FORMAT_2)), [0, 0, 3, 1]);
+    assert_eq!(counts(import(FORMAT_2)), [0, 0, 7, 1]);
     cluster.run("register get visits").is(0, "OK 8\n", "");
 
     // Versions are microseconds. The clock of an export's cluster may have been ahead.

@@ -10,6 +10,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
 use super::bytes;
 use super::numbers::database;
 use super::redis_url::RedisUrl;
+use crate::failure::Failure;
 
 const KEYS_HELP: &str = "\
 Prints one key a line, in no order, as soon as the servers send it. Control characters and bytes
@@ -26,7 +27,8 @@ The file has a line of JSON for each key:
   {\"key\":\"color\",\"value\":\"green\",\"written\":[1766076778123,0],\"expires\":1766080000000}
   {\"key\":\"cart\",\"siblings\":[{\"value\":\"apples\",...},{\"value\":\"pears\",...}]}
   {\"db\":1,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
-docs/cli.md explains the fields. The last example is a register. Registers need a majority of their
+  {\"db\":1,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":1766076778123002}
+docs/cli.md explains the fields. The last two examples are registers. They need a majority of their
 servers; if there is none, an export with -r 1 leaves them out, and says so.
 
 The export grows in FILE.partial, which becomes FILE at the end. After an interruption, run the
@@ -48,9 +50,14 @@ From a file of 'dkvs-client export':
   A line needs only \"key\" and \"value\", so other programs can write such files too.
 
 From a running Redis or Valkey:
-  Copies strings with their expiries, and counts the keys of other types. The value in Redis
-  replaces the one in the cluster. A second run does not delete keys that Redis has lost since.
-  Any node of a Redis Cluster stands for all its masters. With --db the strings become registers.
+  --check tells whether its keys and commands would fit, and how to import them. It needs no
+  cluster, and looks at all databases unless the URL names one.
+  With --db, strings, hashes, lists, sets and sorted sets become registers, with their expiries.
+  Keys of other types and values over 1 MiB are named, and the exit status is then 4.
+  Without --db, strings become the keys of put and get, and all other keys are only named.
+  The value in Redis replaces the one in the cluster. A second run does not delete keys that Redis
+  has lost since. Any node of a Redis Cluster stands for all its masters; the import fails if slots
+  move meanwhile.
 
 After an interruption, run the same command again. Importing a line twice changes nothing: the
 import reads the keys that the cluster has already, and goes on with the others.
@@ -59,9 +66,9 @@ Examples:
   dkvs-client import backup.jsonl
   dkvs-client import backup.jsonl.gz
   zstd -dc backup.jsonl.zst | dkvs-client import -
-  dkvs-client import redis://127.0.0.1:6379/0
-  dkvs-client import --db 1 redis://127.0.0.1:6379/0
-  dkvs-client import redis://:PASSWORD@HOST:6379";
+  dkvs-client import redis://127.0.0.1:6379 --check
+  dkvs-client import redis://127.0.0.1:6379/0 --db 1
+  dkvs-client import rediss://:PASSWORD@HOST:6379 --cacert ca.pem";
 
 /// Operations on all keys.
 #[derive(Debug, Subcommand)]
@@ -96,7 +103,44 @@ pub(crate) enum BulkOp {
         /// Copy from Redis into the registers of this database, 0 to 15
         #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
         db: Option<u8>,
+        /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
+        #[arg(long, conflicts_with = "db")]
+        check: bool,
+        #[command(flatten)]
+        tls: TlsFiles,
     },
+}
+
+/// The files for `rediss://`. The options have the names that redis-cli gives them.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TlsFiles {
+    /// For rediss://, trust the authorities in this PEM file instead of the system's
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub(crate) cacert: Option<PathBuf>,
+    /// For rediss://, the client certificate, as PEM
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "cert_key")]
+    pub(crate) cert: Option<PathBuf>,
+    /// For rediss://, the private key of --cert, as PEM
+    #[arg(long = "key", value_name = "FILE", value_hint = ValueHint::FilePath, requires = "cert")]
+    pub(crate) cert_key: Option<PathBuf>,
+}
+
+impl BulkOp {
+    /// Refuses options that do not apply to the source of an import.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let Self::Import { source, db, check, tls } = self else { return Ok(()) };
+        let usage = |text: &str| Err(Failure::Usage(text.into()));
+        let url = if let Source::Redis(url) = source { Some(url) } else { None };
+        if url.is_none() && db.is_some() {
+            usage("--db applies only to an import from Redis: in a file, each register names its database")
+        } else if url.is_none() && *check {
+            usage("--check needs the URL of a Redis, such as redis://127.0.0.1:6379")
+        } else if !url.is_some_and(|url| url.is_tls) && (tls.cacert.is_some() || tls.cert.is_some()) {
+            usage("--cacert, --cert and --key apply only to a URL that begins with rediss://")
+        } else {
+            Ok(())
+        }
+    }
 }
 
 /// The origin of imported keys.

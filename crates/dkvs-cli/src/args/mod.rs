@@ -28,7 +28,7 @@ use clap_complete::Shell;
 use dkvs::{Durability, Quorum};
 
 use self::bench::BenchOp;
-use self::bulk::{BulkOp, Source};
+use self::bulk::BulkOp;
 use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
 use self::numbers::{count, database, timeout};
@@ -317,13 +317,9 @@ impl Args {
             }
             Op::Inspect(InspectOp::Explain { key, db: Some(_) }) => Ok(register::check_key(key)?),
             Op::Register(op) => Ok(register::check_key(op.command.key())?),
-            Op::Bulk(BulkOp::Import { source: Source::File(_) | Source::Stdin, db: Some(_) }) => usage(
-                "--db applies only to an import from Redis: in a file, each register names its database"
-                    .into(),
-            ),
             Op::Bench(op) => op.check(),
             Op::Cluster(op) => op.check(),
-            Op::Bulk(_) => Ok(()),
+            Op::Bulk(op) => op.check(),
             Op::Inspect(
                 InspectOp::Ring { key: None } | InspectOp::DumpRing | InspectOp::Status | InspectOp::Top,
             )
@@ -499,6 +495,8 @@ mod tests {
             ("register delete --if-version x k", "as 'register get --with-version' prints it"),
             ("register delete --id x k", "invalid value 'x' for '--id <HEX>'"),
             ("import --db 1 all.jsonl", "--db applies only to an import from Redis"),
+            ("import --check all.jsonl", "--check needs the URL of a Redis"),
+            ("import --cacert ca.pem redis://h", "begins with rediss://"),
             ("cluster recover --yes", "--lost <IP> <PORT>"),
             ("cluster recover --registers --lost 10.0.0.4 4000", "cannot be used with"),
             ("cluster", "Usage:"),

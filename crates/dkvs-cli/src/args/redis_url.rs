@@ -10,7 +10,9 @@ pub(crate) struct RedisUrl {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) database: i64,
-    is_tls: bool,
+    /// Whether the URL has the database, which is otherwise 0.
+    pub(crate) names_database: bool,
+    pub(crate) is_tls: bool,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
 }
@@ -37,12 +39,24 @@ impl RedisUrl {
         if user.is_some() && password.is_none() || settings.db() < 0 {
             return Err(wrong());
         }
-        Ok(Self { host, port, database: settings.db(), is_tls, user, password })
+        let path = place.split(['?', '#']).next().and_then(|address| address.split_once('/'));
+        let names_database = path.is_some_and(|(_, database)| !database.is_empty());
+        Ok(Self { host, port, database: settings.db(), names_database, is_tls, user, password })
     }
 
     /// The same login at another server.
     pub(crate) fn at(&self, host: &str, port: u16) -> Self {
         Self { host: host.into(), port, ..self.clone() }
+    }
+
+    /// The URL of a database, for a command that the user is to type. A placeholder stands for the login.
+    pub(crate) fn example(&self, database: i64) -> String {
+        let login = match (&self.user, &self.password) {
+            (_, None) => "://",
+            (None, Some(_)) => "://:PASSWORD@",
+            (Some(_), Some(_)) => "://USER:PASSWORD@",
+        };
+        Self { database, ..self.clone() }.to_string().replacen("://", login, 1)
     }
 
     /// The address without the login. The caller sends `AUTH` itself, because the library would hide why it failed.
@@ -81,6 +95,7 @@ mod tests {
             host: host.into(),
             port,
             database,
+            names_database: database > 0,
             is_tls: false,
             user: (!user.is_empty()).then(|| user.into()),
             password: password.map(str::to_owned),
@@ -88,6 +103,7 @@ mod tests {
         for (text, expected) in [
             ("redis://localhost", url("localhost", 6379, 0, "", None)),
             ("redis://10.0.0.1:7000/3", url("10.0.0.1", 7000, 3, "", None)),
+            ("redis://h/0", RedisUrl { names_database: true, ..url("h", 6379, 0, "", None) }),
             ("redis://h:7000/", url("h", 7000, 0, "", None)),
             ("redis://[::1]:7000/1", url("::1", 7000, 1, "", None)),
             ("redis://[::1]", url("::1", 6379, 0, "", None)),

@@ -43,7 +43,7 @@ const DB_DEFAULT: &str = "1";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RegisterCommand {
-    /// Read the value; prints OK VALUE
+    /// Read the value; prints OK VALUE, or a line for each element of a collection
     Get {
         /// The register to read
         #[arg(value_parser = bytes())]

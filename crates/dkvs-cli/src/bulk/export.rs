@@ -239,7 +239,7 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Option<Re
     let register = cluster.client.register(db, key.clone());
     let got = persist(cluster.timeout(), async || register.get().await.map_err(plain)).await;
     let got = got.map_err(Failure::of_registers)?;
-    Ok(got.map(|got| Read { line: line::of_register(db, &key, &got), has_siblings: false }))
+    got.map(|got| Ok(Read { line: line::of_register(db, &key, &got)?, has_siblings: false })).transpose()
 }
 
 impl Exported {

@@ -5,6 +5,7 @@
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
 //!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
+//!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!
@@ -18,9 +19,14 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dkvs::register::{DATABASES, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
+use dkvs_commands::{Readable, plain_text};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use super::elements;
 use crate::args::register;
+use crate::failure::Failure;
+use crate::register::collection_of;
 
 /// The format of an export without registers, which every release reads.
 const FORMAT_KEYS: u32 = 1;
@@ -39,7 +45,7 @@ const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color"
 
 const NO_VALUE: &str = r#"it has no "value" and no "value_base64""#;
 
-const NO_DB: &str = r#""type" and "version" belong to a register, which needs "db" too"#;
+const NO_DB: &str = r#""type", "elements" and "version" belong to a register, which needs "db" too"#;
 
 /// A line of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,10 +62,12 @@ pub(super) enum Holds {
     Register(RegisterLine),
 }
 
-/// A register that holds a string.
+/// A register.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RegisterLine {
     pub(super) db: u8,
+    pub(super) kind: Kind,
+    /// Encoded, if it is a collection.
     pub(super) value: Bytes,
     /// 0 in files of other programs.
     pub(super) version: u64,
@@ -147,6 +155,8 @@ struct FieldsJson<'a> {
     value: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    elements: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     deleted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,19 +199,22 @@ pub(super) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
 }
 
 /// The line of a register.
-pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Vec<u8> {
-    let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(&got.value));
-    line(&FieldsJson {
+pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Failure> {
+    let elements = collection_of(key, got)?.map(|collection| json!(Readable(&collection)));
+    let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
+    let (key, key_base64) = text_or_base64(key);
+    Ok(line(&FieldsJson {
         db: Some(db.into()),
         key: key.map(Cow::Borrowed),
         key_base64,
         kind: Some(got.kind.name().into()),
         value: value.map(Cow::Borrowed),
         value_base64,
+        elements,
         version: Some(got.version),
         expires: got.expires,
         ..FieldsJson::default()
-    })
+    }))
 }
 
 fn sibling(version: &Version) -> FieldsJson<'_> {
@@ -256,7 +269,7 @@ impl Line {
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
             vec![fields.value()?]
-        } else if fields.kind.is_some() || fields.version.is_some() {
+        } else if fields.has_fields_of_register() {
             return Err(NO_DB.into());
         } else if fields.value.is_some() || fields.value_base64.is_some() || fields.expires.is_some() {
             return Err("it has \"siblings\", so \"value\" and \"expires\" belong into each of them".into());
@@ -271,28 +284,36 @@ impl FieldsJson<'_> {
     fn register(mut self, db: u64) -> Result<RegisterLine, String> {
         let known = u8::try_from(db).ok().filter(|db| *db < DATABASES);
         let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", DATABASES - 1))?;
-        if let Some(kind) = self.kind.take().filter(|kind| Kind::named(kind) != Some(Kind::STRING)) {
-            return Err(format!("\"type\" is {kind:?}, and this dkvs-client imports only \"string\""));
-        }
+        let name = self.kind.take().unwrap_or(Kind::STRING.name().into());
+        let kind = Kind::named(&name)
+            .ok_or_else(|| format!("\"type\" is {name:?}, and must be string, hash, list, set or zset"))?;
         let version = self.version.take().unwrap_or(0);
         if !self.siblings.is_empty() || self.deleted || self.written.is_some() {
             return Err(
                 "it has \"db\", and a register has no \"siblings\", \"deleted\" or \"written\"".into()
             );
         }
-        let Value { content: Content::Value(value), expires, .. } = self.value()? else {
-            return Err(NO_VALUE.into());
+        let value = match (kind == Kind::STRING, bytes(self.value, self.value_base64, "value")?, self.elements) {
+            (true, value, None) => value.ok_or(NO_VALUE)?,
+            (true, _, Some(_)) => return Err("\"elements\" need the \"type\" hash, list, set or zset".into()),
+            (false, None, Some(elements)) => elements::encode(kind, &elements)?,
+            (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
         };
-        Ok(RegisterLine { db, value, version, expires })
+        self.expires.map_or(Ok(()), check_expiry)?;
+        Ok(RegisterLine { db, kind, value, version, expires: self.expires })
+    }
+
+    fn has_fields_of_register(&self) -> bool {
+        self.kind.is_some() || self.elements.is_some() || self.version.is_some()
     }
 
     fn value(self) -> Result<Value, String> {
+        if self.has_fields_of_register() {
+            return Err(NO_DB.into());
+        }
         let Self { db, key, key_base64, value, value_base64, deleted, written, expires, siblings, .. } = self;
         if db.is_some() || key.is_some() || key_base64.is_some() || !siblings.is_empty() {
             return Err("a sibling has a \"db\", a \"key\" or \"siblings\" of its own".into());
-        }
-        if self.kind.is_some() || self.version.is_some() {
-            return Err(NO_DB.into());
         }
         let content = match (bytes(value, value_base64, "value")?, deleted, expires) {
             (Some(value), false, _) => Content::Value(value),
@@ -303,20 +324,25 @@ impl FieldsJson<'_> {
                 return Err("\"deleted\" does not go with \"value\" or \"expires\"".into());
             }
         };
-        if let (Content::Value(_), Some(expires)) = (&content, expires)
-            && !(EXPIRES_MIN..=EXPIRES_MAX).contains(&expires)
-        {
-            let unit = if expires < EXPIRES_MIN { "seconds or a duration" } else { "micro- or nanoseconds" };
-            return Err(format!(
-                "\"expires\" is {expires}, which looks like {unit}: it must be in milliseconds since 1970, or absent \
-                 for a value that does not expire"
-            ));
+        if let (Content::Value(_), Some(expires)) = (&content, expires) {
+            check_expiry(expires)?;
         }
         let written = written.map(|(ms, counter)| {
             Hlc::from_bits(ms.saturating_mul(1 << COUNTER_BITS).saturating_add(counter.into()))
         });
         Ok(Value { content, written, expires })
     }
+}
+
+fn check_expiry(expires: WallMs) -> Result<(), String> {
+    if (EXPIRES_MIN..=EXPIRES_MAX).contains(&expires) {
+        return Ok(());
+    }
+    let unit = if expires < EXPIRES_MIN { "seconds or a duration" } else { "micro- or nanoseconds" };
+    Err(format!(
+        "\"expires\" is {expires}, which looks like {unit}: it must be in milliseconds since 1970, or absent for a \
+         value that does not expire"
+    ))
 }
 
 /// Names the format of a line that does not begin like an object.
@@ -386,10 +412,8 @@ fn bytes(text: Option<Cow<'_, str>>, base64: Option<String>, name: &str) -> Resu
     }
 }
 
-/// Control characters do not count as text, because JSON needs six characters for each.
 fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
-    let is_text = |text: &&str| !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'));
-    match std::str::from_utf8(bytes).ok().filter(is_text) {
+    match plain_text(bytes) {
         Some(text) => (Some(text), None),
         None => (None, Some(BASE64_STANDARD.encode(bytes))),
     }
@@ -452,7 +476,11 @@ mod tests {
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
             (r#"{"dkvs_export":3,"ring":""}"#, "the file has format 3"),
             (r#"{"db":16,"key":"k","value":"v"}"#, "must be from 0 to 15"),
-            (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "imports only \"string\""),
+            (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "must be string, hash"),
+            (r#"{"db":1,"key":"k","value":"v","type":"list"}"#, "a list must have \"elements\""),
+            (r#"{"db":1,"key":"k","elements":["a"]}"#, "need the \"type\""),
+            (r#"{"db":1,"key":"k","elements":["a"],"type":"set","expires":5}"#, "looks like seconds"),
+            (r#"{"key":"k","elements":["a"]}"#, "needs \"db\" too"),
             (r#"{"db":"1","key":"k","value":"v"}"#, "\"db\" must be a whole number"),
             (r#"{"db":1,"key":"k","value":"v","version":-7}"#, "\"version\" must be a whole number"),
             (r#"{"db":1,"key":"k","value":"v","expires":1966080000}"#, "looks like seconds"),

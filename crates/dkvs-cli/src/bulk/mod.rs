@@ -14,6 +14,8 @@
 
 mod line;
 
+mod elements;
+
 mod window;
 
 mod keys;
@@ -42,6 +44,7 @@ use dkvs::{Bytes, KeyPage, Partition};
 use tokio::sync::mpsc;
 
 use self::export::Export;
+use self::redis::Server;
 use self::replace::Destination;
 use crate::args::Common;
 use crate::args::bulk::{BulkOp, Source};
@@ -70,9 +73,13 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
             export::to_stdout(&Export::open(common).await?, out).await
         }
         BulkOp::Export { file } => export::to_file(&Export::open(common).await?, file, out).await,
-        BulkOp::Import { source: Source::Redis(url), db } => {
+        BulkOp::Import { source: Source::Redis(url), check: true, tls, .. } => {
+            redis::check::run(&Server::new(url, tls)?, tls, common, out).await
+        }
+        BulkOp::Import { source: Source::Redis(url), db, tls, .. } => {
+            let seed = Server::new(url, tls)?;
             let cluster = Cluster::open_for(common, *db).await?;
-            redis::run(Destination { cluster: &cluster, db: *db }, url, out).await
+            redis::import::run(Destination { cluster: &cluster, db: *db }, &seed, out).await
         }
         BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin), .. } => {
             import::run(common, source, out).await

@@ -1,22 +1,31 @@
-//! Writes a string from Redis over the cluster's value, unless the two are equal.
+//! Writes a value from Redis over the cluster's value, unless the two are equal.
 
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, WallMs};
 
 use super::line::{Content, Value};
 use super::restore::{put, set};
-use super::{now_ms, persist, plain};
+use super::{persist, plain};
 use crate::args::register;
 use crate::connect::Cluster;
 
 /// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
-/// A string in Redis.
+/// A key in Redis.
 pub(super) struct Entry {
     pub(super) key: Bytes,
+    pub(super) kind: Kind,
+    /// Encoded, if it is a collection.
     pub(super) value: Bytes,
-    pub(super) ttl_ms: Option<u64>,
+    pub(super) expires: Option<WallMs>,
+}
+
+/// The two kinds of keys, with their limits. A reason is the end of "left out 3 keys, …".
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keyspace {
+    Quorum { value_len_max: usize },
+    Registers,
 }
 
 /// The quorum keys of a cluster, or one of its databases of registers.
@@ -26,31 +35,53 @@ pub(super) struct Destination<'a> {
     pub(super) db: Option<u8>,
 }
 
-impl Destination<'_> {
-    /// Why a key with a value of this length does not fit, as the end of "left out 3 keys, …".
-    pub(super) fn misfit(self, key: &[u8], len: usize) -> Option<String> {
-        let (checked, names, len_max) = match self.db {
-            None => (dkvs::check_key(key), "empty or too long", self.cluster.value_len_max()),
-            Some(_) => (register::check_key(key), "too long", VALUE_LEN_MAX),
-        };
-        if checked.is_err() {
-            return Some(format!("whose names are {names}"));
+impl Keyspace {
+    pub(super) fn takes(self, kind: Kind) -> bool {
+        self == Self::Registers || kind == Kind::STRING
+    }
+
+    pub(super) fn value_len_max(self) -> usize {
+        match self {
+            Self::Quorum { value_len_max } => value_len_max,
+            Self::Registers => VALUE_LEN_MAX,
         }
-        (len > len_max).then(|| format!("whose values have more than {len_max} bytes"))
+    }
+
+    /// The reason for a value that is too long.
+    pub(super) fn too_long(self) -> String {
+        format!("whose values have more than {} bytes", self.value_len_max())
+    }
+
+    /// The reason why no key can have this name, if there is one.
+    pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
+        let (checked, names) = match self {
+            Self::Quorum { .. } => (dkvs::check_key(key), "empty or too long"),
+            Self::Registers => (register::check_key(key), "too long"),
+        };
+        checked.is_err().then(|| format!("whose names are {names}"))
+    }
+}
+
+impl Destination<'_> {
+    pub(super) fn keyspace(self) -> Keyspace {
+        match self.db {
+            None => Keyspace::Quorum { value_len_max: self.cluster.value_len_max() },
+            Some(_) => Keyspace::Registers,
+        }
     }
 
     /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-    pub(super) async fn write(self, Entry { key, value, ttl_ms }: Entry) -> Result<bool, Box<dkvs::Error>> {
+    pub(super) async fn write(self, entry: Entry) -> Result<bool, Box<dkvs::Error>> {
+        let Entry { key, kind, value, expires } = entry;
         let (cluster, timeout) = (self.cluster, self.cluster.timeout());
-        let expires = ttl_ms.map(|ttl_ms| now_ms().saturating_add(ttl_ms));
         let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
         if let Some(db) = self.db {
             let register = cluster.client.register(db, key);
             let got = persist(timeout, async || register.get().await.map_err(plain)).await?;
-            if got.is_some_and(|got| got.kind == Kind::STRING && is_equal(Some(&got.value), got.expires)) {
+            if got.is_some_and(|got| got.kind == kind && is_equal(Some(&got.value), got.expires)) {
                 return Ok(false);
             }
-            persist(timeout, async || set(&register, &value, expires).await.map_err(plain)).await?;
+            persist(timeout, async || set(&register, kind, &value, expires).await.map_err(plain)).await?;
         } else {
             let got = persist(timeout, || cluster.get(&key)).await?;
             if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {

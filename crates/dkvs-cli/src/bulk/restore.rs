@@ -10,7 +10,7 @@
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
 //! because fencing tokens from before the export may still be in use.
 
-use dkvs::register::{Change, Register, RegisterError};
+use dkvs::register::{Change, Kind, Register, RegisterError};
 use dkvs::{Bytes, Context, Got, Position, Put, Socket, Version, WallMs};
 use dkvs_core::register::state::time_at;
 
@@ -75,14 +75,14 @@ pub(super) async fn restore(
 pub(super) async fn restore_register(
     cluster: &Cluster,
     key: &Bytes,
-    RegisterLine { db, value, version, expires }: RegisterLine,
+    RegisterLine { db, kind, value, version, expires }: RegisterLine,
     now_ms: u64,
 ) -> Result<Restored, dkvs::Error> {
     if expires.is_some_and(|expires| expires <= now_ms) {
         return Ok(Restored::Expired);
     }
     let register = cluster.client.register(db, key.clone());
-    let write = async || match set(&register, &value, expires).if_absent().above(version).await {
+    let write = async || match set(&register, kind, &value, expires).if_absent().above(version).await {
         Ok(_) => Ok(Restored::Register),
         Err(RegisterError::Conflict { .. }) => Ok(Restored::Taken),
         // The server would blame the client's clock.
@@ -99,10 +99,11 @@ pub(super) async fn restore_register(
 
 pub(super) fn set<S: Socket>(
     register: &Register<S>,
+    kind: Kind,
     value: &Bytes,
     expires: Option<WallMs>,
 ) -> Change<S, ()> {
-    let set = register.set(value.clone());
+    let set = register.set_encoded(kind, value.clone());
     match expires {
         Some(expires) => set.expires_at(expires),
         None => set,

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use dkvs_commands::{Command, Reply};
+use bytes::Bytes;
+use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
-use dkvs_core::register::Value;
+use dkvs_core::register::{Kind, Value};
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::Action;
@@ -42,6 +43,8 @@ pub struct Changed<T> {
 #[derive(Clone, Debug)]
 enum Edit {
     Set(Value),
+    /// A value that no register can hold.
+    Rejected(CommandError),
     Add(i64),
     Delete,
 }
@@ -49,7 +52,22 @@ enum Edit {
 impl<S: Socket> Register<S> {
     /// Replaces the value and its expiry.
     pub fn set<V>(&self, value: impl IntoBytes<V>) -> Change<S, ()> {
-        self.edit(Edit::Set(Value::string(value.into_bytes())), drop)
+        self.set_encoded(Kind::STRING, value.into_bytes())
+    }
+
+    /// Replaces the value and its expiry by a hash, list, set or sorted set. One that is empty, too long or has a
+    /// score of NaN is [rejected](RegisterError::Rejected).
+    pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
+        match collection.encode() {
+            Ok(bytes) => self.set_encoded(collection.kind(), bytes),
+            Err(error) => self.edit(Edit::Rejected(error), drop),
+        }
+    }
+
+    /// Replaces the value and its expiry. The bytes must be a valid encoding of that type.
+    #[doc(hidden)]
+    pub fn set_encoded(&self, kind: Kind, bytes: Bytes) -> Change<S, ()> {
+        self.edit(Edit::Set(Value { kind, bytes, expires: None }), drop)
     }
 
     /// Adds to a counter, and returns the sum. The value is a decimal number of 64 bits, and starts at 0.
@@ -122,8 +140,8 @@ impl<S: Socket, T> Change<S, T> {
         Self { id: Some(id), ..self }
     }
 
-    fn command(&self) -> Result<Command, Error> {
-        let usage = |text: &str| Err(Error::Usage(text.into()));
+    fn command(&self) -> Result<Command, RegisterError> {
+        let usage = |text: &str| Err(Error::Usage(text.into()).into());
         let ttl_ms = match self.ttl.map(|ttl| u64::try_from(ttl.as_millis())) {
             Some(Ok(ttl_ms @ 1..=TTL_MS_MAX)) => Some(ttl_ms),
             Some(_) => return usage("a value expires after 1 ms to 100 years"),
@@ -134,6 +152,7 @@ impl<S: Socket, T> Change<S, T> {
             (Edit::Set(value), expires) => {
                 Ok(Command::Store { value: Some(Value { expires, ..value }), ttl_ms })
             }
+            (Edit::Rejected(error), _) => Err(RegisterError::Rejected(error)),
             (Edit::Add(by), None) => Ok(Command::Add { by, ttl_ms }),
             (Edit::Add(_), Some(_)) => usage("a counter takes a TTL, not a time of expiry"),
             (Edit::Delete, None) if ttl_ms.is_none() => Ok(Command::Store { value: None, ttl_ms }),

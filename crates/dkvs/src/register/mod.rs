@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-pub use dkvs_commands::CommandError;
+pub use dkvs_commands::{Collection, CommandError};
 // For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use dkvs_commands::{Class, Command, Reply, Slot};
@@ -72,7 +72,7 @@ pub struct Register<S: Socket = Port> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Versioned {
-    /// The value.
+    /// The value, if it is a string. [`Versioned::collection`] decodes the other types.
     pub value: Bytes,
     /// Its type.
     pub kind: Kind,
@@ -80,6 +80,14 @@ pub struct Versioned {
     pub version: u64,
     /// When it expires, in milliseconds since 1970.
     pub expires: Option<WallMs>,
+}
+
+impl Versioned {
+    /// The elements of a hash, list, set or sorted set. `None` for any other type.
+    #[must_use]
+    pub fn collection(&self) -> Option<Collection> {
+        Collection::decode(self.kind, &self.value)
+    }
 }
 
 /// Why an operation on a register did not succeed.

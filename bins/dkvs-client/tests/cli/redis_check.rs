@@ -1,0 +1,87 @@
+//! Checking whether a Redis would fit. No test here has a DKVS cluster.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::cluster::{Ran, client, ran};
+use crate::redis::Redis;
+
+/// `rest` follows the port in the command line.
+fn check(redis: &Redis, login: &str, rest: &str) -> Ran {
+    let directory = TempDir::new().expect("a directory");
+    let arguments = format!("import --check redis://{login}@127.0.0.1:{}{rest}", redis.port);
+    ran(client(directory.path()).args(arguments.split(' ')))
+}
+
+fn names(class: &Value) -> Vec<&str> {
+    class.as_array().into_iter().flatten().filter_map(|used| used["name"].as_str()).collect()
+}
+
+#[test]
+fn a_redis_that_fits_is_told_the_next_command() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    let import = format!("dkvs-client import redis://:PASSWORD@127.0.0.1:{}", redis.port);
+    let says = |part: &str| {
+        let ran = check(&redis, ":secret", "");
+        assert!(ran.code == 0 && ran.text().contains(part) && !ran.text().contains("secret"), "{ran:?}");
+    };
+    says("There is nothing to import.\n");
+    redis.ask("SET color green");
+    says(&format!("start the DKVS servers, and run:\n  {import}/0\n"));
+    redis.ask("INCR visits");
+    redis.ask("-n 3 SADD tags a");
+    says(&format!(
+        "This Redis fits.\n\nNext, start the DKVS servers with --redis-db0 atomic, and run:\n  {import}/0 --db 0\n  \
+         {import}/3 --db 3\n"
+    ));
+    redis.eval("redis.call('GET','color')");
+    says("each use of EVAL must stay on one key");
+
+    // The earlier runs have left no command in the report.
+    let json = check(&redis, ":secret", " --json").json();
+    let classes = ["work", "atomic", "one_key", "refused"].map(|class| names(&json["commands"][class]).join(" "));
+    assert_eq!(classes, ["get set", "incr sadd", "eval", ""]);
+    assert_eq!(json["databases"][0]["types"], json!({"string": {"keys": 2, "bytes": 6}}));
+
+    redis.ask("ACL SETUSER ann on >pass ~* +@read +@connection");
+    let blind = check(&redis, "ann:pass", " --json").json();
+    assert_eq!((&blind["commands"], &blind["databases"]), (&Value::Null, &json["databases"]));
+    assert!(blind["caveats"].to_string().contains("commands are not checked"), "{blind}");
+}
+
+#[test]
+fn each_obstacle_is_named_and_fails_the_check() {
+    let Some(redis) = Redis::start(&["--databases", "32"]) else { return };
+    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 1048576 x", "-n 3 SET a 1", "-n 20 SET far 1"] {
+        redis.ask(command);
+    }
+    redis.ask("PFADD visitors ada");
+    let all = check(&redis, ":secret", "");
+    for part in [
+        "in database 1, 1 keys, which have the type stream: log\n",
+        "in database 2, 1 keys, whose values have more than 1048576 bytes: long\n",
+        "do not work (DKVS has no streams):\n    XADD (1)\n",
+        "do not work (unknown to DKVS):\n    PFADD (1)\n",
+        "This Redis does not fit:\n  - 2 keys cannot be copied\n  - database 20 has keys",
+    ] {
+        assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
+    }
+    let json = check(&redis, ":secret", "/3 --json").json();
+    assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
+    assert_eq!(names(&json["commands"]["refused"]), ["pfadd", "xadd"]);
+
+    redis.ask("CONFIG RESETSTAT");
+    assert_eq!(["/1", "/2", "/3", "/20"].map(|database| check(&redis, ":secret", database).code), [4, 4, 0, 4]);
+}
+
+#[test]
+fn a_long_string_fits_only_while_quorum_keys_do() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    redis.eval("redis.call('SET','long',string.rep('x',2e6))");
+    redis.ask("CONFIG RESETSTAT");
+    let quorum = check(&redis, ":secret", " --json");
+    assert_eq!((quorum.code, &quorum.json()["redis_db0"]), (0, &json!("quorum")), "{quorum:?}");
+    redis.ask("INCR visits");
+    let atomic = check(&redis, ":secret", " --json");
+    assert_eq!((atomic.code, &atomic.json()["redis_db0"]), (4, &json!("atomic")), "{atomic:?}");
+}

@@ -1,0 +1,148 @@
+//! Copies the keys of a Redis: all five types into registers, or only strings into quorum keys.
+
+use std::io::Write;
+use std::time::Instant;
+
+use dkvs::Bytes;
+use dkvs::register::Kind;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use serde::Serialize;
+
+use super::connection::{Redis, Server};
+use super::left_out::LeftOut;
+use super::measure::{Measured, measure};
+use super::read::read;
+use super::topology::{Topology, databases_in};
+use crate::bulk::replace::{Destination, Entry, Keyspace};
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::printable::counted;
+use crate::progress::{Progress, grouped};
+
+/// The approximate maximum bytes of values in one batch from Redis.
+const BATCH_LEN_MAX: usize = 16 << 20;
+
+/// The maximum of concurrent writes.
+const WRITES_MAX: usize = 128;
+
+#[derive(Default, Serialize)]
+struct Imported {
+    ok: bool,
+    written: u64,
+    known: u64,
+    left_out: LeftOut,
+    seconds: f64,
+    /// Whether registers would have taken a type that was left out.
+    #[serde(skip)]
+    needs_registers: bool,
+}
+
+pub(in crate::bulk) async fn run(
+    into: Destination<'_>,
+    seed: &Server,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let mut imported = Imported::default();
+    let ended = tokio::select! {
+        ended = import(into, seed, &mut imported) => ended,
+        _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
+    };
+    match (ended, imported.written + imported.known) {
+        (Err(Failure::Redis { url, reason }), keys @ 1..) => {
+            let reason = format!("{reason}; {keys} keys were imported. Run the same command again to go on");
+            return Err(Failure::Redis { url, reason });
+        }
+        (ended, _) => ended?,
+    }
+    imported.left_out.lines().for_each(|line| note(&format!("left out {line}")));
+    if imported.needs_registers {
+        note("hashes, lists, sets and sorted sets need registers: to copy all five types, add --db 1");
+    }
+    note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
+    // Without a database only strings were asked for, and scripts rely on status 0 then.
+    imported.ok = into.db.is_none() || imported.left_out.keys() == 0;
+    match out.format() {
+        Format::Text | Format::Raw => {
+            let Imported { written, known, seconds, .. } = &imported;
+            let known =
+                if *known > 0 { format!("; {} were there already", grouped(*known)) } else { String::new() };
+            out.text(format_args!("OK {} keys in {seconds:.1} s{known}\n", grouped(*written)))?;
+        }
+        Format::Json => out.json(&imported)?,
+    }
+    out.finish()?;
+    if imported.ok { Ok(()) } else { Err(Failure::NotAllImported(imported.left_out.keys())) }
+}
+
+async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -> Result<(), Failure> {
+    let begun = Instant::now();
+    let topology = Topology::find(seed).await?;
+    if topology.is_cluster() {
+        let masters = counted(topology.servers.len() as u64, "master");
+        note(&format!("this is a Redis Cluster: copying from {masters}"));
+    }
+    for server in &topology.servers {
+        let redis = server.connect().await?;
+        let info = redis.text_if_allowed(&[b"INFO", b"keyspace"]).await?.unwrap_or_default();
+        for other in databases_in(&info).filter(|database| *database != redis.url.database) {
+            note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));
+        }
+        copy(into, &redis, imported).await?;
+    }
+    topology.check_slots().await?;
+    imported.seconds = begun.elapsed().as_secs_f64();
+    Ok(())
+}
+
+/// Copies the keys of one Redis server.
+async fn copy(into: Destination<'_>, redis: &Redis, imported: &mut Imported) -> Result<(), Failure> {
+    let (keyspace, size) = (into.keyspace(), redis.ask(&[b"DBSIZE"]).await?);
+    let (mut progress, mut seen, mut cursor) = (Progress::new(Some(size)), 0, 0);
+    loop {
+        let (next, keys) = redis.scan(cursor).await?;
+        seen += keys.len() as u64;
+        for batch in imported.batches(measure(redis, keys, keyspace).await?, keyspace) {
+            let entries = read(redis, &batch, keyspace, &mut imported.left_out).await?;
+            imported.write(entries, into).await?;
+            progress.update(seen, || format!("{} keys", grouped(imported.written + imported.known)));
+        }
+        if next == 0 {
+            return Ok(());
+        }
+        cursor = next;
+    }
+}
+
+impl Imported {
+    /// Counts the keys that do not fit, and divides the others into batches.
+    fn batches(&mut self, keys: Vec<Measured>, into: Keyspace) -> Vec<Vec<(Bytes, Kind)>> {
+        let (mut batches, mut len) = (Vec::<Vec<_>>::new(), 0);
+        for found in keys {
+            self.needs_registers |= found.kind().is_some_and(|kind| !into.takes(kind));
+            match (found.fit(into), batches.last_mut()) {
+                (Err(reason), _) => self.left_out.add(&reason, &found.key),
+                (Ok(kind), Some(batch)) if len + found.len <= BATCH_LEN_MAX => {
+                    len += found.len;
+                    batch.push((found.key, kind));
+                }
+                (Ok(kind), _) => {
+                    len = found.len;
+                    batches.push(vec![(found.key, kind)]);
+                }
+            }
+        }
+        batches
+    }
+
+    async fn write(&mut self, entries: Vec<Entry>, into: Destination<'_>) -> Result<(), Failure> {
+        let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
+        let written: Vec<bool> = written
+            .try_collect()
+            .await
+            .map_err(|error| Failure::Stopped { error, keys: self.written + self.known })?;
+        let new = written.iter().filter(|&&is_written| is_written).count() as u64;
+        self.written += new;
+        self.known += written.len() as u64 - new;
+        Ok(())
+    }
+}

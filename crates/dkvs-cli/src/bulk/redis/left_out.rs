@@ -1,0 +1,46 @@
+//! The keys that are not copied, counted by reason.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::printable::escaped;
+use crate::progress::grouped;
+
+/// How many keys are named for each reason.
+const NAMES_SHOWN: usize = 3;
+
+/// The reason for a key that had another type when it was read than when it was measured.
+pub(super) const CHANGED: &str = "whose type changed during the import";
+
+/// A reason is the end of "3 keys, …".
+#[derive(Default, Serialize)]
+pub(super) struct LeftOut(BTreeMap<String, Keys>);
+
+#[derive(Default, Serialize)]
+struct Keys {
+    keys: u64,
+    first: Vec<String>,
+}
+
+impl LeftOut {
+    pub(super) fn add(&mut self, reason: &str, key: &[u8]) {
+        let Keys { keys, first } = self.0.entry(reason.to_owned()).or_default();
+        *keys += 1;
+        if first.len() < NAMES_SHOWN {
+            first.push(escaped(key));
+        }
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.0.values().map(|reason| reason.keys).sum()
+    }
+
+    /// A line for each reason: `4 keys, which have the type stream: a, b, c, ...`.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(reason, Keys { keys, first })| {
+            let more = if *keys > first.len() as u64 { ", ..." } else { "" };
+            format!("{} keys, {reason}: {}{more}", grouped(*keys), first.join(", "))
+        })
+    }
+}

@@ -1,0 +1,211 @@
+//! Finds the type and the length of keys, without downloading long ones.
+//!
+//! Redis tells the length of a string. Of a collection it tells only the number of elements and their memory, which
+//! may be far more or less than their length. That settles most collections. The others are read piece by piece, until
+//! they end or have become too long.
+
+use std::collections::BTreeMap;
+
+use dkvs::Bytes;
+use dkvs::register::{Kind, VALUE_LEN_MAX};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use redis::Value as Reply;
+
+use super::connection::Redis;
+use super::read::collection;
+use crate::bulk::replace::Keyspace;
+use crate::failure::Failure;
+use crate::printable::one_line;
+
+/// The least that an element adds to the encoding of a collection.
+const ELEMENT_LEN_MIN: usize = 4;
+
+/// A collection with more elements cannot fit.
+const ELEMENTS_MAX: usize = VALUE_LEN_MAX / ELEMENT_LEN_MIN;
+
+/// A collection with less memory fits, although Redis packs small numbers into two bytes.
+const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
+
+/// The same for a list, which Redis may compress to about a ninetieth.
+const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
+
+/// A collection with more memory, besides that for its elements' bookkeeping, is too long.
+const LONG_MEMORY: usize = 4 * VALUE_LEN_MAX;
+
+/// More than Redis needs to keep track of an element.
+const BOOKKEEPING_MAX: usize = 256;
+
+/// Elements in the first piece of a collection. The number doubles with each piece.
+const PIECE_FIRST: usize = 8;
+
+/// The maximum of elements in a piece.
+const PIECE_MAX: usize = 1_024;
+
+/// The maximum of collections that are read piece by piece at a time.
+const PROBES_MAX: usize = 16;
+
+/// A key that existed when it was measured.
+pub(super) struct Measured {
+    pub(super) key: Bytes,
+    /// Its type, as Redis names it.
+    pub(super) type_name: String,
+    /// The length of a string. Of other types it is an estimate, or 0 if the keyspace does not take them.
+    pub(super) len: usize,
+    is_too_long: bool,
+}
+
+impl Measured {
+    /// `None` for streams and the types of modules.
+    pub(super) fn kind(&self) -> Option<Kind> {
+        Kind::named(&self.type_name)
+    }
+
+    /// The type of a key that fits. Otherwise the reason why not, as the end of "3 keys, …".
+    pub(super) fn fit(&self, into: Keyspace) -> Result<Kind, String> {
+        let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
+            return Err(format!("which have the type {}", self.type_name));
+        };
+        let is_too_long = if kind == Kind::STRING { self.len > into.value_len_max() } else { self.is_too_long };
+        match into.misfit_of_name(&self.key) {
+            Some(reason) => Err(reason),
+            None if is_too_long => Err(into.too_long()),
+            None => Ok(kind),
+        }
+    }
+}
+
+/// Measures the keys that still exist. Collections are measured only if the keyspace takes them.
+pub(super) async fn measure(redis: &Redis, keys: Vec<Bytes>, into: Keyspace) -> Result<Vec<Measured>, Failure> {
+    let mut measured = types(redis, keys).await?;
+    let is_wanted = |found: &&mut Measured| into == Keyspace::Registers || found.kind() == Some(Kind::STRING);
+    let mut others = Vec::new();
+    let wanted: Vec<_> = measured.iter_mut().filter(is_wanted).collect();
+    let counts = counts(redis, &wanted).await?;
+    for (found, count) in wanted.into_iter().zip(counts) {
+        if found.kind() == Some(Kind::STRING) {
+            found.len = count;
+        } else {
+            others.push((found, count));
+        }
+    }
+    let unsure = settle_by_memory(redis, others).await?;
+    let probes = stream::iter(unsure).map(|(found, kind)| probe(redis, found, kind));
+    probes.buffer_unordered(PROBES_MAX).try_collect::<()>().await?;
+    Ok(measured)
+}
+
+async fn types(redis: &Redis, keys: Vec<Bytes>) -> Result<Vec<Measured>, Failure> {
+    let commands: Vec<_> = keys.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
+    let (replies, mut measured) = (redis.ask_all(&commands).await?, Vec::with_capacity(keys.len()));
+    for (key, reply) in keys.into_iter().zip(replies) {
+        let Reply::SimpleString(name) = reply else { return Err(redis.unreadable(&key, &[reply])) };
+        if name != "none" {
+            measured.push(Measured { key, type_name: one_line(&name), len: 0, is_too_long: false });
+        }
+    }
+    Ok(measured)
+}
+
+/// The bytes of each string, and the elements of each collection. It is 0 for other types.
+async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Failure> {
+    let command = |found: &Measured| -> Option<&[u8]> {
+        match found.kind()? {
+            Kind::STRING => Some(b"STRLEN"),
+            Kind::HASH => Some(b"HLEN"),
+            Kind::LIST => Some(b"LLEN"),
+            Kind::SET => Some(b"SCARD"),
+            Kind::SORTED_SET => Some(b"ZCARD"),
+            _ => None,
+        }
+    };
+    let commands: Vec<_> = keys.iter().filter_map(|found| Some(vec![command(found)?, &found.key])).collect();
+    let mut replies = redis.ask_all(&commands).await?.into_iter();
+    let count = |found: &&mut Measured| match command(found).and_then(|_| replies.next()) {
+        Some(reply) => Ok(redis.of_key(&found.key, reply)?.unwrap_or(0)),
+        None => Ok(0),
+    };
+    keys.iter().map(count).collect()
+}
+
+/// Takes keys with their numbers of elements. Returns the collections whose memory does not tell whether they fit.
+async fn settle_by_memory<'a>(
+    redis: &Redis,
+    keys: Vec<(&'a mut Measured, usize)>,
+) -> Result<Vec<(&'a mut Measured, Kind)>, Failure> {
+    // A sample could miss the one giant element. But Redis blocks while it adds up all elements.
+    let samples = |found: &Measured, count| if found.kind().is_some() && count <= ELEMENTS_MAX { b"0" } else { b"5" };
+    let commands = keys.iter().map(|(found, count)| {
+        vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found, *count)]
+    });
+    let replies = redis.ask_all(&commands.collect::<Vec<_>>()).await?;
+    let mut unsure = Vec::new();
+    for ((found, count), reply) in keys.into_iter().zip(replies) {
+        // Some providers do not allow `MEMORY`.
+        let memory = if let Reply::Int(memory) = reply { usize::try_from(memory).ok() } else { None };
+        found.len = memory.unwrap_or(0);
+        let Some(kind) = found.kind() else { continue };
+        let short = if kind == Kind::LIST { SHORT_LIST_MEMORY } else { SHORT_MEMORY };
+        found.is_too_long = count > ELEMENTS_MAX || found.len > LONG_MEMORY + count * BOOKKEEPING_MAX;
+        if !found.is_too_long && memory.is_none_or(|memory| memory > short) {
+            unsure.push((found, kind));
+        }
+    }
+    Ok(unsure)
+}
+
+/// Reads a collection piece by piece, until it ends or is too long.
+async fn probe(redis: &Redis, found: &mut Measured, kind: Kind) -> Result<(), Failure> {
+    // By name, because a scan may return an element twice. Those of a list are told apart by their places.
+    let mut elements = BTreeMap::new();
+    let (mut cursor, mut count, mut len) = (0, PIECE_FIRST, 0);
+    let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
+    loop {
+        // If its type has changed, the read of its value will tell.
+        let Some((next, words)) = piece(redis, &found.key, kind, cursor, count).await? else { return Ok(()) };
+        for element in words.chunks_exact(width) {
+            let place = if kind == Kind::LIST { elements.len() } else { 0 };
+            if elements.insert((place, element[0].clone()), element.get(1).cloned()).is_none() {
+                let value_len = element.get(1).filter(|_| kind == Kind::HASH).map_or(0, Bytes::len);
+                len += ELEMENT_LEN_MIN + element[0].len() + value_len;
+            }
+        }
+        if len > VALUE_LEN_MAX {
+            (found.len, found.is_too_long) = (found.len.max(len), true);
+            return Ok(());
+        }
+        if next == 0 {
+            break;
+        }
+        (cursor, count) = (next, PIECE_MAX.min(2 * count));
+    }
+    let words = elements.into_iter().flat_map(|((_, first), second)| [first].into_iter().chain(second));
+    match collection(kind, words.collect()).ok_or_else(|| redis.nonsense())?.encode() {
+        Ok(bytes) => found.len = bytes.len(),
+        Err(_) => (found.len, found.is_too_long) = (found.len.max(len), len > 0),
+    }
+    Ok(())
+}
+
+/// The next cursor, and about `count` elements. `None` if the key has another type by now.
+async fn piece(
+    redis: &Redis,
+    key: &[u8],
+    kind: Kind,
+    cursor: usize,
+    count: usize,
+) -> Result<Option<(usize, Vec<Bytes>)>, Failure> {
+    let from = cursor.to_string();
+    let scan: &[u8] = match kind {
+        Kind::HASH => b"HSCAN",
+        Kind::SET => b"SSCAN",
+        Kind::SORTED_SET => b"ZSCAN",
+        _ => {
+            let last = (cursor + count - 1).to_string();
+            let reply = redis.reply_to(&[b"LRANGE", key, from.as_bytes(), last.as_bytes()]).await?;
+            let words: Option<Vec<Bytes>> = redis.of_key(key, reply)?;
+            return Ok(words.map(|words| (if words.len() < count { 0 } else { cursor + count }, words)));
+        }
+    };
+    let reply = redis.reply_to(&[scan, key, from.as_bytes(), b"COUNT", count.to_string().as_bytes()]).await?;
+    redis.of_key(key, reply)
+}

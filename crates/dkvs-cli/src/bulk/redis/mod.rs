@@ -1,0 +1,26 @@
+//! `import redis://…`: copies the keys of a running Redis, or checks whether they would fit.
+//!
+//! ```text
+//!   topology ──> SCAN ──> measure ─┬─> read ──> import ──> the cluster
+//!   each master           type,    └─> check ──> a verdict
+//!                         length
+//! ```
+//!
+//! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each step pipelines
+//! its commands for one page of keys, and no step reads a value before it knows that the value is short enough.
+
+mod connection;
+
+mod topology;
+
+mod measure;
+
+mod read;
+
+mod left_out;
+
+pub(super) mod import;
+
+pub(super) mod check;
+
+pub(super) use self::connection::Server;

@@ -1,0 +1,171 @@
+//! Finds the servers and databases that have the keys of a Redis.
+//!
+//! A node of a Redis Cluster has only the keys of its slots, so all masters are scanned. A key that migrates between
+//! them could be missed, so the slots must be the same before and after.
+
+use std::net::IpAddr;
+
+use redis::Value as Reply;
+
+use super::connection::{MOVING, Redis, Server, error_in};
+use crate::args::redis_url::RedisUrl;
+use crate::failure::Failure;
+
+/// Slots of a Redis Cluster.
+const SLOTS: u32 = 16_384;
+
+/// So many databases are tried if a server does not list them.
+const DATABASES_TRIED: i64 = 1_024;
+
+/// The servers that together have all keys.
+pub(super) struct Topology {
+    pub(super) servers: Vec<Server>,
+    /// `None` for a single server.
+    masters: Option<Vec<Master>>,
+}
+
+/// A master of a Redis Cluster.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Master {
+    slots: Vec<(u32, u32)>,
+    host: String,
+    port: u16,
+}
+
+impl Topology {
+    pub(super) async fn find(seed: &Server) -> Result<Self, Failure> {
+        let redis = seed.connect().await?;
+        let Some(masters) = masters(&redis).await? else {
+            check_standalone(&redis).await?;
+            return Ok(Self { servers: vec![seed.clone()], masters: None });
+        };
+        let servers = masters.iter().map(|master| seed.at(&master.host, master.port)).collect();
+        let topology = Self { servers, masters: Some(masters) };
+        topology.check_slots().await?;
+        Ok(topology)
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.masters.is_some()
+    }
+
+    /// Fails if a slot has moved, or is moving. It asks each master, because only the two ends of a migration know.
+    pub(super) async fn check_slots(&self) -> Result<(), Failure> {
+        let Some(ours) = &self.masters else { return Ok(()) };
+        for server in &self.servers {
+            let redis = server.connect().await?;
+            let theirs = masters(&redis).await?.unwrap_or_default();
+            if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
+                return Err(redis.failed(MOVING));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The databases with keys that a reply to `INFO` lists.
+pub(super) fn databases_in(info: &str) -> impl Iterator<Item = i64> {
+    info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok())
+}
+
+/// The databases that have keys. It may leave any database selected.
+pub(super) async fn databases(redis: &Redis) -> Result<Vec<i64>, Failure> {
+    if let Some(info) = redis.text_if_allowed(&[b"INFO", b"keyspace"]).await? {
+        return Ok(databases_in(&info).collect());
+    }
+    let mut databases = Vec::new();
+    for database in 0..DATABASES_TRIED {
+        if redis.reply_to(&[b"SELECT", database.to_string().as_bytes()]).await? != Reply::Okay {
+            break;
+        }
+        if redis.ask::<u64>(&[b"DBSIZE"]).await? > 0 {
+            databases.push(database);
+        }
+    }
+    Ok(databases)
+}
+
+/// The masters of the server's cluster, in the order of their slots. `None` if it reports no cluster.
+async fn masters(redis: &Redis) -> Result<Option<Vec<Master>>, Failure> {
+    let nodes = redis.text_if_allowed(&[b"CLUSTER", b"NODES"]).await?;
+    nodes.map(|nodes| masters_in(&nodes, &redis.url).map_err(|reason| redis.failed(&reason))).transpose()
+}
+
+/// Reads the reply to `CLUSTER NODES` from the node at `url`.
+fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
+    let mut masters = Vec::new();
+    for line in nodes.lines() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        // Only masters have slots.
+        let [_, address, flags, _, _, _, _, _, ranges @ ..] = &fields[..] else { continue };
+        if ranges.iter().any(|range| range.starts_with('[')) {
+            return Err(MOVING.into());
+        }
+        let range = |range: &&str| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some((first.parse::<u16>().ok()?.into(), last.parse::<u16>().ok()?.into()))
+        };
+        let master = || {
+            let slots = ranges.iter().map(range).collect::<Option<_>>()?;
+            // A node may not know the address under which others reach it.
+            let (host, port) =
+                if flags.contains("myself") { (&*url.host, url.port) } else { host_and_port(address, url)? };
+            Some(Master { slots, host: host.into(), port })
+        };
+        if !ranges.is_empty() {
+            masters.push(master().ok_or_else(|| format!("CLUSTER NODES has the unknown line {line:?}"))?);
+        }
+    }
+    masters.sort_unstable();
+    let ranges = masters.iter().flat_map(|master| &master.slots);
+    let served: u64 = ranges.map(|&(first, last)| u64::from((last + 1).saturating_sub(first))).sum();
+    if served != u64::from(SLOTS) {
+        return Err(format!(
+            "the masters of this Redis Cluster have {served} of {SLOTS} slots: see redis-cli --cluster check"
+        ));
+    }
+    Ok(masters)
+}
+
+/// Reads `IP:PORT@BUS[,HOSTNAME]`. If the seed's certificate is for a name, those of the others will be too.
+fn host_and_port<'a>(address: &'a str, seed: &RedisUrl) -> Option<(&'a str, u16)> {
+    let (ip, port) = address.split('@').next()?.rsplit_once(':')?;
+    let wants_name = seed.is_tls && seed.host.parse::<IpAddr>().is_err();
+    let name = address.split(',').nth(1).filter(|name| wants_name && !name.is_empty());
+    Some((name.unwrap_or(ip), port.parse().ok()?))
+}
+
+/// Checks that a server which reports no cluster has all keys. It may leave database 1 selected.
+async fn check_standalone(redis: &Redis) -> Result<(), Failure> {
+    let info = redis.text_if_allowed(&[b"INFO"]).await?.unwrap_or_default();
+    // A user without INFO and CLUSTER can still tell a cluster by its answer to SELECT.
+    let refusal = error_in(&redis.reply_to(&[b"SELECT", b"1"]).await?).unwrap_or_default();
+    if info.contains("cluster_enabled:1") || refusal.contains("cluster mode") {
+        let reason = "it is one node of a Redis Cluster: allow this user CLUSTER NODES, to find the others";
+        return Err(redis.failed(reason));
+    }
+    if info.contains("master_link_status:down") {
+        return Err(redis.failed(
+            "it is a replica that has lost its master, and may lack keys: import from the master, or promote it \
+             with REPLICAOF NO ONE",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_is_called_by_its_name_only_where_a_certificate_needs_it() {
+        for (seed, address, host) in [
+            ("rediss://a.example", "10.0.0.2:7000@17000,b.example,shard-id=1", "b.example"),
+            ("rediss://a.example", "10.0.0.2:7000@17000,,shard-id=1", "10.0.0.2"),
+            ("rediss://10.0.0.1", "10.0.0.2:7000@17000,b.example", "10.0.0.2"),
+            ("redis://a.example", "::1:7000@17000,b.example", "::1"),
+        ] {
+            assert_eq!(host_and_port(address, &RedisUrl::read(seed).unwrap()), Some((host, 7000)), "{address}");
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The elements of a collection as people and other programs read them, in exports and over HTTP.
+//!
+//! ```text
+//!   list, set   ["milk", {"base64": "/wE="}]
+//!   hash        [["apples", "3"]]
+//!   zset        [["ada", "1.5"], ["bob", "inf"]]
+//! ```
+//! Scores are text, because JSON has no infinity, and many of its parsers round numbers.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Serialize, Serializer};
+
+use crate::{Collection, double_text};
+
+/// Serializes the elements of a collection as an array.
+#[derive(Clone, Copy, Debug)]
+pub struct Readable<'a>(pub &'a Collection);
+
+/// The bytes as text, unless they have control characters other than white space. JSON needs six bytes for each.
+#[must_use]
+pub fn plain_text(bytes: &[u8]) -> Option<&str> {
+    let is_plain = |text: &&str| !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'));
+    std::str::from_utf8(bytes).ok().filter(is_plain)
+}
+
+impl Serialize for Readable<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Collection::Hash(fields) => {
+                to.collect_seq(fields.iter().map(|(field, value)| (Text(field), Text(value))))
+            }
+            Collection::List(elements) | Collection::Set(elements) => {
+                to.collect_seq(elements.iter().map(|element| Text(element)))
+            }
+            Collection::SortedSet(members) => {
+                to.collect_seq(members.iter().map(|(member, score)| (Text(member), double_text(*score))))
+            }
+        }
+    }
+}
+
+struct Text<'a>(&'a [u8]);
+
+impl Serialize for Text<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match plain_text(self.0) {
+            Some(text) => to.serialize_str(text),
+            None => to.collect_map([("base64", BASE64_STANDARD.encode(self.0))]),
+        }
+    }
+}
