@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use dkvs::ClientConfig;
+use dkvs::register::{Collection, RegisterError};
 use dkvs_tests::PATIENCE;
 use dkvs_tests::http::{HttpAnswer, fleet_with_front_ends, http};
 use serde_json::{Value, json};
@@ -183,4 +185,23 @@ fn each_increment_counts_once_even_if_it_is_repeated_at_another_front_end() {
         assert_eq!((answer.text(), version(answer, 200)), ("25".into(), version(&answers[0], 200)));
     }
     assert_eq!(ask(a, "GET 1/n", &[], b"").body, b"25");
+}
+
+#[tokio::test]
+async fn a_collection_is_read_as_json_and_is_no_counter() {
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    let register = client.register(1, "cart");
+    let cart = Collection::Hash(vec![("apples".into(), "3".into()), ("photo".into(), vec![0xff, 1].into())]);
+    let stored = register.set_collection(&cart).await.unwrap();
+    assert_eq!(register.get().await.unwrap().unwrap().collection(), Some(cart));
+    let empty = register.set_collection(&Collection::List(Vec::new())).await;
+    assert!(matches!(empty, Err(RegisterError::Rejected(_))), "{empty:?}");
+
+    let got = ask(front_ends[0], "GET 1/cart", &[], b"");
+    assert_eq!((version(&got, 200), got.header("content-type")), (stored.version, "application/json"));
+    let elements = json!([["apples", "3"], ["photo", {"base64": "/wE="}]]);
+    assert_eq!(got.json(), json!({"ok": true, "type": "hash", "elements": elements}));
+    assert_eq!(ask(front_ends[0], "POST 1/cart?add=1", &[], b"").status, 409);
 }

@@ -116,7 +116,9 @@ fn show_collection(
     json: &impl Serialize,
 ) -> Result<(), Failure> {
     let rows: Vec<Vec<Bytes>> = match collection {
-        Collection::Hash(fields) => fields.iter().map(|(field, value)| vec![field.clone(), value.clone()]).collect(),
+        Collection::Hash(fields) => {
+            fields.iter().map(|(field, value)| vec![field.clone(), value.clone()]).collect()
+        }
         Collection::List(elements) | Collection::Set(elements) => {
             elements.iter().map(|element| vec![element.clone()]).collect()
         }
@@ -126,7 +128,8 @@ fn show_collection(
     };
     match out.format() {
         Format::Text => {
-            let title = format!("{} with {}", collection.kind().name(), counted(rows.len() as u64, "element"));
+            let title =
+                format!("{} with {}", collection.kind().name(), counted(rows.len() as u64, "element"));
             show(out, version, title.as_bytes(), json)?;
             rows.iter().try_for_each(|row| {
                 let cells: Vec<_> = row.iter().map(|cell| escaped(cell)).collect();

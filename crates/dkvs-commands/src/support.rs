@@ -20,9 +20,11 @@ pub enum Support {
 /// The support for a command. `name` is as in `INFO commandstats`: in lower case, and `config|get` for a subcommand.
 #[must_use]
 pub fn support(name: &str) -> Support {
-    let find = |name| TABLE.iter().find(|(_, names)| names.split_ascii_whitespace().any(|known| known == name));
+    let find =
+        |name| TABLE.iter().find(|(_, names)| names.split_ascii_whitespace().any(|known| known == name));
     // A refused command stands for all its subcommands.
-    let refused = || find(name.split_once('|')?.0).filter(|(support, _)| matches!(support, Support::Refused(_)));
+    let refused =
+        || find(name.split_once('|')?.0).filter(|(support, _)| matches!(support, Support::Refused(_)));
     find(name).or_else(refused).map_or(Support::Unknown, |(support, _)| *support)
 }
 

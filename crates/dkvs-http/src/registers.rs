@@ -300,9 +300,11 @@ fn conflict(present: Option<u64>) -> Early {
 
 fn rejected(error: &CommandError) -> Early {
     let (status, kind, reason) = match error {
-        CommandError::WrongType => {
-            (StatusCode::CONFLICT, "rejected", "the value is a collection, not a counter: put one, or delete it")
-        }
+        CommandError::WrongType => (
+            StatusCode::CONFLICT,
+            "rejected",
+            "the value is a collection, not a counter: put one, or delete it",
+        ),
         CommandError::NotInteger => {
             (StatusCode::CONFLICT, "rejected", "the value is not a 64-bit integer: put one, or delete it")
         }

@@ -15,6 +15,7 @@ fn a_collection_is_shown_as_a_line_for_each_element() {
     let add = cluster.run("register add cart");
     assert!(add.code == 4 && add.stderr.ends_with("nothing was changed\n"), "{add:?}");
 
-    let twice = cluster.run_with_stdin("import -", br#"{"db":1,"key":"s","type":"set","elements":["a","a"]}"#);
+    let twice =
+        cluster.run_with_stdin("import -", br#"{"db":1,"key":"s","type":"set","elements":["a","a"]}"#);
     twice.is(4, "FAIL\n", "stdin, line 1: \"elements\" has \"a\" twice. Nothing was imported\n");
 }

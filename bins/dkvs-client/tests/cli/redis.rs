@@ -132,7 +132,10 @@ fn collections_come_with_their_expiries_and_binary_elements() {
     for (key, elements) in expected {
         let got = cluster.run(&format!("register get --db 2 --json {key}")).json();
         assert_eq!((&got["type"], &got["elements"]), (&json!(key), &elements));
-        assert!(got["expires_ms"].as_u64().is_some_and(|ms| ms.abs_diff(4_102_444_800_000) < 60_000), "{got}");
+        assert!(
+            got["expires_ms"].as_u64().is_some_and(|ms| ms.abs_diff(4_102_444_800_000) < 60_000),
+            "{got}"
+        );
     }
 
     redis.ask("PERSIST hash");
@@ -165,7 +168,9 @@ fn long_collections_are_named_without_being_downloaded() {
 
     // A list of one element has 8 bytes besides it. The limit is the same for a user who cannot ask for the memory.
     redis.ask("DEL giant");
-    redis.eval("redis.call('RPUSH','full',string.rep('x',2^20-8)) redis.call('RPUSH','over',string.rep('x',2^20-7))");
+    redis.eval(
+        "redis.call('RPUSH','full',string.rep('x',2^20-8)) redis.call('RPUSH','over',string.rep('x',2^20-7))",
+    );
     redis.ask("ACL SETUSER ann on >pass ~* +@read +@connection +multi +exec -memory");
     assert_eq!([import("ann:pass"), import(":secret")], [2, 2]);
     cluster.run("keys --db 1").is(0, "full\n", "");
@@ -264,7 +269,10 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
         let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
         Some((Redis::start(&options)?, bus.clone()))
     };
-    let (Some((first, _)), Some((second, second_bus)), Some((third, third_bus))) = (node(), node(), node()) else { return };
+    let (Some((first, _)), Some((second, second_bus)), Some((third, third_bus))) = (node(), node(), node())
+    else {
+        return;
+    };
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let fails = |url: &str, part: &str| {
         let ran = cluster.run(&format!("import {url}"));
@@ -274,9 +282,11 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     fails(&first.url(0), "have 8192 of 16384 slots");
     second.ask("CLUSTER ADDSLOTSRANGE 12000 16383");
     third.ask("CLUSTER ADDSLOTSRANGE 8192 11999");
-    for (node, port, bus) in
-        [(&first, second.port, &second_bus), (&first, third.port, &third_bus), (&second, third.port, &third_bus)]
-    {
+    for (node, port, bus) in [
+        (&first, second.port, &second_bus),
+        (&first, third.port, &third_bus),
+        (&second, third.port, &third_bus),
+    ] {
         node.ask(&format!("CLUSTER MEET 127.0.0.1 {port} {bus}"));
     }
     let begun = Instant::now();
@@ -288,10 +298,18 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     let ran = cluster.run(&format!("import {}", first.url(0)));
     assert!(ran.text().starts_with("OK 2 keys") && ran.stderr.contains("deletes nothing"), "{ran:?}");
     let ran = cluster.run(&format!("import --db 1 {}", second.url(0)));
-    assert!(ran.code == 0 && ran.text().starts_with("OK 3 keys") && ran.stderr.contains("3 masters"), "{ran:?}");
-    let checked = cluster.run(&format!("import --check --json redis://:secret@127.0.0.1:{}", first.port)).json();
+    assert!(
+        ran.code == 0 && ran.text().starts_with("OK 3 keys") && ran.stderr.contains("3 masters"),
+        "{ran:?}"
+    );
+    let checked =
+        cluster.run(&format!("import --check --json redis://:secret@127.0.0.1:{}", first.port)).json();
     let types = &checked["databases"][0]["types"];
-    assert_eq!([&checked["masters"], &types["string"]["keys"], &types["hash"]["keys"]], [3, 2, 1], "{checked}");
+    assert_eq!(
+        [&checked["masters"], &types["string"]["keys"], &types["hash"]["keys"]],
+        [3, 2, 1],
+        "{checked}"
+    );
     assert!(checked["commands"]["atomic"].to_string().contains("hmset"), "{checked}");
 
     first.ask("ACL SETUSER ann on >pass ~* +@all -cluster -info");

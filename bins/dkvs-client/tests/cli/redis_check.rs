@@ -39,7 +39,8 @@ fn a_redis_that_fits_is_told_the_next_command() {
 
     // The earlier runs have left no command in the report.
     let json = check(&redis, ":secret", " --json").json();
-    let classes = ["work", "atomic", "one_key", "refused"].map(|class| names(&json["commands"][class]).join(" "));
+    let classes =
+        ["work", "atomic", "one_key", "refused"].map(|class| names(&json["commands"][class]).join(" "));
     assert_eq!(classes, ["get set", "incr sadd", "eval", ""]);
     assert_eq!(json["databases"][0]["types"], json!({"string": {"keys": 2, "bytes": 6}}));
 
@@ -52,7 +53,8 @@ fn a_redis_that_fits_is_told_the_next_command() {
 #[test]
 fn each_obstacle_is_named_and_fails_the_check() {
     let Some(redis) = Redis::start(&["--databases", "32"]) else { return };
-    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 1048576 x", "-n 3 SET a 1", "-n 20 SET far 1"] {
+    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 1048576 x", "-n 3 SET a 1", "-n 20 SET far 1"]
+    {
         redis.ask(command);
     }
     redis.ask("PFADD visitors ada");
@@ -71,7 +73,10 @@ fn each_obstacle_is_named_and_fails_the_check() {
     assert_eq!(names(&json["commands"]["refused"]), ["pfadd", "xadd"]);
 
     redis.ask("CONFIG RESETSTAT");
-    assert_eq!(["/1", "/2", "/3", "/20"].map(|database| check(&redis, ":secret", database).code), [4, 4, 0, 4]);
+    assert_eq!(
+        ["/1", "/2", "/3", "/20"].map(|database| check(&redis, ":secret", database).code),
+        [4, 4, 0, 4]
+    );
 }
 
 #[test]

@@ -293,12 +293,15 @@ impl FieldsJson<'_> {
                 "it has \"db\", and a register has no \"siblings\", \"deleted\" or \"written\"".into()
             );
         }
-        let value = match (kind == Kind::STRING, bytes(self.value, self.value_base64, "value")?, self.elements) {
-            (true, value, None) => value.ok_or(NO_VALUE)?,
-            (true, _, Some(_)) => return Err("\"elements\" need the \"type\" hash, list, set or zset".into()),
-            (false, None, Some(elements)) => elements::encode(kind, &elements)?,
-            (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
-        };
+        let value =
+            match (kind == Kind::STRING, bytes(self.value, self.value_base64, "value")?, self.elements) {
+                (true, value, None) => value.ok_or(NO_VALUE)?,
+                (true, _, Some(_)) => {
+                    return Err("\"elements\" need the \"type\" hash, list, set or zset".into());
+                }
+                (false, None, Some(elements)) => elements::encode(kind, &elements)?,
+                (false, ..) => return Err(format!("a {name} must have \"elements\", and no \"value\"")),
+            };
         self.expires.map_or(Ok(()), check_expiry)?;
         Ok(RegisterLine { db, kind, value, version, expires: self.expires })
     }

@@ -77,7 +77,8 @@ impl Server {
         };
         let connection = connect.await.map_err(|error| {
             let is_untrusted = error.to_string().contains("UnknownIssuer");
-            let hint = if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
+            let hint =
+                if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
             failed(url, &format!("cannot connect: {error}{hint}"))
         })?;
         let mut redis = Redis { url: url.clone(), connection, has_answered: Cell::new(false) };

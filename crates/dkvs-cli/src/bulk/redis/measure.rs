@@ -65,7 +65,8 @@ impl Measured {
         let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
             return Err(format!("which have the type {}", self.type_name));
         };
-        let is_too_long = if kind == Kind::STRING { self.len > into.value_len_max() } else { self.is_too_long };
+        let is_too_long =
+            if kind == Kind::STRING { self.len > into.value_len_max() } else { self.is_too_long };
         match into.misfit_of_name(&self.key) {
             Some(reason) => Err(reason),
             None if is_too_long => Err(into.too_long()),
@@ -75,7 +76,11 @@ impl Measured {
 }
 
 /// Measures the keys that still exist. Collections are measured only if the keyspace takes them.
-pub(super) async fn measure(redis: &Redis, keys: Vec<Bytes>, into: Keyspace) -> Result<Vec<Measured>, Failure> {
+pub(super) async fn measure(
+    redis: &Redis,
+    keys: Vec<Bytes>,
+    into: Keyspace,
+) -> Result<Vec<Measured>, Failure> {
     let mut measured = types(redis, keys).await?;
     let is_wanted = |found: &&mut Measured| into == Keyspace::Registers || found.kind() == Some(Kind::STRING);
     let mut others = Vec::new();
@@ -133,10 +138,11 @@ async fn settle_by_memory<'a>(
     keys: Vec<(&'a mut Measured, usize)>,
 ) -> Result<Vec<(&'a mut Measured, Kind)>, Failure> {
     // A sample could miss the one giant element. But Redis blocks while it adds up all elements.
-    let samples = |found: &Measured, count| if found.kind().is_some() && count <= ELEMENTS_MAX { b"0" } else { b"5" };
-    let commands = keys.iter().map(|(found, count)| {
-        vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found, *count)]
-    });
+    let samples =
+        |found: &Measured, count| if found.kind().is_some() && count <= ELEMENTS_MAX { b"0" } else { b"5" };
+    let commands = keys
+        .iter()
+        .map(|(found, count)| vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found, *count)]);
     let replies = redis.ask_all(&commands.collect::<Vec<_>>()).await?;
     let mut unsure = Vec::new();
     for ((found, count), reply) in keys.into_iter().zip(replies) {

@@ -57,11 +57,14 @@ pub(super) async fn read(
 pub(super) fn collection(kind: Kind, words: Vec<Bytes>) -> Option<Collection> {
     let pairs = || words.len().is_multiple_of(2).then(|| words.chunks_exact(2));
     match kind {
-        Kind::HASH => Some(Collection::Hash(pairs()?.map(|pair| (pair[0].clone(), pair[1].clone())).collect())),
+        Kind::HASH => {
+            Some(Collection::Hash(pairs()?.map(|pair| (pair[0].clone(), pair[1].clone())).collect()))
+        }
         Kind::LIST => Some(Collection::List(words)),
         Kind::SET => Some(Collection::Set(words)),
         Kind::SORTED_SET => {
-            let member = |pair: &[Bytes]| Some((pair[0].clone(), str::from_utf8(&pair[1]).ok()?.parse().ok()?));
+            let member =
+                |pair: &[Bytes]| Some((pair[0].clone(), str::from_utf8(&pair[1]).ok()?.parse().ok()?));
             pairs()?.map(member).collect::<Option<_>>().map(Collection::SortedSet)
         }
         _ => None,
@@ -79,7 +82,12 @@ fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
 }
 
 /// Finds the value and the time to live in the four replies to a transaction.
-fn results(redis: &Redis, key: &[u8], mut replies: Vec<Reply>, into: Keyspace) -> Result<(Reply, i64), Failure> {
+fn results(
+    redis: &Redis,
+    key: &[u8],
+    mut replies: Vec<Reply>,
+    into: Keyspace,
+) -> Result<(Reply, i64), Failure> {
     let results = match (replies.first().and_then(error_in), replies.as_mut_slice()) {
         (None, [.., Reply::Array(results)]) => results.as_mut_slice(),
         // A lock must not get the expiry of another holder, so registers insist on the transaction.

@@ -165,7 +165,11 @@ mod tests {
             ("rediss://10.0.0.1", "10.0.0.2:7000@17000,b.example", "10.0.0.2"),
             ("redis://a.example", "::1:7000@17000,b.example", "::1"),
         ] {
-            assert_eq!(host_and_port(address, &RedisUrl::read(seed).unwrap()), Some((host, 7000)), "{address}");
+            assert_eq!(
+                host_and_port(address, &RedisUrl::read(seed).unwrap()),
+                Some((host, 7000)),
+                "{address}"
+            );
         }
     }
 }

@@ -76,11 +76,13 @@ pub(in crate::bulk) async fn run(
 impl Survey {
     async fn take(seed: &Server, quorum: Keyspace) -> Result<Self, Failure> {
         let topology = Topology::find(seed).await?;
-        let mut survey = Self { masters: topology.is_cluster().then_some(topology.servers.len()), ..Self::default() };
+        let mut survey =
+            Self { masters: topology.is_cluster().then_some(topology.servers.len()), ..Self::default() };
         for server in &topology.servers {
             let mut redis = server.connect().await?;
             survey.add_statistics(&redis).await?;
-            let numbers = if seed.url.names_database { vec![seed.url.database] } else { databases(&redis).await? };
+            let numbers =
+                if seed.url.names_database { vec![seed.url.database] } else { databases(&redis).await? };
             for number in numbers {
                 redis.select(number).await?;
                 survey.add_keys(&redis, quorum).await?;

@@ -52,7 +52,8 @@ pub(super) fn show(survey: &Survey, verdict: &Verdict, out: &mut Output<impl Wri
         let (error, kind) = failure.map(|failure| (failure.to_string(), failure.class().0)).unzip();
         return out.json(&CheckJson { ok, error, kind, masters, databases, commands, verdict });
     }
-    let cluster = survey.masters.map(|masters| format!("A Redis Cluster with {}.", counted(masters as u64, "master")));
+    let cluster =
+        survey.masters.map(|masters| format!("A Redis Cluster with {}.", counted(masters as u64, "master")));
     let paragraphs = [
         Vec::from_iter(cluster),
         keys(&databases),
@@ -61,7 +62,8 @@ pub(super) fn show(survey: &Survey, verdict: &Verdict, out: &mut Output<impl Wri
         conclusion(verdict),
         next_steps(verdict),
     ];
-    let paragraphs: Vec<_> = paragraphs.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n")).collect();
+    let paragraphs: Vec<_> =
+        paragraphs.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n")).collect();
     out.text(format_args!("{}\n", paragraphs.join("\n\n")))
 }
 
@@ -97,7 +99,8 @@ fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Ve
     ];
     let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
     let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
-    let lines = classes.chain(refused).flat_map(|(title, class)| titled(&format!("  {title}:"), wrapped(&class)));
+    let lines =
+        classes.chain(refused).flat_map(|(title, class)| titled(&format!("  {title}:"), wrapped(&class)));
     titled("Commands since Redis started, with their calls:", lines)
 }
 
@@ -127,7 +130,9 @@ fn conclusion(verdict: &Verdict) -> Vec<String> {
 fn next_steps(verdict: &Verdict) -> Vec<String> {
     let mode = if verdict.redis_db0 == Some(ATOMIC) { " with --redis-db0 atomic" } else { "" };
     let title = match (verdict.fits(), verdict.next.is_empty()) {
-        (true, true) => return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")],
+        (true, true) => {
+            return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];
+        }
         (true, false) => format!("Next, start the DKVS servers{mode}, and run:"),
         (false, _) => format!("To copy the keys that fit anyway, start the DKVS servers{mode}, and run:"),
     };

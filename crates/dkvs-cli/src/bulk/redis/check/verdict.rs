@@ -87,8 +87,14 @@ impl Verdict {
             self.redis_db0 == Some(QUORUM),
             "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0".into(),
         );
-        add(survey.lacks_calls, "the commands are not checked, because Redis refuses INFO commandstats".into());
-        add(survey.is_replica, "this is a replica, so check its master for the commands of applications".into());
+        add(
+            survey.lacks_calls,
+            "the commands are not checked, because Redis refuses INFO commandstats".into(),
+        );
+        add(
+            survey.is_replica,
+            "this is a replica, so check its master for the commands of applications".into(),
+        );
         add(
             survey.evicted_keys > 0,
             format!(
@@ -102,7 +108,8 @@ impl Verdict {
 /// Quorum keys are the default and faster, so they are chosen if they are known to do, or if only they hold all keys.
 fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'static str> {
     let empty = Database::default();
-    let db0 = survey.databases.get(&0).or((survey.databases.is_empty() && url.database == 0).then_some(&empty))?;
+    let db0 =
+        survey.databases.get(&0).or((survey.databases.is_empty() && url.database == 0).then_some(&empty))?;
     let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
     let may_need_registers = survey.lacks_calls && db0.left_out.keys() == 0;
     Some(if needs_registers || may_need_registers { ATOMIC } else { QUORUM })
