@@ -68,6 +68,7 @@ fn each_obstacle_is_named_and_fails_the_check() {
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
+    assert!(all.text().contains("/3 --db 3\n") && !all.text().contains("--db 1"), "{all:?}");
     let json = check(&redis, ":secret", "/3 --json").json();
     assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
     assert_eq!(names(&json["commands"]["refused"]), ["pfadd", "xadd"]);

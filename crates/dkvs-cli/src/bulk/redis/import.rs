@@ -61,17 +61,9 @@ pub(in crate::bulk) async fn run(
     note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
     // Without a database only strings were asked for, and scripts rely on status 0 then.
     imported.ok = into.db.is_none() || imported.left_out.keys() == 0;
-    match out.format() {
-        Format::Text | Format::Raw => {
-            let Imported { written, known, seconds, .. } = &imported;
-            let known =
-                if *known > 0 { format!("; {} were there already", grouped(*known)) } else { String::new() };
-            out.text(format_args!("OK {} keys in {seconds:.1} s{known}\n", grouped(*written)))?;
-        }
-        Format::Json => out.json(&imported)?,
-    }
-    out.finish()?;
-    if imported.ok { Ok(()) } else { Err(Failure::NotAllImported(imported.left_out.keys())) }
+    let shown = imported.show(out).and_then(|()| out.finish());
+    // A reader that has closed the pipe must not turn missing keys into a success.
+    if imported.ok { shown } else { Err(Failure::NotAllImported(imported.left_out.keys())) }
 }
 
 async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -> Result<(), Failure> {
@@ -144,5 +136,17 @@ impl Imported {
         self.written += new;
         self.known += written.len() as u64 - new;
         Ok(())
+    }
+
+    fn show(&self, out: &mut Output<impl Write>) -> Result<(), Failure> {
+        let Self { written, known, seconds, .. } = self;
+        let known =
+            if *known > 0 { format!("; {} were there already", grouped(*known)) } else { String::new() };
+        match out.format() {
+            Format::Text | Format::Raw => {
+                out.text(format_args!("OK {} keys in {seconds:.1} s{known}\n", grouped(*written)))
+            }
+            Format::Json => out.json(self),
+        }
     }
 }

@@ -3,8 +3,8 @@
 //! The command for the value fails on another type, so type, value and expiry are those of one moment. A transaction
 //! has one key, because a Redis Cluster allows no more.
 
-use dkvs::Bytes;
 use dkvs::register::{Collection, Kind};
+use dkvs::{Bytes, EXPIRES_MAX};
 use redis::Value as Reply;
 
 use super::connection::{Redis, error_in};
@@ -43,7 +43,8 @@ pub(super) async fn read(
         // It may have grown since it was measured.
         match value.map(|value| value.filter(|value: &Bytes| value.len() <= into.value_len_max())) {
             Some(Some(value)) => {
-                let expires = u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms));
+                let expires =
+                    u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms).min(EXPIRES_MAX));
                 entries.push(Entry { key: key.clone(), kind: *kind, value, expires });
             }
             Some(None) => left_out.add(&into.too_long(), key),

@@ -35,7 +35,11 @@ impl Verdict {
         let mut verdict = Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, next: Vec::new() };
         verdict.add_obstacles(survey, &classes);
         verdict.add_caveats(survey, &classes);
-        for &number in survey.databases.keys().filter(|number| exists(**number)) {
+        for (&number, database) in survey.databases.iter().filter(|(number, _)| exists(**number)) {
+            let keys: u64 = database.types.values().map(|amount| amount.keys).sum();
+            if keys == database.left_out.keys() && !verdict.is_quorum(number) {
+                continue;
+            }
             let db = if verdict.is_quorum(number) { String::new() } else { format!(" --db {number}") };
             let url = quoted(&one_line(&url.example(number)));
             verdict.next.push(format!("dkvs-client import {url}{db}{}", options(files)));
