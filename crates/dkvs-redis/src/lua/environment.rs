@@ -9,7 +9,7 @@ use mlua::{Function, Lua, Table, Value};
 
 use super::errors::{self, Failure, PRELUDE_NAME};
 use super::libraries;
-use super::native::{self, Call, Outcome, State};
+use super::native::{self, Call, Outcome, State, excerpt};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 
@@ -91,7 +91,7 @@ impl Protector<'_> {
 
 fn unknown_global(call: &Call<'_>) -> Outcome {
     Err(Failure::Message(match call.to_string(call.get(2))? {
-        Some(name) => format!("Script attempted to access nonexistent global variable '{}'", name.display()),
+        Some(name) => format!("Script attempted to access nonexistent global variable '{}'", excerpt(&name)),
         None => "Second argument to luaProtectedTableError must be a string or number".into(),
     }))
 }

@@ -56,10 +56,12 @@ impl From<Stopped> for Failure {
 
 /// Puts the error's value aside, and returns what unwinds the Lua stack.
 pub(super) fn raise(call: &Call<'_>, failure: Failure) -> mlua::Error {
+    call.state.thrown.take();
     match value_of(call, failure) {
-        Ok(value) => *call.state.thrown.borrow_mut() = Some(value),
-        // If the meter has no reason yet, an allocation failed.
-        Err(_) => drop(call.meter.stop_for_memory()),
+        Ok(value) => drop(call.state.thrown.replace(Some(value))),
+        // There is no memory or no stack left to build the value. The place that catches this deals with it.
+        Err(Failure::Lua(error)) => return error,
+        Err(_) => {}
     }
     unwind()
 }
@@ -184,6 +186,9 @@ fn internal(call: &Call<'_>, error: &mlua::Error) -> Outcome<Value> {
     }
     if let mlua::Error::MemoryError(_) = error {
         return Err(call.meter.stop_for_memory().into());
+    }
+    if let mlua::Error::StackError = error {
+        return call.text(b"stack overflow (too many arguments or results)");
     }
     let text = error.to_string();
     let line = text.lines().next().unwrap_or_default();

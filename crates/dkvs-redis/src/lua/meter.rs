@@ -1,8 +1,8 @@
 //! The limits of one run.
 //!
-//! A *step* is one VM instruction, about 5 ns. Native code charges steps in proportion to its work, so the same script
-//! on the same data always stops at the same point. Native code also charges for bytes *before* it copies them, so
-//! the steps bound its buffers and the reply, which Lua's allocator does not see.
+//! Work is counted in *steps*. A VM instruction costs two, and native code charges in proportion to its work, so the
+//! same script on the same data always stops at the same point. Bytes are charged *before* native code copies them, so
+//! the steps also bound its buffers and the reply, which Lua's allocator does not see.
 //!
 //! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
 //! among colliding keys. A limit on the thread's CPU time backs the steps up for those.
@@ -17,8 +17,11 @@ const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Lua's heap, with garbage that is not collected yet.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 
-/// Steps between two looks at the clock. It is small because each of them may be a slow instruction.
-pub(super) const CHECK_STEPS: u16 = 32;
+/// Instructions between two looks at the clock. They are few because each may be a slow one.
+pub(super) const HOOK_INSTRUCTIONS: u16 = 8;
+const HOOK_STEPS: usize = 2 * HOOK_INSTRUCTIONS as usize;
+/// Steps of native code between two looks at the clock.
+const CHECK_STEPS: usize = 128;
 /// The cost of moving one value between Lua and Rust.
 pub(super) const VALUE_STEPS: usize = 6;
 const BYTES_PER_STEP: usize = 8;
@@ -62,6 +65,12 @@ impl Meter {
         let steps = self.steps.get().saturating_add(steps);
         self.steps.set(steps);
         if steps < self.next_check_steps.get() { Ok(()) } else { self.check() }
+    }
+
+    /// Charges for [`HOOK_INSTRUCTIONS`].
+    pub(super) fn charge_instructions(&self) -> Result<(), Stopped> {
+        self.next_check_steps.set(0);
+        self.charge(HOOK_STEPS)
     }
 
     /// Charges for bytes that are about to be read or copied.
@@ -109,7 +118,7 @@ impl Meter {
             self.cpu_deadline.set(Some(deadline));
             self.next_cpu_check.set(now + left);
         }
-        self.next_check_steps.set(self.steps.get() + usize::from(CHECK_STEPS));
+        self.next_check_steps.set(self.steps.get() + CHECK_STEPS);
         Ok(())
     }
 }

@@ -9,6 +9,9 @@
 //! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`).
 //!   The VM is then discarded.
 //!
+//! The sandbox also needs two fixes that the crate `lua-src` has made to Lua 5.1.5: `lua_checkstack` fails without
+//! throwing, and vararg calls reserve enough stack (CVE-2014-5461).
+//!
 //! Replies and error texts are those of Redis 7.2.
 
 mod convert;

@@ -14,6 +14,7 @@ use super::number;
 const CALL_STEPS: usize = 12;
 /// Lua's limit on the arguments and results of one native call, taken together.
 pub(super) const VALUES_MAX: usize = 8000;
+pub(super) const EXCERPT_LEN_MAX: usize = 4096;
 
 pub(super) type Native = fn(&Call<'_>) -> Outcome;
 pub(super) type Outcome<T = MultiValue> = Result<T, Failure>;
@@ -164,6 +165,12 @@ pub(super) fn type_name(value: &Value) -> &'static str {
         "lightuserdata" => "userdata",
         name => name,
     }
+}
+
+/// A script's string for use in a message, which must stay short.
+pub(super) fn excerpt(text: &LuaString) -> String {
+    let bytes = text.as_bytes();
+    String::from_utf8_lossy(until_nul(&bytes[..bytes.len().min(EXCERPT_LEN_MAX)])).into_owned()
 }
 
 /// The part of a string that C sees.

@@ -21,6 +21,12 @@ pub(super) fn whole(number: f64) -> Option<i64> {
     Some(truncate(number)).filter(|&integer| integer as f64 == number)
 }
 
+/// The bits of a number as a 64-bit integer, signed or not.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+pub(super) fn word(number: f64) -> u64 {
+    if number < 0.0 { truncate(number).cast_unsigned() } else { number as u64 }
+}
+
 /// C's cast to `int`.
 #[expect(clippy::cast_possible_truncation)]
 pub(super) fn low_bits(integer: i64) -> i32 {

@@ -32,6 +32,10 @@ function globals.xpcall(body, handler)
   return checked(xpcall(body, function(failure) return handler(caught(failure)) end))
 end
 
+-- `resume` creates these messages where nothing could catch a failed allocation, and Lua would exit the process.
+-- A string that exists needs no allocation.
+internals.pinned = { "C stack overflow", "error in error handling", "cannot resume non-suspended coroutine" }
+
 function coroutine.create(body)
   charge_coroutine()
   return (create(body))

@@ -9,8 +9,8 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, 
 
 use super::errors::{self, Failure};
 use super::libraries::{Settings, load, redis::HostLink};
-use super::meter::{CHECK_STEPS, MEMORY_BYTES_MAX, Meter};
-use super::native::{self, Call, Outcome, State};
+use super::meter::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Meter};
+use super::native::{self, Call, Outcome, State, excerpt};
 use super::{Host, Script, convert, environment};
 use crate::protocol::{Reply, Version};
 
@@ -96,7 +96,7 @@ impl Vm {
                 self.compiled.insert(script.sha().to_owned(), self.lua.create_registry_value(&function)?);
                 Ok(function)
             }
-            Err(error) => Err(format!("ERR Error compiling script (new function): {}", error.display())),
+            Err(error) => Err(format!("ERR Error compiling script (new function): {}", excerpt(&error))),
         })
     }
 
@@ -124,20 +124,17 @@ impl Vm {
         self.state.meter.restart();
         let state = Rc::clone(&self.state);
         self.lua.set_global_hook(
-            HookTriggers::new().every_nth_instruction(CHECK_STEPS.into()),
+            HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS.into()),
             move |_, _| {
-                state
-                    .meter
-                    .charge(CHECK_STEPS.into())
-                    .map(|()| VmState::Continue)
-                    .map_err(|_| errors::unwind())
+                state.meter.charge_instructions().map(|()| VmState::Continue).map_err(|_| errors::unwind())
             },
         )
     }
 
     /// A stopped meter overrides any result.
     fn conclude<T>(&self, outcome: Outcome<T>) -> Result<T, String> {
-        if let Err(Failure::Lua(mlua::Error::MemoryError(_))) = outcome {
+        // Outside a script, the stack is full only if it has no memory to grow.
+        if let Err(Failure::Lua(mlua::Error::MemoryError(_) | mlua::Error::StackError)) = outcome {
             self.state.meter.stop_for_memory();
         }
         match self.state.meter.reason() {

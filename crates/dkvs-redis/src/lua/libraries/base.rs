@@ -5,11 +5,11 @@ use mlua::{MultiValue, Table, Value};
 use crate::lua::environment::{behind, writable};
 use crate::lua::errors::Failure;
 use crate::lua::meter::VALUE_STEPS;
-use crate::lua::native::{Call, Native, Outcome, VALUES_MAX};
+use crate::lua::native::{Call, Native, Outcome, VALUES_MAX, excerpt};
 
 /// Covers the allocation, and the coroutine's last instructions, which end before its hook is due.
 const COROUTINE_STEPS: usize = 200;
-/// A collection marks the live heap, which may be all that the limit allows.
+/// The heap's size depends on earlier scripts, so a collection has a fixed price.
 const COLLECTION_STEPS: usize = 100_000;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -39,7 +39,7 @@ fn collectgarbage(call: &Call<'_>) -> Outcome {
         b"count" => call.returns(heap_len(call) as f64 / 1024.0),
         b"stop" | b"restart" => call.returns(0),
         b"setpause" | b"setstepmul" => call.returns(200),
-        _ => Err(Failure::argument(1, format!("invalid option '{}'", option.display()))),
+        _ => Err(Failure::argument(1, format!("invalid option '{}'", excerpt(&option)))),
     }
 }
 

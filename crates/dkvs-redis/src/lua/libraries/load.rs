@@ -4,7 +4,7 @@ use mlua::{Function, LuaString, Value};
 
 use crate::lua::errors::{self, Failure};
 use crate::lua::meter::Buffer;
-use crate::lua::native::{Call, Native, Outcome, until_nul};
+use crate::lua::native::{Call, EXCERPT_LEN_MAX, Native, Outcome, until_nul};
 
 /// Lua's parser has no hook, and takes quadratic time on long chains of `or` and on colliding constants. So it gets
 /// the source in pieces, and the meter is checked for each.
@@ -25,7 +25,7 @@ pub(in crate::lua) fn compile(
     let lua = call.lua;
     call.meter.charge(COMPILE_STEPS)?;
     // The parser does not anchor its copy of the name (CVE-2025-49844). Without a NUL, that copy is this very string.
-    let name = call.text(until_nul(name))?;
+    let name = call.text(until_nul(&name[..name.len().min(EXCERPT_LEN_MAX)]))?;
     // After a space, bytecode is just a syntax error.
     let lead = source.starts_with(&[ESCAPE]).then_some(&b" "[..]);
     let mut pieces = lead.into_iter().chain(source.chunks(PIECE_LEN));

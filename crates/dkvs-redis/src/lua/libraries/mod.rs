@@ -1,11 +1,15 @@
 //! The libraries that Redis adds to Lua, and metered replacements for parts of Lua's own.
 
 mod base;
+mod bit;
+mod json;
 pub(super) mod load;
 mod math;
+mod msgpack;
 mod pattern;
 pub(super) mod redis;
 mod string;
+mod structs;
 mod table;
 
 use std::rc::Rc;
@@ -27,8 +31,9 @@ pub(super) struct Settings {
     pub(super) version: Version,
     /// `None` until the script seeds the generator or uses it.
     random: Option<math::Rand48>,
+    json: json::JsonSettings,
     logged_lines: usize,
-    /// The least heap size that the script has asked for, in bytes.
+    /// The least heap size that `collectgarbage` has seen, in bytes.
     heap_floor: usize,
 }
 
@@ -38,6 +43,7 @@ impl Settings {
             sha: sha.as_bytes().try_into().unwrap_or([b'0'; 40]),
             version: Version::Two,
             random: None,
+            json: json::JsonSettings::DEFAULT,
             logged_lines: 0,
             heap_floor: usize::MAX,
         }
@@ -57,5 +63,9 @@ pub(super) fn install(lua: &Lua, state: &Rc<State>, globals: &Table) -> mlua::Re
     library("math", math::FUNCTIONS)?;
     library("string", string::FUNCTIONS)?;
     library("table", table::FUNCTIONS)?;
+    library("bit", bit::FUNCTIONS)?;
+    library("cmsgpack", msgpack::FUNCTIONS)?;
+    library("struct", structs::FUNCTIONS)?;
+    json::set_constants(&library("cjson", json::FUNCTIONS)?)?;
     redis::set_constants(&library("redis", redis::FUNCTIONS)?)
 }

@@ -119,9 +119,11 @@ fn rep(call: &Call<'_>) -> Outcome {
 }
 
 fn transform(call: &Call<'_>, change: fn(&mut [u8])) -> Outcome {
-    let mut bytes = call.string(1)?.as_bytes().to_vec();
+    let text = call.string(1)?.as_bytes();
+    call.meter.charge_bytes(text.len())?;
+    let mut bytes = text.to_vec();
     change(&mut bytes);
-    call.returns(call.text(&bytes)?)
+    call.returns(call.lua.create_string(bytes)?)
 }
 
 impl Found<'_> {

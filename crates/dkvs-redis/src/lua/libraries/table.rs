@@ -23,6 +23,17 @@ pub(super) fn len(table: &Table) -> i64 {
     i64::try_from(table.raw_len()).unwrap_or(i64::MAX)
 }
 
+/// If all keys are array indexes, their count and the highest.
+pub(super) fn indexes(call: &Call<'_>, table: &Table) -> Outcome<Option<(i64, i64)>> {
+    let (mut count, mut highest) = (0, 0);
+    for pair in table.pairs::<Value, Value>() {
+        call.meter.charge(VALUE_STEPS)?;
+        let (Value::Integer(index @ 1..=0x7fff_ffff), _) = pair? else { return Ok(None) };
+        (count, highest) = (count + 1, highest.max(index));
+    }
+    Ok(Some((count, highest)))
+}
+
 fn concat(call: &Call<'_>) -> Outcome {
     let separator = if call.get(2).is_nil() { call.lua.create_string("")? } else { call.string(2)? };
     let (table, separator, mut out) = (call.table(1)?, separator.as_bytes(), Buffer::new(call.meter));

@@ -1,1 +1,0 @@
-//! Tables of scripts and their replies.
