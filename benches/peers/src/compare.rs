@@ -7,7 +7,7 @@ use crate::dkvs::{Dkvs, Settings};
 use crate::echo::Echo;
 use crate::etcd::Etcd;
 use crate::installed::Installed;
-use crate::load::{Client, Data, Durability, Load, Op};
+use crate::load::{Client, Data, Durability, Load, Op, Value};
 use crate::redis::Redis;
 use crate::report::{Name, Report, Row};
 use crate::rounds::{Contender, Schedule, System};
@@ -22,6 +22,10 @@ pub(crate) enum Part {
     Registers,
     /// INCRs of one key by 200 connections, beside Redis; part of the default run
     Counter,
+    /// HGET beside GET, HSET by the size of the hash, LPUSH and ZADD, beside Redis; part of the default run
+    Collections,
+    /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
+    Scripts,
     /// Native gets, also beside bare datagrams
     Get,
     /// Native puts that do not wait for the disk
@@ -52,7 +56,14 @@ pub(crate) fn run(only: &[Part], schedule: Schedule, installed: Installed) -> Re
 }
 
 impl Part {
-    const DEFAULT: [Self; 4] = [Self::RedisBenchmark, Self::Native, Self::Registers, Self::Counter];
+    const DEFAULT: [Self; 6] = [
+        Self::RedisBenchmark,
+        Self::Native,
+        Self::Registers,
+        Self::Counter,
+        Self::Collections,
+        Self::Scripts,
+    ];
 
     fn trials(self) -> Vec<Trial> {
         use Name::{Dkvs, Echo, Etcd, Redis};
@@ -83,6 +94,28 @@ impl Part {
             Self::Counter => {
                 let load = Load { op: Op::Put, client: Client::Counter { connections: 200 } };
                 (&[Dkvs, Redis], Durability::Fsync, vec![load])
+            }
+            Self::Collections => {
+                let gets = [Value::String, Value::Hash(1_000)].map(|value| (Op::Get, value));
+                let puts = [
+                    Value::Hash(10),
+                    Value::Hash(1_000),
+                    Value::Hash(10_000),
+                    Value::List(100),
+                    Value::SortedSet(100),
+                ];
+                let loads = gets.into_iter().chain(puts.map(|value| (Op::Put, value)));
+                let loads = loads.map(|(op, value)| Load { op, client: Client::OwnKey(value) });
+                (&[Dkvs, Redis], Durability::Fsync, loads.collect())
+            }
+            Self::Scripts => {
+                // The first load decides how many front ends there are.
+                let clients = [Client::SharedLimit { connections: 200 }, Client::OwnKey(Value::RateLimit)];
+                (
+                    &[Dkvs, Redis],
+                    Durability::Fsync,
+                    clients.map(|client| Load { op: Op::Put, client }).to_vec(),
+                )
             }
             Self::Get => (&[Dkvs, Redis, Etcd, Echo], Durability::Fsync, native(Op::Get, &[64, 1])),
             Self::Put => (&[Dkvs, Redis], Durability::Memory, native(Op::Put, &[64, 1])),

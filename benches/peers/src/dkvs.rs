@@ -1,4 +1,4 @@
-//! DKVS: one process for each server, and a Redis front end at the first, or at all for the counter.
+//! DKVS: one process for each server, and a Redis front end at the first, or at all for loads on one key.
 //!
 //! The native client is `dkvs-client bench`.
 
@@ -19,7 +19,7 @@ use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, counter};
+use crate::{SERVERS, collections, counter, rate_limit};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,11 @@ impl Dkvs {
     /// Starts the servers, and writes the keys that `client` will ask for.
     pub(crate) fn start(settings: Settings, data: Data, client: Client) -> Result<Self> {
         let directory = data_directory()?;
-        let front_ends = if matches!(client, Client::Counter { .. }) { settings.servers } else { 1 };
+        let front_ends = if matches!(client, Client::Counter { .. } | Client::SharedLimit { .. }) {
+            settings.servers
+        } else {
+            1
+        };
         let mut addresses = free_ports(settings.servers + front_ends)?;
         let front_ends = addresses.split_off(settings.servers);
         let registers = Registers::new(addresses[0], data);
@@ -93,7 +97,9 @@ impl Dkvs {
             Client::Resp { .. } => resp::fill(dkvs.front_ends[0], data)?,
             Client::Register { .. } => dkvs.registers.fill(data)?,
             // Registers are ready once the servers have met, which one change waits for.
-            Client::Counter { .. } => dkvs.registers.fill(Data { keys: 1, ..data })?,
+            Client::Counter { .. } | Client::OwnKey(_) | Client::SharedLimit { .. } => {
+                dkvs.registers.fill(Data { keys: 1, ..data })?;
+            }
             Client::RedisBenchmark { .. } => dkvs.benchmark.fill()?,
         }
         Ok(dkvs)
@@ -148,6 +154,8 @@ impl System for Dkvs {
                 self.registers.run(load.op, in_flight, Keys::Random { count: self.data.keys, time })
             }
             Client::Counter { connections } => counter::run(&self.front_ends, connections, time),
+            Client::OwnKey(value) => collections::run(self.front_ends[0], load.op, value, time),
+            Client::SharedLimit { connections } => rate_limit::run(&self.front_ends, connections, time),
             Client::Resp { pipeline } => {
                 // Two servers have a value when it is acknowledged, so there is nothing to wait for.
                 let traffic =
@@ -160,6 +168,9 @@ impl System for Dkvs {
 
     /// `dkvs-client bench` reads every key before it times any get. A benchmark of one get shows what that costs.
     fn prepare(&mut self, load: Load) -> Result<Vec<Duration>> {
+        if let Client::OwnKey(value) = load.client {
+            collections::fill(self.front_ends[0], value)?;
+        }
         if !matches!(load, Load { op: Op::Get, client: Client::Native { .. } }) {
             return Ok(Vec::new());
         }
@@ -178,5 +189,6 @@ fn sample(result: &Value) -> Option<Sample> {
         ops_per_s: all["ops_per_s"].as_f64()?,
         p50_us: all["p50_us"].as_f64()?,
         p99_us: all["p99_us"].as_f64()?,
+        shares: None,
     })
 }

@@ -38,10 +38,25 @@ pub(crate) enum Client {
     Register { in_flight: usize },
     /// This program, with connections to all Redis ports that take writes. A put is an `INCR` of one key.
     Counter { connections: usize },
+    /// This program, with [`REDIS_CLIENTS`] connections to one Redis port. Each has an atomic key of its own.
+    OwnKey(Value),
+    /// Like `Counter`, but a put is the script of a rate limiter.
+    SharedLimit { connections: usize },
     /// This program, with [`REDIS_CLIENTS`] connections to the Redis port of one server.
     Resp { pipeline: usize },
     /// redis-benchmark, connected in the same way.
     RedisBenchmark { pipeline: usize },
+}
+
+/// What the key of [`Client::OwnKey`] holds. Collections have the number of their elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Value {
+    String,
+    Hash(u32),
+    List(u32),
+    SortedSet(u32),
+    /// The counter of a rate limiter's script.
+    RateLimit,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +74,8 @@ pub(crate) struct Sample {
     pub(crate) ops_per_s: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
+    /// The fewest and the most operations of one connection, where they compete for a key.
+    pub(crate) shares: Option<(u64, u64)>,
 }
 
 impl Data {
@@ -83,7 +100,7 @@ impl Sample {
         let micros = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
         let ops = latencies.len();
         let ops_per_s = ops as f64 / time.as_secs_f64();
-        Self { ops, errors: 0, ops_per_s, p50_us: micros(0.5), p99_us: micros(0.99) }
+        Self { ops, errors: 0, ops_per_s, p50_us: micros(0.5), p99_us: micros(0.99), shares: None }
     }
 }
 
@@ -96,8 +113,19 @@ impl Load {
             (Client::Register { .. }, Op::Get) => "register get",
             (Client::Register { .. }, Op::Put) => "register set",
             (Client::Counter { .. }, _) => "INCR",
-            (Client::Resp { .. } | Client::RedisBenchmark { .. }, Op::Get) => "GET",
-            (Client::Resp { .. } | Client::RedisBenchmark { .. }, Op::Put) => "SET",
+            (Client::OwnKey(Value::Hash(_)), Op::Get) => "HGET",
+            (Client::OwnKey(Value::Hash(_)), Op::Put) => "HSET",
+            (Client::OwnKey(Value::List(_)), _) => "LPUSH",
+            (Client::OwnKey(Value::SortedSet(_)), _) => "ZADD",
+            (Client::OwnKey(Value::RateLimit) | Client::SharedLimit { .. }, _) => "rate-limit script",
+            (
+                Client::Resp { .. } | Client::RedisBenchmark { .. } | Client::OwnKey(Value::String),
+                Op::Get,
+            ) => "GET",
+            (
+                Client::Resp { .. } | Client::RedisBenchmark { .. } | Client::OwnKey(Value::String),
+                Op::Put,
+            ) => "SET",
         }
     }
 }
@@ -110,6 +138,15 @@ impl fmt::Display for Load {
             }
             Client::Counter { connections } => {
                 write!(f, "{} of one key, {connections} connections", self.verb())
+            }
+            Client::SharedLimit { connections } => {
+                write!(f, "{} on one key, {connections} connections", self.verb())
+            }
+            Client::OwnKey(Value::String) => write!(f, "{} of an atomic key", self.verb()),
+            Client::OwnKey(Value::RateLimit) => write!(f, "{}, {REDIS_CLIENTS} keys", self.verb()),
+            Client::OwnKey(Value::Hash(len)) => write!(f, "{}, {len} fields", self.verb()),
+            Client::OwnKey(Value::List(len) | Value::SortedSet(len)) => {
+                write!(f, "{}, {len} elements", self.verb())
             }
             Client::Resp { pipeline } | Client::RedisBenchmark { pipeline } => {
                 write!(f, "{}, pipeline {pipeline}", self.verb())

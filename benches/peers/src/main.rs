@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | DKVS | two servers | two servers |
 //! | DKVS, registers | two servers, which agree on its order | two servers, linearizably |
-//! | Redis, by redis-benchmark and on the counter | the primary | the primary |
+//! | Redis, by redis-benchmark, and on counters, collections and scripts | the primary | the primary |
 //! | Redis, with `WAIT 1` | the primary and one replica | the primary |
 //! | etcd | two members | the leader, which confirms its role with another member |
 //!
@@ -40,7 +40,13 @@ mod echo;
 
 mod generator;
 
+mod callers;
+
 mod counter;
+
+mod collections;
+
+mod rate_limit;
 
 mod redis_benchmark;
 

@@ -2,7 +2,7 @@
 //!
 //! A native put is a `SET` and a `WAIT 1 0` in one piece: Redis replies when the primary and one replica have the
 //! value, as DKVS does with N = 3 and W = 2. redis-benchmark sends no `WAIT`, so its `SET` waits for the primary only,
-//! and so does the counter's `INCR`. A get always asks the primary alone.
+//! and so do counters, collections and scripts. A get always asks the primary alone.
 
 use std::net::SocketAddrV4;
 use std::process::Command;
@@ -16,7 +16,7 @@ use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, counter};
+use crate::{SERVERS, collections, counter, rate_limit};
 
 pub(crate) const PROGRAM: &str = "redis-server";
 
@@ -55,7 +55,10 @@ impl Redis {
         match client {
             Client::Native { .. } | Client::Resp { .. } => resp::fill(primary, data)?,
             Client::RedisBenchmark { .. } => benchmark.fill()?,
-            Client::Register { .. } | Client::Counter { .. } => {}
+            Client::Register { .. }
+            | Client::Counter { .. }
+            | Client::OwnKey(_)
+            | Client::SharedLimit { .. } => {}
         }
         Ok(Self { servers, addresses, data, benchmark, _directories: directories })
     }
@@ -72,13 +75,20 @@ impl System for Redis {
             Client::Resp { pipeline } => (REDIS_CLIENTS, pipeline),
             Client::RedisBenchmark { pipeline } => return self.benchmark.run(op, pipeline, time),
             Client::Counter { connections } => return counter::run(&self.addresses[..1], connections, time),
+            Client::OwnKey(value) => return collections::run(self.addresses[0], op, value, time),
+            Client::SharedLimit { connections } => {
+                return rate_limit::run(&self.addresses[..1], connections, time);
+            }
             Client::Register { .. } => bail!("Redis has no linearizable keys"),
         };
         Traffic { op, connections, pipeline, waits_for_replica: true }.run(self.addresses[0], self.data, time)
     }
 
-    fn prepare(&mut self, _load: Load) -> Result<Vec<Duration>> {
+    fn prepare(&mut self, load: Load) -> Result<Vec<Duration>> {
         require_replicas(self.addresses[0])?;
+        if let Client::OwnKey(value) = load.client {
+            collections::fill(self.addresses[0], value)?;
+        }
         Ok(Vec::new())
     }
 

@@ -92,7 +92,14 @@ fn parse(csv: &str, ops: u64) -> Option<Sample> {
     let cells: HashMap<_, _> = names.zip(figures).collect();
     let figure = |name| cells.get(name)?.parse::<f64>().ok();
     let [p50_us, p99_us] = [figure("p50_latency_ms")?, figure("p99_latency_ms")?].map(|ms| ms * 1e3);
-    Some(Sample { ops, errors: 0, ops_per_s: figure("rps").filter(|&rate| rate > 0.0)?, p50_us, p99_us })
+    Some(Sample {
+        ops,
+        errors: 0,
+        ops_per_s: figure("rps").filter(|&rate| rate > 0.0)?,
+        p50_us,
+        p99_us,
+        shares: None,
+    })
 }
 
 #[cfg(test)]
@@ -103,7 +110,8 @@ mod tests {
     fn figures_are_found_by_the_name_of_their_column() {
         let names = r#""test","rps","avg_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms""#;
         let figures = r#""SET","1234.50","0.700","0.500","1.000","2.250""#;
-        let expected = Sample { ops: 7, errors: 0, ops_per_s: 1_234.5, p50_us: 500.0, p99_us: 2_250.0 };
+        let expected =
+            Sample { ops: 7, errors: 0, ops_per_s: 1_234.5, p50_us: 500.0, p99_us: 2_250.0, shares: None };
         assert_eq!(parse(&format!("WARNING: a line\n{names}\n{figures}\n"), 7), Some(expected));
         assert_eq!(parse(names, 7), None);
         assert_eq!(parse(&format!("{figures}\n{figures}\n"), 7), None);

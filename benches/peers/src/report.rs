@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use crate::SERVERS;
 use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median, numbers};
-use crate::load::{Client, Data, Durability, Load, Op, REDIS_CLIENTS};
+use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::rounds::{Measured, Phases};
 
 const P50_US: Figure = |measured| measured.sample.p50_us;
@@ -63,7 +63,24 @@ impl Report {
             cells.extend(names().map(|name| numbers(&cpu_us(row.phases(name)))));
             cells
         };
-        figures::table(heading, self.0.iter().map(cells).collect())
+        let mut text = figures::table(heading, self.0.iter().map(cells).collect());
+        let notes: Vec<String> =
+            self.hget_note().into_iter().chain(self.0.iter().filter_map(Row::shares_note)).collect();
+        if !notes.is_empty() {
+            text = format!("{text}\n{}\n", notes.join("\n"));
+        }
+        text
+    }
+
+    /// The throughput of `HGET` over that of `GET`, in DKVS.
+    fn hget_note(&self) -> Option<String> {
+        let get = self.0.iter().find(|row| row.load.client == Client::OwnKey(load::Value::String))?;
+        let is_hget = |row: &&Row| {
+            matches!(row.load, Load { op: Op::Get, client: Client::OwnKey(load::Value::Hash(_)) })
+        };
+        let hget = self.0.iter().find(is_hget)?;
+        let ratio = Ratio::new(hget.phases(Name::Dkvs), get.phases(Name::Dkvs), OPS_PER_S)?;
+        Some(format!("{}: {ratio} of the throughput of GET, in DKVS.", hget.title()))
     }
 
     pub(crate) fn json(&self) -> String {
@@ -109,7 +126,10 @@ impl Row {
         let size = if len < 1_000 { format!("{len} B") } else { format!("{} kB", len / 1_000) };
         match self.load.client {
             Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
-            Client::Register { .. } | Client::Counter { .. } => self.load.to_string(),
+            Client::Register { .. }
+            | Client::Counter { .. }
+            | Client::OwnKey(_)
+            | Client::SharedLimit { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb}, not synced, pipeline {pipeline}"),
             Client::RedisBenchmark { pipeline: 1 } => format!("redis-benchmark {verb}, {size}"),
             Client::RedisBenchmark { pipeline } => {
@@ -118,12 +138,26 @@ impl Row {
         }
     }
 
+    fn shares_note(&self) -> Option<String> {
+        let of = |(name, phases): &(Name, Phases)| {
+            shares(phases).map(|(fewest, most)| format!("{fewest} to {most} calls in {}", name.as_str()))
+        };
+        let systems: Vec<String> = self.systems.iter().filter_map(of).collect();
+        let (title, text) = (self.title(), systems.join(", and "));
+        (!systems.is_empty()).then(|| {
+            format!("{title}: the count is exact. In the least fair round a connection completed {text}.")
+        })
+    }
+
     /// The name in JSON, which programs rely on.
     fn metric(&self) -> String {
         let (verb, len) = (self.verb(), self.data.value_len);
         match self.load.client {
             Client::Native { in_flight } | Client::Register { in_flight } => format!("{verb} {in_flight}"),
-            Client::Counter { connections } => format!("{verb} {connections} × 1"),
+            Client::Counter { connections } | Client::SharedLimit { connections } => {
+                format!("{verb} {connections} × 1")
+            }
+            Client::OwnKey(_) => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb} {REDIS_CLIENTS} × {pipeline}"),
             Client::RedisBenchmark { pipeline } => {
                 format!("redis-benchmark {verb} {len} B {REDIS_CLIENTS} × {pipeline}")
@@ -149,7 +183,7 @@ impl Row {
             object[&key] = json!(of(figure));
             let detail = json!({
                 "ops_per_s": of(OPS_PER_S), "p50_us": of(P50_US), "p99_us": of(P99_US),
-                "cpu_us": cpu_us(phases), "errors": errors(phases),
+                "cpu_us": cpu_us(phases), "errors": errors(phases), "calls_per_connection": shares(phases),
             });
             details.insert(key, if phases.is_empty() { Value::Null } else { detail });
         }
@@ -164,6 +198,12 @@ impl Row {
     }
 }
 
+/// The fewest and the most operations of one connection, in the round in which their ratio is the lowest.
+fn shares(phases: &[Measured]) -> Option<(u64, u64)> {
+    let rounds = phases.iter().filter_map(|measured| measured.sample.shares);
+    rounds.min_by(|one, other| (one.0 * other.1).cmp(&(other.0 * one.1)))
+}
+
 /// Each server's median CPU time per operation.
 fn cpu_us(phases: &[Measured]) -> Vec<f64> {
     let of =
@@ -175,6 +215,13 @@ fn cpu_us(phases: &[Measured]) -> Vec<f64> {
 mod tests {
     use super::*;
     use crate::load::Sample;
+
+    #[test]
+    fn shares_are_those_of_the_least_fair_round() {
+        let round = |shares| Measured { sample: Sample { shares, ..Sample::default() }, cpu_us: Vec::new() };
+        assert_eq!(shares(&[Some((5, 6)), Some((10, 40)), Some((90, 130))].map(round)), Some((10, 40)));
+        assert_eq!(shares(&[round(None)]), None);
+    }
 
     #[test]
     fn json_has_the_cpu_time_of_each_server_and_null_for_a_missing_system() {

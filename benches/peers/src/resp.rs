@@ -70,6 +70,14 @@ impl Connection {
         Ok(string)
     }
 
+    /// Runs a command whose reply is an integer.
+    pub(crate) fn integer(&mut self, words: &[&[u8]]) -> Result<u64> {
+        self.0.get_mut().write_all(&command(words))?;
+        let line = self.line()?;
+        let integer = line.strip_prefix(':').and_then(|digits| digits.trim_end().parse().ok());
+        integer.with_context(|| format!("the reply is no integer: {line:?}"))
+    }
+
     pub(crate) fn select(&mut self, db: u8) -> Result<()> {
         self.0.get_mut().write_all(&command(&[b"SELECT", db.to_string().as_bytes()]))?;
         let reply = self.line()?;

@@ -1,0 +1,140 @@
+//! Redis connections to an atomic database, each with one call at a time. Unlike the generator in `resp`, it reads
+//! every reply, and goes on after an error.
+
+use std::cell::RefCell;
+use std::io::Write;
+use std::net::SocketAddrV4;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use hdrhistogram::Histogram;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::generator::block_on;
+use crate::load::{ATOMIC_DB, Sample};
+use crate::resp::Connection;
+
+/// The replies of one phase.
+pub(crate) struct Tally {
+    /// Of the acknowledged calls.
+    latencies: Histogram<u64>,
+    /// The acknowledged calls of each connection.
+    calls: Vec<u64>,
+    /// The replies that are integers other than 0.
+    pub(crate) nonzero: u64,
+    errors: u64,
+    /// The errors after which the call may still take effect.
+    pub(crate) unknown: u64,
+    last_error: String,
+    elapsed: Duration,
+}
+
+/// Spreads the connections evenly over `servers`. `request` gets the numbers of the connection and of its call. The
+/// reply must be an integer, `OK`, or a string of one line.
+pub(crate) fn run(
+    servers: &[SocketAddrV4],
+    connections: usize,
+    time: Duration,
+    request: impl Fn(usize, u32) -> Vec<u8> + 'static,
+) -> Result<Tally> {
+    let (request, tally) = (Rc::new(request), Rc::new(RefCell::new(Tally::new(connections)?)));
+    let elapsed = block_on(time, async {
+        let mut streams = Vec::new();
+        for &server in servers.iter().cycle().take(connections) {
+            streams.push(BufReader::new(open(server)?.into_async()?));
+        }
+        let start = Instant::now();
+        let mut workers = JoinSet::new();
+        for (connection, stream) in streams.into_iter().enumerate() {
+            workers.spawn_local(call(connection, stream, request.clone(), tally.clone(), start + time));
+        }
+        workers.join_all().await.into_iter().collect::<Result<()>>()?;
+        Ok(start.elapsed())
+    })?;
+    let tally = Tally { elapsed, ..Rc::into_inner(tally).expect("all workers have ended").into_inner() };
+    if tally.errors > 0 {
+        let Tally { errors, unknown, last_error, .. } = &tally;
+        writeln!(std::io::stderr(), "{errors} calls failed, {unknown} as unknown: {last_error:?}")?;
+    }
+    Ok(tally)
+}
+
+pub(crate) fn open(server: SocketAddrV4) -> Result<Connection> {
+    let mut connection = Connection::open(server)?;
+    connection.select(ATOMIC_DB)?;
+    Ok(connection)
+}
+
+/// Makes at least one call.
+async fn call(
+    connection: usize,
+    mut stream: BufReader<TcpStream>,
+    request: Rc<impl Fn(usize, u32) -> Vec<u8>>,
+    tally: Rc<RefCell<Tally>>,
+    end: Instant,
+) -> Result<()> {
+    let (mut reply, mut now) = (String::new(), Instant::now());
+    for number in 0..u32::MAX {
+        let begun = now;
+        reply.clear();
+        stream.write_all(&request(connection, number)).await?;
+        stream.read_line(&mut reply).await?;
+        if reply.starts_with('$') {
+            ensure!(!reply.starts_with("$-"), "a key or a field is missing");
+            stream.read_line(&mut reply).await?;
+        }
+        now = Instant::now();
+        tally.borrow_mut().record(connection, &reply, now - begun)?;
+        if now >= end {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Tally {
+    pub(crate) fn new(connections: usize) -> Result<Self> {
+        Ok(Self {
+            latencies: Histogram::new(3)?,
+            calls: vec![0; connections],
+            nonzero: 0,
+            errors: 0,
+            unknown: 0,
+            last_error: String::new(),
+            elapsed: Duration::ZERO,
+        })
+    }
+
+    pub(crate) fn record(&mut self, connection: usize, reply: &str, latency: Duration) -> Result<()> {
+        match reply.split_at_checked(1) {
+            Some((kind @ (":" | "+" | "$"), rest)) => {
+                self.latencies.record(u64::try_from(latency.as_nanos())?)?;
+                self.calls[connection] += 1;
+                self.nonzero += u64::from(kind == ":" && rest.trim_end() != "0");
+            }
+            Some(("-", error)) => {
+                self.errors += 1;
+                self.unknown += u64::from(error.starts_with("UNKNOWN"));
+                error.trim_end().clone_into(&mut self.last_error);
+            }
+            _ => bail!("the server replies {reply:?}"),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.latencies.len()
+    }
+
+    /// The fewest and the most acknowledged calls of one connection.
+    pub(crate) fn shares(&self) -> Option<(u64, u64)> {
+        Some((*self.calls.iter().min()?, *self.calls.iter().max()?))
+    }
+
+    pub(crate) fn sample(&self) -> Sample {
+        Sample { errors: self.errors, ..Sample::new(&self.latencies, self.elapsed) }
+    }
+}
