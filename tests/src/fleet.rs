@@ -15,12 +15,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use dkvs::{Client, ClientConfig, Ring, ServerList, ServerName};
+use dkvs::register::Voting;
+use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
 
-use crate::free_ports;
 use crate::processes::{POLL, Process};
+use crate::{eventually, free_ports};
 
 /// Virtual nodes of a server.
 const NODES: u32 = 16;
@@ -72,6 +73,17 @@ impl Fleet {
         let path = self.directory.join(format!("{}.toml", 1 + server));
         let text = fs::read_to_string(&path).expect("the configuration can be read");
         fs::write(path, format!("{text}{line}\n")).expect("the configuration can be written");
+    }
+
+    /// Gives each server a Redis front end on a free port, before its start. Returns their addresses.
+    #[must_use]
+    pub fn configure_redis(&self) -> Vec<SocketAddr> {
+        let configure = |(server, port)| {
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            self.configure(server, &format!("redis = \"{address}\""));
+            address
+        };
+        free_ports(self.ports.len()).into_iter().enumerate().map(configure).collect()
     }
 
     /// The numbers of all servers.
@@ -272,6 +284,17 @@ impl Fleet {
     /// A client that sends every request to this one server.
     pub async fn client_of(&self, server: usize, config: ClientConfig) -> Client {
         self.client_at(config, |_| server).await
+    }
+
+    /// Waits until all servers vote on registers, so that the cluster can spare any one. The client needs the role
+    /// admin.
+    pub async fn wait_for_votes(&self, client: &Client) {
+        for (server, _) in (0..).map(ServerIndex::new).zip(&self.ports) {
+            eventually("all servers to vote", async || {
+                client.register_status(server).await.ok()?.filter(|status| status.voting == Voting::Yes)
+            })
+            .await;
+        }
     }
 
     async fn client_at(&self, config: ClientConfig, place: impl Fn(usize) -> usize) -> Client {

@@ -54,5 +54,7 @@ mod monitoring;
 mod networks;
 mod readme;
 mod real_disks;
+mod redis_applications;
+mod redis_failover;
 mod register_processes;
 mod strangers;

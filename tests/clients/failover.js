@@ -1,0 +1,51 @@
+// Counts with ioredis or node-redis until SIGTERM. tests/redis_failover.rs describes the arguments and the output.
+const { setTimeout: sleep } = require('node:timers/promises');
+
+async function ioredis(servers, credential) {
+  const Redis = require('ioredis');
+  const client = new Redis({
+    name: 'mymaster', sentinels: servers, db: 1, password: credential, sentinelPassword: credential,
+    connectTimeout: 500, socketTimeout: 500, sentinelCommandTimeout: 500,
+  });
+  client.on('error', (error) => console.warn(error.message));
+  return client;
+}
+
+async function nodeRedis(servers, credential) {
+  const { createSentinel } = require('redis');
+  const options = { password: credential, pingInterval: 200, socket: { connectTimeout: 500, socketTimeout: 500 } };
+  const client = createSentinel({
+    name: 'mymaster', sentinelRootNodes: servers,
+    sentinelClientOptions: options, nodeClientOptions: { ...options, database: 1 },
+  });
+  client.on('error', (error) => console.warn(error));
+  await client.connect();
+  return client;
+}
+
+async function main([mode, key, credential, ...addresses]) {
+  const servers = addresses.map((address) => address.split(':')).map(([host, port]) => ({ host, port: Number(port) }));
+  const client = await { ioredis, 'node-redis': nodeRedis }[mode](servers, credential);
+  let isOver = false;
+  process.on('SIGTERM', () => { isOver = true; });
+
+  const [sums, times, errors] = [[], [], []];
+  let server;
+  while (!isOver) {
+    try {
+      sums.push(await client.incr(key));
+      times.push(performance.now());
+      if (sums.length >= 20 && !server) {
+        server = mode === 'ioredis' ? /laddr=(\S+)/.exec(await client.client('info'))[1] : (await client.clientInfo()).laddr;
+        console.warn('uses', server);
+      }
+    } catch (error) {
+      errors.push(`${error}`);
+    }
+    await sleep(5);
+  }
+  const gap = Math.max(...times.slice(1).map((time, index) => time - times[index]));
+  process.stdout.write(`${JSON.stringify({ sums, errors, gap_ms: Math.round(gap) })}\n`, () => process.exit());
+}
+
+main(process.argv.slice(2));

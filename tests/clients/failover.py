@@ -1,0 +1,42 @@
+"""Counts with redis-py until SIGTERM. tests/redis_failover.rs describes the arguments and the output."""
+
+import json
+import signal
+import sys
+import time
+from itertools import pairwise
+
+import redis
+
+
+def through_sentinel(servers, credential):
+    options = {"socket_timeout": 0.5, "socket_connect_timeout": 0.5, "password": credential}
+    sentinel = redis.Sentinel(servers, sentinel_kwargs=options, **options)
+    client = sentinel.master_for("mymaster", db=1)
+    return client
+
+
+def through_haproxy(servers, credential):
+    # Without a timeout, only the proxy can free this client from a frozen server.
+    return redis.Redis(*servers[0], db=1, password=credential, socket_timeout=None)
+
+
+mode, key, credential, *addresses = sys.argv[1:]
+servers = [(host, int(port)) for host, port in (address.split(":") for address in addresses)]
+client = {"redis-py": through_sentinel, "haproxy": through_haproxy}[mode](servers, credential)
+signals = []
+signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+
+sums, times, errors, server = [], [], [], None
+while not signals:
+    try:
+        sums.append(client.incr(key))
+        times.append(time.monotonic())
+        if len(sums) >= 20 and server is None:
+            server = client.client_info()["laddr"]
+            print("uses", server, file=sys.stderr, flush=True)
+    except redis.RedisError as error:
+        errors.append(repr(error))
+    time.sleep(0.005)
+gap = max(later - earlier for earlier, later in pairwise(times))
+print(json.dumps({"sums": sums, "errors": errors, "gap_ms": round(1000 * gap)}))

@@ -1,0 +1,46 @@
+// redlock, through all front ends. Arguments: their addresses. Prints "done" if everything is as with Redis.
+const assert = require('node:assert/strict');
+const { setTimeout: sleep } = require('node:timers/promises');
+const Redis = require('ioredis');
+const Redlock = require('redlock');
+
+const LONG_MS = 1_000_000;
+
+async function main() {
+  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}/1`));
+  // All front ends show the same keys, so each Redlock gets one client.
+  const [first, second] = [clients[0], clients.at(-1)].map((client) => new Redlock([client], { retryCount: 0 }));
+  const patient = clients.map((client) => new Redlock([client], { retryCount: -1, retryDelay: 20, retryJitter: 10 }));
+  // Otherwise an error of the server would look like a lock that is taken.
+  for (const redlock of [first, second, ...patient]) redlock.on('clientError', assert.ifError);
+
+  const held = await first.lock('job', LONG_MS);
+  await assert.rejects(second.lock('job', LONG_MS), Redlock.LockError);
+  await held.extend(5 * LONG_MS);
+  assert.ok((await clients.at(-1).pttl('job')) > 4 * LONG_MS);
+  await held.unlock();
+
+  // A holder whose time is up must not release the lock of the next one.
+  const late = await second.lock('job', LONG_MS);
+  await clients[0].pexpire('job', 50);
+  const next = await patient[0].lock('job', LONG_MS);
+  await assert.rejects(late.unlock(), Redlock.LockError);
+  assert.equal(await clients[0].get('job'), next.value);
+  await next.unlock();
+
+  await Promise.all(clients.map(async (client, index) => {
+    for (let deposit = 0; deposit < 10; deposit++) {
+      const lock = await patient[index].lock('account', LONG_MS);
+      const balance = Number(await client.get('balance'));
+      // Without the lock, others would read the same balance meanwhile.
+      await sleep(2);
+      await client.set('balance', balance + 1);
+      await lock.unlock();
+    }
+  }));
+  assert.equal(Number(await clients[0].get('balance')), 10 * clients.length);
+  await Promise.all(clients.map((client) => client.quit()));
+  console.log('done');
+}
+
+main();

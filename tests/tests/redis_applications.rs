@@ -1,0 +1,91 @@
+//! Libraries that need scripts, collections or pub/sub run unchanged, through the front ends of three real servers.
+//!
+//! `clients/` has the programs, which pass against Redis too. Without a library its test prints `SKIPPED`.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use dkvs::ClientConfig;
+use dkvs_tests::PATIENCE;
+use dkvs_tests::fleet::Fleet;
+use dkvs_tests::processes::{Process, binary};
+use dkvs_tests::tools::skip;
+
+/// The command that runs a Python or Node program of `tests/clients`. Calls [`skip`] and returns `None` if one of
+/// these modules is not installed.
+pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command> {
+    // The checks only look for the modules, since loading some takes as long as their test.
+    let (interpreter, check) = if Path::new(program).extension().is_some_and(|extension| extension == "py") {
+        ("python3", ["-c", "import sys, importlib.util as u; assert all(map(u.find_spec, sys.argv[1:]))"])
+    } else {
+        ("node", ["-e", "for (const name of process.argv.slice(1)) require.resolve(name)"])
+    };
+    let command = || {
+        let mut command = Command::new(interpreter);
+        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"));
+        if std::env::var_os("NODE_PATH").is_none() {
+            // Debian's npm and that of nodejs.org install programs for everybody in these directories.
+            command.env("NODE_PATH", "/usr/local/lib/node_modules:/usr/lib/node_modules");
+        }
+        command
+    };
+    if !command().args(check).args(modules).output().is_ok_and(|output| output.status.success()) {
+        skip(format_args!("there is no {interpreter} with {}", modules.join(", ")));
+        return None;
+    }
+    let mut command = command();
+    command.arg(program);
+    Some(command)
+}
+
+/// Runs a program that needs these modules against a new cluster.
+async fn passes(program: &str, modules: &[&str]) {
+    let Some(mut command) = client_program(program, modules) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "");
+    let front_ends = fleet.configure_redis();
+    fleet.start(&fleet.all());
+    let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    client.register(1, "ready").set("yes").await.unwrap();
+    fleet.wait_for_votes(&client).await;
+
+    command.args(front_ends.iter().map(ToString::to_string));
+    let ended = Process::spawn(&mut command, Stdio::piped()).wait();
+    assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);
+}
+
+#[tokio::test]
+async fn the_lock_of_redis_py_excludes() {
+    passes("redis_py_lock.py", &["redis"]).await;
+}
+
+#[tokio::test]
+async fn django_redis_caches_counts_locks_and_keeps_sessions() {
+    passes("django_redis_cache.py", &["django_redis"]).await;
+}
+
+#[tokio::test]
+async fn flask_limiter_keeps_an_exact_limit_in_fixed_and_moving_windows() {
+    passes("flask_rate_limits.py", &["flask_limiter", "redis"]).await;
+}
+
+#[tokio::test]
+async fn celery_delivers_results_of_tasks_groups_and_polled_chords() {
+    passes("celery_results.py", &["celery", "redis"]).await;
+}
+
+#[tokio::test]
+async fn redlock_excludes() {
+    passes("redlock_locks.js", &["redlock", "ioredis"]).await;
+}
+
+#[tokio::test]
+async fn rate_limiter_flexible_keeps_an_exact_limit() {
+    passes("rate_limiter_flexible.js", &["rate-limiter-flexible", "ioredis"]).await;
+}
+
+#[tokio::test]
+async fn two_socket_io_servers_act_as_one() {
+    let modules = ["socket.io", "socket.io-client", "@socket.io/redis-adapter", "ioredis", "redis"];
+    passes("socket_io.js", &modules).await;
+}
