@@ -44,7 +44,7 @@ const TABLE: &[(Support, &str)] = &[
         "psubscribe publish punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe
          pubsub pubsub|channels pubsub|help pubsub|numpat pubsub|numsub pubsub|shardchannels pubsub|shardnumsub
          sentinel sentinel|get-master-addr-by-name sentinel|help sentinel|master sentinel|masters
-         sentinel|replicas sentinel|sentinels sentinel|slaves",
+         sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves",
     ),
     // The connection and the server.
     (
@@ -60,7 +60,7 @@ const TABLE: &[(Support, &str)] = &[
          memory memory|help memory|usage
          module module|help module|list
          object object|encoding object|help object|refcount
-         script script|exists script|flush script|help script|load
+         script script|exists script|flush script|help script|kill script|load
          slowlog slowlog|get slowlog|help slowlog|len slowlog|reset",
     ),
     // Strings, bits and keys.
@@ -68,7 +68,7 @@ const TABLE: &[(Support, &str)] = &[
         Support::Atomic,
         "append decr decrby delifeq getdel getset incr incrby incrbyfloat setnx setrange
          bitcount bitfield bitfield_ro bitpos getbit setbit
-         rename renamenx",
+         copy rename renamenx",
     ),
     // Collections.
     (
@@ -86,7 +86,8 @@ const TABLE: &[(Support, &str)] = &[
         Support::OneKey,
         "eval eval_ro evalsha evalsha_ro
          discard exec multi watch
-         lmove lmpop msetnx rpoplpush smove sort sort_ro zmpop",
+         lmove lmpop msetnx rpoplpush smove sort sort_ro zmpop
+         sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore",
     ),
     (
         Support::Refused("DKVS has no blocking pops"),
@@ -99,7 +100,7 @@ const TABLE: &[(Support, &str)] = &[
     ),
     (
         Support::Refused("no command reads one key and writes another in one step"),
-        "bitop copy move sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore",
+        "bitop move",
     ),
     (Support::Refused("DKVS has no client-side caching"), "client|caching client|tracking"),
     (Support::Refused("servers do not remember reads"), "object|freq object|idletime"),
