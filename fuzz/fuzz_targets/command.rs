@@ -5,25 +5,37 @@
 #![no_main]
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, Reply, Slot};
+use dkvs_commands::{Class, Collection, Command, Reply, Slot};
 use dkvs_core::register::{ANSWER_LEN_MAX, Kind, VALUE_LEN_MAX, Value};
 use libfuzzer_sys::fuzz_target;
 
 const NOW: u64 = 1_700_000_000_000;
 
-fn run(command: &Command, before: Option<Value>) {
+fn run(command: &Command, before: Option<Value>) -> Option<Value> {
     let mut slot = Slot::new(before.clone(), NOW);
     let reply = command.run(&mut slot);
     let encoded = reply.encode();
     assert_eq!(Reply::decode(&encoded).as_ref(), Some(&reply));
     assert!(slot.is_changed || slot.value == before, "a change is reported");
-    assert!(slot.value.is_none_or(|value| value.bytes.len() <= VALUE_LEN_MAX));
+    assert!(slot.value.as_ref().is_none_or(|value| value.bytes.len() <= VALUE_LEN_MAX));
     assert!(!(slot.is_changed && matches!(reply, Reply::Error(_))), "an error changes nothing");
     match command.class() {
         Class::Read => assert!(!slot.is_changed, "a read changes nothing"),
         Class::Short => assert!(encoded.len() <= ANSWER_LEN_MAX, "the register can remember the reply"),
         Class::Long => {}
     }
+    slot.value
+}
+
+/// A collection of each kind, with the words of `value`.
+fn collections(value: &Bytes) -> [Collection; 4] {
+    let words = || value.split(|byte| *byte == b' ').map(|word| value.slice_ref(word));
+    [
+        Collection::Hash(words().zip(words().rev()).collect()),
+        Collection::List(words().collect()),
+        Collection::Set(words().collect()),
+        Collection::SortedSet(words().zip([0.0, 1.5, 0.0, f64::INFINITY].into_iter().cycle()).collect()),
+    ]
 }
 
 fuzz_target!(|bytes: &[u8]| {
@@ -37,7 +49,18 @@ fuzz_target!(|bytes: &[u8]| {
     run(&command, None);
     // After a failover, a value may be there a little past its expiry.
     let expiries = [None, Some(NOW - 1), Some(u64::MAX)].map(|expires| (Kind::STRING, expires));
-    for (kind, expires) in expiries.into_iter().chain([(Kind(u8::MAX), None)]) {
-        run(&command, Some(Value { kind, bytes: Bytes::copy_from_slice(value), expires }));
+    let kinds = [Kind::HASH, Kind::LIST, Kind::SET, Kind::SORTED_SET, Kind(u8::MAX)];
+    let value = Bytes::copy_from_slice(value);
+    for (kind, expires) in expiries.into_iter().chain(kinds.map(|kind| (kind, None))) {
+        _ = Collection::decode(kind, &value);
+        run(&command, Some(Value { kind, bytes: value.clone(), expires }));
+    }
+    // Few bytes are a collection by chance.
+    for collection in collections(&value) {
+        let bytes = collection.encode().expect("it is short, and has an element");
+        let after = run(&command, Some(Value { kind: collection.kind(), bytes, expires: None }));
+        if let (Command::Collection(_), Some(Value { kind, bytes, .. })) = (&command, after) {
+            assert!(Collection::decode(kind, &bytes).is_some(), "a collection stays well-formed");
+        }
     }
 });

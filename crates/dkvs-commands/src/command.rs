@@ -5,6 +5,8 @@ use dkvs_core::register::{VALUE_LEN_MAX, Value};
 use dkvs_proto::codec;
 use serde::{Deserialize, Serialize};
 
+use crate::bits::BitCommand;
+use crate::collections::CollectionCommand;
 use crate::error::{CommandError, ParseError};
 use crate::keys::KeyCommand;
 use crate::reply::{Class, Reply};
@@ -14,6 +16,8 @@ use crate::words::{integer, number};
 
 /// No command has a longer name.
 const NAME_LEN_MAX: usize = 24;
+
+type Parser = fn(&str, &[Bytes]) -> Result<Command, ParseError>;
 
 /// A command for one register. It does not know the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +47,10 @@ pub enum Command {
     FetchShort(u32),
     /// Stores a value of any kind, unless there is one. Replies 1 if it did, and otherwise 0.
     Create(#[serde(with = "optional_value")] Option<Value>),
+    /// A Redis command for hashes, lists, sets or sorted sets.
+    Collection(CollectionCommand),
+    /// A Redis command for the bits of a string.
+    Bits(BitCommand),
 }
 
 impl Command {
@@ -70,12 +78,29 @@ impl Command {
             ("del" | "unlink" | "incr" | "decr" | "incrby" | "decrby", _) => {
                 return Err(ParseError::arity(name));
             }
-            _ => match StringCommand::parse(name, arguments) {
-                Err(ParseError::Unknown) => Self::Key(KeyCommand::parse(name, arguments)?),
-                parsed => Self::String(parsed?),
-            },
+            _ => {
+                let families: [Parser; 4] = [
+                    |name, arguments| StringCommand::parse(name, arguments).map(Self::String),
+                    |name, arguments| KeyCommand::parse(name, arguments).map(Self::Key),
+                    CollectionCommand::parse,
+                    |name, arguments| BitCommand::parse(name, arguments).map(Self::Bits),
+                ];
+                let mut results = families.into_iter().map(|parse| parse(name, arguments));
+                results
+                    .find(|parsed| !matches!(parsed, Err(ParseError::Unknown)))
+                    .ok_or(ParseError::Unknown)??
+            }
         };
         Ok(command)
+    }
+
+    /// Decides what a random command, such as `SPOP`, draws. The seed is 0 until then.
+    #[must_use]
+    pub fn seeded(mut self, seed: u64) -> Self {
+        if let Self::Collection(command) = &mut self {
+            command.seed = seed;
+        }
+        self
     }
 
     /// Where the command may run.
@@ -86,6 +111,8 @@ impl Command {
             Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
             Self::Key(command) => command.class(),
             Self::String(command) => command.class(),
+            Self::Collection(command) => command.class(),
+            Self::Bits(command) => command.class(),
         }
     }
 
@@ -97,6 +124,8 @@ impl Command {
                 value.as_ref().map_or(0, |value| value.bytes.len())
             }
             Self::String(command) => command.carried_len(),
+            Self::Collection(command) => command.carried_len(),
+            Self::Bits(command) => command.carried_len(),
             Self::Fetch | Self::FetchShort(_) | Self::Add { .. } | Self::Key(_) => 0,
         }
     }
@@ -125,6 +154,8 @@ impl Command {
             Self::Add { by, ttl_ms } => add(slot, *by, *ttl_ms),
             Self::Key(command) => command.run(slot),
             Self::String(command) => command.run(slot),
+            Self::Collection(command) => command.run(slot),
+            Self::Bits(command) => command.run(slot),
         };
         reply.unwrap_or_else(Reply::Error)
     }

@@ -33,6 +33,39 @@ pub enum CommandError {
     /// The value's bytes are no collection of its kind.
     #[error("ERR the value is not a well-formed collection")]
     Malformed,
+    /// The reply would be more than twice as long as a value may be.
+    #[error("ERR reply exceeds maximum allowed size (2 MiB)")]
+    ReplyTooLong,
+    /// The command would keep its thread from others for too long.
+    #[error("ERR the command takes too much work: use a simpler pattern, or fewer arguments")]
+    TooMuchWork,
+    /// [`ParseError::Syntax`], where Redis looks at the key first.
+    #[error("ERR syntax error")]
+    Syntax,
+    /// The value of a field is no 64-bit integer.
+    #[error("ERR hash value is not an integer")]
+    FieldNotInteger,
+    /// The value of a field is no floating-point number.
+    #[error("ERR hash value is not a float")]
+    FieldNotFloat,
+    /// `LSET` has found no list.
+    #[error("ERR no such key")]
+    NoKey,
+    /// `LSET` has found no element.
+    #[error("ERR index out of range")]
+    NoIndex,
+    /// A score would be the sum of both infinities.
+    #[error("ERR resulting score is not a number (NaN)")]
+    ScoreNotNumber,
+    /// One of the `WEIGHTS` is no floating-point number.
+    #[error("ERR weight value is not a float")]
+    WeightNotFloat,
+    /// The `LIMIT` of an intersection is negative, or no integer.
+    #[error("ERR LIMIT can't be negative")]
+    NegativeLimit,
+    /// `SORT` without `ALPHA` has found an element that is no number.
+    #[error("ERR One or more scores can't be converted into double")]
+    NotSortable,
 }
 
 /// Why words are no command, whatever the key holds.
@@ -50,7 +83,7 @@ pub enum ParseError {
     /// `EXPIRE` has no such option.
     #[error("ERR Unsupported option {0}")]
     UnsupportedOption(String),
-    /// The named options of `EXPIRE` contradict each other.
+    /// The named options contradict each other.
     #[error("ERR {0} options at the same time are not compatible")]
     Incompatible(&'static str),
     /// `DECRBY` cannot negate its argument.
@@ -59,6 +92,15 @@ pub enum ParseError {
     /// `SETRANGE` has a negative offset.
     #[error("ERR offset is out of range")]
     Offset,
+    /// The named command would change a key by what another one holds.
+    #[error("ERR {0} takes one key here, in all its places: DKVS cannot change several keys in one step")]
+    SeveralKeys(String),
+    /// The named command has a `numkeys` below 1.
+    #[error("ERR at least 1 input key is needed for '{0}' command")]
+    NoSource(String),
+    /// A fault that only one family of commands has, with its text.
+    #[error("ERR {0}")]
+    Other(&'static str),
     /// An argument has a fault that a value can have too.
     #[error(transparent)]
     Argument(#[from] CommandError),

@@ -1,4 +1,4 @@
-//! The arithmetic of `INCRBYFLOAT`.
+//! The arithmetic of `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
 //! Redis on x86-64 reads numbers with `strtold`, adds them as 80-bit `long double`s and prints the sum with `%.17Lf`.
 //! With 64 bits, 0.1 and 0.2 would not add up to 0.3. Software floats give the same digits on every processor.
@@ -11,7 +11,7 @@ use rustc_apfloat::{Float, Round, Status};
 use crate::error::CommandError;
 
 /// Redis reads no longer number.
-const TEXT_LEN_MAX: usize = 5 * 1024 - 1;
+pub(crate) const TEXT_LEN_MAX: usize = 5 * 1024 - 1;
 
 /// Beyond this exponent every number of [`TEXT_LEN_MAX`] digits overflows or underflows.
 const EXPONENT_MAX: i32 = 50_000;
@@ -25,6 +25,11 @@ pub(crate) fn add(left: &[u8], right: &[u8]) -> Result<String, CommandError> {
     let (left, right) = parse(left).zip(parse(right)).ok_or(CommandError::NotFloat)?;
     let sum = (left + right).value;
     if sum.is_finite() { Ok(print(sum)) } else { Err(CommandError::NotFinite) }
+}
+
+/// Whether a number is finite. `None` if the text is no number.
+pub(crate) fn is_finite(text: &[u8]) -> Option<bool> {
+    parse(text).map(Float::is_finite)
 }
 
 /// Reads a decimal or hexadecimal number, or an infinity. A number that rounds to zero or infinity is none.
@@ -41,12 +46,12 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     Some(if is_negative { -magnitude } else { magnitude })
 }
 
-fn split_sign(text: &str) -> (bool, &str) {
+pub(crate) fn split_sign(text: &str) -> (bool, &str) {
     (text.starts_with('-'), text.strip_prefix(['+', '-']).unwrap_or(text))
 }
 
 /// Checks an unsigned number against C's grammar, and gives it an exponent of bounded size.
-fn canonical(text: &str) -> Option<String> {
+pub(crate) fn canonical(text: &str) -> Option<String> {
     let (prefix, radix, mark) = if text.starts_with("0x") { ("0x", 16, 'p') } else { ("", 10, 'e') };
     let text = &text[prefix.len()..];
     let (digits, exponent) = text.split_once(mark).unwrap_or((text, "0"));

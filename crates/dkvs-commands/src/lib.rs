@@ -1,7 +1,8 @@
 //! What a command does to a register: pure functions `(state, command, now) -> (state, reply)`.
 //!
-//! The crate knows no key, no network and no clock. So a proposer, an acceptor that answers a read and a transaction in
-//! a client all run the same code. Replies, errors and the order of checks are those of Redis 7.
+//! The crate knows no key, no network, no clock and no source of randomness. So a proposer, an acceptor that answers a
+//! read and a transaction in a client all run the same code. Replies, errors and the order of checks are those of
+//! Redis 7.2.
 //!
 //! ```text
 //! words ──Command::parse──> Command ──encode, decode──> Command ──run(Slot)──> Reply
@@ -16,6 +17,8 @@
 mod command;
 mod slot;
 
+mod bitfields;
+mod bits;
 mod collections;
 mod keys;
 mod strings;
@@ -25,6 +28,9 @@ mod error;
 mod expiry;
 mod float;
 mod readable;
+pub mod glob;
+mod grisu;
+mod items;
 mod reply;
 mod support;
 mod words;
@@ -32,15 +38,17 @@ mod words;
 #[cfg(test)]
 mod tests;
 
-pub use collections::Collection;
+pub use bits::BitCommand;
+pub use collections::{Collection, CollectionCommand, Combination, SeveralKeys};
 pub use command::Command;
-pub use double::double_text;
+pub use double::{Double, double_text};
 pub use error::{CommandError, ParseError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
+pub use items::{Item, Items};
 pub use keys::KeyCommand;
 pub use readable::{Readable, plain_text};
-pub use reply::{Class, Reply};
 pub use slot::Slot;
 pub use strings::{Presence, StringCommand};
 pub use support::{Support, support};
-pub use words::{integer, is};
+pub use reply::{Class, Reply, Shape};
+pub use words::{cursor, integer, is};

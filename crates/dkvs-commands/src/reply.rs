@@ -5,7 +5,9 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::{codec, wire};
 use serde::{Deserialize, Serialize};
 
+use crate::double::Double;
 use crate::error::CommandError;
+use crate::items::{Item, Items};
 use crate::slot::optional_value;
 
 /// Where a command may run.
@@ -37,6 +39,27 @@ pub enum Reply {
     Error(CommandError),
     /// The kind of the value, if there is one.
     Kind(Option<Kind>),
+    /// No list.
+    NilArray,
+    /// A score.
+    Double(Double),
+    /// Several elements.
+    Items(Shape, Items),
+}
+
+/// How the [`Items`] of a reply are grouped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Shape {
+    /// A list.
+    Array,
+    /// An unordered list.
+    Set,
+    /// Fields and values alternate.
+    Map,
+    /// A list of pairs, whose halves alternate.
+    Pairs,
+    /// The last page of a scan. Its scores are strings in every protocol.
+    Page,
 }
 
 impl Reply {
@@ -48,12 +71,27 @@ impl Reply {
         bytes.cloned().map_or(Self::Nil, Self::Bulk)
     }
 
+    /// Copies, because a slice would keep the whole value in memory.
+    pub(crate) fn copy_or_nil(bytes: Option<&[u8]>) -> Self {
+        bytes.map(Bytes::copy_from_slice).map_or(Self::Nil, Self::Bulk)
+    }
+
+    pub(crate) fn double_or_nil(number: Option<f64>) -> Self {
+        number.map_or(Self::Nil, |number| Self::Double(number.into()))
+    }
+
+    pub(crate) fn array<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
+        Ok(Self::Items(Shape::Array, Items::pack(items)?))
+    }
+
     /// The length of the value that the reply carries.
     #[must_use]
     pub fn carried_len(&self) -> usize {
         match self {
             Self::Bulk(bytes) | Self::Whole(Some(Value { bytes, .. })) => bytes.len(),
-            Self::Ok | Self::Nil | Self::Integer(_) | Self::Whole(None) | Self::Error(_) | Self::Kind(_) => 0,
+            Self::Items(_, items) => items.bytes().len(),
+            Self::Ok | Self::Nil | Self::NilArray | Self::Integer(_) | Self::Double(_) => 0,
+            Self::Whole(None) | Self::Error(_) | Self::Kind(_) => 0,
         }
     }
 

@@ -31,6 +31,12 @@ impl Slot {
         self.value = value;
     }
 
+    pub(crate) fn replace_if_different(&mut self, value: Option<Value>) {
+        if self.value != value {
+            self.replace(value);
+        }
+    }
+
     /// The value's bytes, if it is a string.
     pub(crate) fn string(&self) -> Result<Option<&Bytes>, CommandError> {
         match &self.value {

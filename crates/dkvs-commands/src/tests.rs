@@ -6,11 +6,11 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
-use crate::{Class, Command, CommandError, ParseError, Reply, Slot};
+use crate::{Class, Command, CommandError, Item, ParseError, Reply, Shape, Slot, double_text};
 
 const NOW: u64 = 1_000_000;
-const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub(crate) const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// Parses words between spaces. `''` is the empty word.
@@ -26,7 +26,7 @@ fn value(state: &str) -> Option<Value> {
     (state != "-").then(|| Value { kind, bytes: text.to_owned().into(), expires })
 }
 
-fn shown(reply: Reply) -> String {
+pub(crate) fn shown(reply: Reply) -> String {
     match reply {
         Reply::Ok => "OK".to_owned(),
         Reply::Nil => "nil".to_owned(),
@@ -35,6 +35,18 @@ fn shown(reply: Reply) -> String {
         Reply::Error(error) => error.to_string(),
         Reply::Kind(kind) => kind.map_or("none".to_owned(), |kind| kind.name().to_string()),
         Reply::Whole(value) => format!("{value:?}"),
+        Reply::NilArray => "*nil".to_owned(),
+        Reply::Double(number) => format!(",{}", double_text(number.into())),
+        Reply::Items(shape, items) => {
+            let item = |item| match item {
+                Item::Nil => Reply::Nil,
+                Item::Integer(number) => Reply::Integer(number),
+                Item::Double(number) => Reply::Double(number.into()),
+                Item::Bulk(text) => Reply::copy_or_nil(Some(text)),
+            };
+            let shape = if shape == Shape::Array { String::new() } else { format!("{shape:?}") };
+            format!("{shape}[{}]", Vec::from_iter(items.iter().map(item).map(shown)).join(" "))
+        }
     }
 }
 
@@ -132,6 +144,26 @@ fn strings_are_read_and_edited() {
 }
 
 #[test]
+fn strings_have_bits() {
+    check(&[
+        ("a@2000000", "SETBIT 6 1", ":0", "c@2000000"),
+        ("a", "SETBIT 7 1", ":1", "="),
+        ("-", "SETBIT 9 0", ":0", "\0\0"),
+        ("a", "SETBIT 8388608 1", TOO_LONG, "="),
+        ("a", "GETBIT 4294967295", ":0", "="),
+        ("list", "GETBIT 4294967296", "ERR bit offset is not an integer or out of range", "="),
+        ("foobar", "BITCOUNT 5 30 BIT", ":17", "="),
+        ("-", "BITCOUNT x", ":0", "="),
+        ("a", "BITCOUNT 0", "ERR syntax error", "="),
+        ("\0a", "BITPOS 1", ":9", "="),
+        ("a", "BITPOS 0 1 2 BIT", ":-1", "="),
+        ("a", "BITFIELD INCRBY u8 0 257 GET i2 1 OVERFLOW FAIL SET u1 0 2", "[:98 :-1 nil]", "b"),
+        ("a", "BITFIELD OVERFLOW SAT INCRBY i8 #0 100", "[:127]", "\x7f"),
+        ("a", "BITFIELD_RO SET u1 0 1", "ERR BITFIELD_RO only supports the GET subcommand", "="),
+    ]);
+}
+
+#[test]
 fn counters_neither_wrap_nor_lose_their_expiry() {
     check(&[
         ("-", "INCR", ":1", "1"),
@@ -214,13 +246,14 @@ fn encodings_stay_as_they_were_released() {
 /// Commands from plausible words, and from bytes that are mostly small enough to be variants.
 fn commands() -> impl Strategy<Value = Option<Command>> {
     let names = "get set setnx setex psetex getset getdel getex append strlen setrange getrange incr decrby \
-                 incrbyfloat del exists type expire pexpire expireat pexpireat ttl expiretime persist";
+                 incrbyfloat del exists type expire pexpire expireat pexpireat ttl expiretime persist \
+                 setbit getbit bitcount bitpos";
     let words = "0 1 -1 7 1.5 1e4932 0x.8p-16444 9223372036854775807 -9223372036854775808 '' nx xx gt get keepttl \
                  persist ex pxat";
     let one_of = |text: &'static str| select(text.split(' ').collect::<Vec<_>>());
     let parsed = (one_of(names), prop::collection::vec(one_of(words), 0..4))
         .prop_map(|(name, words)| parse(&[&[name][..], &words].concat().join(" ")).ok());
-    let decoded = prop::collection::vec(prop_oneof![9 => 0..7_u8, 1 => any::<u8>()], 0..9)
+    let decoded = prop::collection::vec(prop_oneof![9 => 0..9_u8, 1 => any::<u8>()], 0..9)
         .prop_map(|bytes| Command::decode(&bytes));
     prop_oneof![parsed, decoded]
 }

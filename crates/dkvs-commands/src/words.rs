@@ -1,6 +1,8 @@
 //! Integers and keywords as Redis reads them.
 
-use crate::error::CommandError;
+use bytes::Bytes;
+
+use crate::error::{CommandError, ParseError};
 
 /// Reads a whole number. Like Redis, it allows no plus sign, no spaces and no leading zeros.
 #[must_use]
@@ -22,8 +24,42 @@ pub fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
 
+/// Reads the cursor of a scan. As in Redis, an empty one is 0, and negative ones count down from 2^64.
+#[must_use]
+pub fn cursor(text: &[u8]) -> Option<u64> {
+    match std::str::from_utf8(text).ok()? {
+        "" => Some(0),
+        text => text
+            .strip_prefix('-')
+            .map_or_else(|| text.parse(), |text| text.parse().map(u64::wrapping_neg))
+            .ok(),
+    }
+}
+
 pub(crate) fn number(text: &[u8]) -> Result<i64, CommandError> {
     integer(text).ok_or(CommandError::NotInteger)
+}
+
+/// Reads a count. Anything else, be it no number at all, gets the text `error`.
+pub(crate) fn at_least(min: i64, text: &[u8], error: &'static str) -> Result<usize, ParseError> {
+    let count = integer(text).filter(|count| *count >= min).ok_or(ParseError::Other(error))?;
+    Ok(usize::try_from(count).unwrap_or(usize::MAX))
+}
+
+/// Reads the optional count of a pop.
+pub(crate) fn pop_count(arguments: &[Bytes]) -> Result<Option<usize>, ParseError> {
+    match arguments {
+        [] => Ok(None),
+        [count] => at_least(0, count, "value is out of range, must be positive").map(Some),
+        _ => Err(ParseError::Syntax),
+    }
+}
+
+/// Reads a number whose sign is a direction, so that it must have an opposite.
+pub(crate) fn negatable(text: &[u8]) -> Result<i64, ParseError> {
+    const RANGE: &str =
+        "value is out of range, value must between -9223372036854775807 and 9223372036854775807";
+    Some(number(text)?).filter(|number| *number != i64::MIN).ok_or(ParseError::Other(RANGE))
 }
 
 #[cfg(test)]

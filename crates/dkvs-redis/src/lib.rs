@@ -26,7 +26,6 @@ mod databases;
 mod failure;
 mod footprint;
 mod front_end;
-mod glob;
 mod lua;
 mod metrics;
 mod peers;
@@ -49,6 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, Socket};
+use dkvs_commands::glob;
 pub use front_end::Config;
 pub use metrics::Metrics;
 pub use peers::Address;

@@ -113,14 +113,13 @@ impl<'a> Entry<'a> {
         Self { name, value, score: 0.0 }
     }
 
-    /// Like a small sorted set of Redis, it turns -0 into 0.
     pub(super) fn scored(name: &'a [u8], score: f64) -> Self {
-        Self { name, value: &[], score: score + 0.0 }
+        Self { name, value: &[], score }
     }
 
     /// The order of a sorted set.
     pub(super) fn by_score(&self, other: &Self) -> Ordering {
-        self.score.total_cmp(&other.score).then_with(|| self.name.cmp(other.name))
+        self.stored_score().total_cmp(&other.stored_score()).then_with(|| self.name.cmp(other.name))
     }
 
     pub(super) fn stored_len(self, kind: Kind) -> usize {
@@ -134,11 +133,16 @@ impl<'a> Entry<'a> {
     pub(super) fn write(self, kind: Kind, to: &mut Vec<u8>) {
         match kind {
             Kind::HASH => to.extend_from_slice(&number(self.name.len())),
-            Kind::SORTED_SET => to.extend_from_slice(&self.score.to_le_bytes()),
+            Kind::SORTED_SET => to.extend_from_slice(&self.stored_score().to_le_bytes()),
             _ => {}
         }
         to.extend_from_slice(self.name);
         to.extend_from_slice(self.value);
+    }
+
+    /// -0 becomes 0, as in a small sorted set of Redis.
+    fn stored_score(self) -> f64 {
+        self.score + 0.0
     }
 
     fn read(kind: Kind, bytes: &'a [u8]) -> Option<Self> {

@@ -1,4 +1,4 @@
-//! Glob patterns for `KEYS` and `SCAN`.
+//! Glob patterns for `KEYS` and the scans.
 //!
 //! `*` matches any bytes, `?` one byte, `[a-c]` one byte of a class, and `[^a]` one byte outside it. A backslash
 //! escapes the next byte. Malformed patterns, such as one without its `]`, behave as in Redis.
@@ -6,40 +6,47 @@
 /// Whether the whole text matches the pattern.
 ///
 /// A mismatch backtracks only to the last `*`, so the time is at most the product of the two lengths.
-pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
+#[must_use]
+pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    matches_within(pattern, text, &mut { usize::MAX }) == Some(true)
+}
+
+/// Like [`matches()`], but takes a step for each byte of the pattern that it reads. `None` when none are left.
+pub(crate) fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
     let (mut rest, mut tail) = (pattern, text);
     let mut last_star: Option<(&[u8], &[u8])> = None;
     while !tail.is_empty() {
-        if let [b'*', after @ ..] = rest {
+        let (is_match, after) = match_one(rest, tail[0]);
+        *steps = steps.checked_sub((rest.len() - after.len()).max(1))?;
+        if rest.starts_with(b"*") {
             last_star = Some((after, tail));
             rest = after;
-        } else if let Some(after) = match_one(rest, tail[0]) {
+        } else if is_match {
             (rest, tail) = (after, &tail[1..]);
         } else {
-            let Some((after, from)) = last_star else { return false };
+            let Some((after, from)) = last_star else { return Some(false) };
             (rest, tail) = (after, &from[1..]);
             last_star = Some((after, tail));
         }
     }
-    rest.iter().all(|byte| *byte == b'*')
+    let stars = rest.iter().take(*steps).take_while(|byte| **byte == b'*').count();
+    *steps = steps.checked_sub(stars + 1)?;
+    Some(stars == rest.len())
 }
 
 /// Whether the pattern has no special characters, and so matches only itself.
-pub(crate) fn is_plain(pattern: &[u8]) -> bool {
+#[must_use]
+pub fn is_plain(pattern: &[u8]) -> bool {
     !pattern.iter().any(|byte| b"*?[\\".contains(byte))
 }
 
-/// Matches one byte. Returns the rest of the pattern; `None` if the byte does not match.
-fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+/// Matches one byte. Also returns the rest of the pattern.
+fn match_one(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
-        [] => None,
-        [b'?', rest @ ..] => Some(rest),
-        [b'[', rest @ ..] => {
-            let (is_in, rest) = class(rest, byte);
-            is_in.then_some(rest)
-        }
-        [b'\\', escaped, rest @ ..] => (*escaped == byte).then_some(rest),
-        [literal, rest @ ..] => (*literal == byte).then_some(rest),
+        [] => (false, pattern),
+        [b'?', rest @ ..] => (true, rest),
+        [b'[', rest @ ..] => class(rest, byte),
+        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte, rest),
     }
 }
 
@@ -102,8 +109,8 @@ mod tests {
     #[test]
     fn a_hostile_pattern_takes_no_longer_than_both_lengths_multiplied() {
         let pattern = "a*".repeat(2_000) + "b";
-        let start = std::time::Instant::now();
-        assert!(!matches(pattern.as_bytes(), "a".repeat(30_000).as_bytes()));
-        assert!(start.elapsed() < std::time::Duration::from_secs(30), "backtracking would take years");
+        let (pattern, text) = (pattern.as_bytes(), "a".repeat(30_000));
+        assert_eq!(matches_within(pattern, text.as_bytes(), &mut (pattern.len() * text.len())), Some(false));
+        assert_eq!(matches_within(pattern, text.as_bytes(), &mut 1_000), None);
     }
 }

@@ -1,0 +1,181 @@
+//! Integers of any width within a string: `BITFIELD`, and single bits.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::register::VALUE_LEN_MAX;
+use dkvs_proto::limits::LIST_LEN_MAX;
+use dkvs_proto::wire;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{CommandError, ParseError};
+use crate::reply::Class;
+use crate::slot::Slot;
+use crate::words::{integer, is, number};
+
+/// The results of so many accesses fit a short reply.
+const SHORT_MAX: usize = 3;
+
+/// The subcommands of a `BITFIELD`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Accesses(#[serde(with = "wire::list")] pub(crate) Vec<Access>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Access {
+    /// In bits, as is the width.
+    offset: u32,
+    width: u8,
+    is_signed: bool,
+    action: Action,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Action {
+    Get,
+    Set(i64, Overflow),
+    Add(i64, Overflow),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Overflow {
+    Wrap,
+    Saturate,
+    Fail,
+}
+
+impl Accesses {
+    pub(crate) fn parse(mut words: &[Bytes], may_write: bool) -> Result<Self, ParseError> {
+        let (mut accesses, mut overflow) = (Vec::new(), Overflow::Wrap);
+        while let [word, rest @ ..] = words {
+            words = match rest {
+                [how, rest @ ..] if is(word, "OVERFLOW") => {
+                    let known =
+                        [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
+                    let found = known.into_iter().find(|(name, _)| is(how, name));
+                    overflow = found.ok_or(ParseError::Other("Invalid OVERFLOW type specified"))?.1;
+                    rest
+                }
+                [kind, offset, rest @ ..] if is(word, "GET") => {
+                    accesses.push(Access::get(kind, offset)?);
+                    rest
+                }
+                [kind, offset, value, rest @ ..] if is(word, "SET") || is(word, "INCRBY") => {
+                    let (field, action) =
+                        (Access::get(kind, offset)?, if is(word, "SET") { Action::Set } else { Action::Add });
+                    accesses.push(Access { action: action(number(value)?, overflow), ..field });
+                    rest
+                }
+                _ => return Err(ParseError::Syntax),
+            };
+        }
+        if !may_write && Access::class(&accesses) != Class::Read {
+            return Err(ParseError::Other("BITFIELD_RO only supports the GET subcommand"));
+        } else if accesses.len() > LIST_LEN_MAX || size_of_val(&accesses[..]) > VALUE_LEN_MAX {
+            return Err(CommandError::TooMuchWork.into());
+        }
+        Ok(Self(accesses))
+    }
+}
+
+impl Access {
+    /// `GETBIT`, or `SETBIT` with its new bit.
+    pub(crate) fn of_bit(offset: &[u8], bit: Option<&Bytes>) -> Result<Self, ParseError> {
+        let offset = bit_offset(offset, 1)?;
+        let action = match bit.map(|bit| integer(bit)) {
+            None => Action::Get,
+            Some(Some(bit @ (0 | 1))) => Action::Set(bit, Overflow::Wrap),
+            Some(_) => return Err(ParseError::Other("bit is not an integer or out of range")),
+        };
+        Ok(Self { offset, width: 1, is_signed: false, action })
+    }
+
+    pub(crate) fn class(accesses: &[Self]) -> Class {
+        match accesses.len() {
+            _ if accesses.iter().all(|access| access.action == Action::Get) => Class::Read,
+            ..=SHORT_MAX => Class::Short,
+            _ => Class::Long,
+        }
+    }
+
+    /// A result for each access. `None` stands for an overflow that failed.
+    pub(crate) fn run_all(accesses: &[Self], slot: &mut Slot) -> Result<Vec<Option<i64>>, CommandError> {
+        let old = slot.string()?.map_or(&[][..], |string| string);
+        let writes = accesses.iter().filter(|access| access.action != Action::Get);
+        let len = match writes.map(|access| access.bits().end.div_ceil(8)).max() {
+            None => return Ok(accesses.iter().map(|access| access.read(old).try_into().ok()).collect()),
+            Some(len) if len > VALUE_LEN_MAX => return Err(CommandError::TooLong),
+            Some(len) => len.max(old.len()),
+        };
+        let mut new = Vec::with_capacity(len);
+        new.extend_from_slice(old);
+        new.resize(len, 0);
+        let results = accesses.iter().map(|access| access.run(&mut new)?.try_into().ok()).collect();
+        if new != old {
+            slot.rewrite(new.into());
+        }
+        Ok(results)
+    }
+
+    fn get(kind: &[u8], offset: &[u8]) -> Result<Self, ParseError> {
+        let width = kind.get(1..).and_then(integer).and_then(|width| u8::try_from(width).ok());
+        let ((Some(sign @ b'i'), Some(width @ 1..=64)) | (Some(sign @ b'u'), Some(width @ 1..=63))) =
+            (kind.first(), width)
+        else {
+            return Err(ParseError::Other(
+                "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+            ));
+        };
+        let offset =
+            offset.strip_prefix(b"#").map_or_else(|| bit_offset(offset, 1), |at| bit_offset(at, width))?;
+        Ok(Self { offset, width, is_signed: *sign == b'i', action: Action::Get })
+    }
+
+    fn run(self, string: &mut [u8]) -> Option<i128> {
+        let old = self.read(string);
+        let (wanted, overflow) = match self.action {
+            Action::Get => return Some(old),
+            Action::Set(value, overflow) if !self.is_signed => (value.cast_unsigned().into(), overflow),
+            Action::Set(value, overflow) => (value.into(), overflow),
+            Action::Add(by, overflow) => (old + i128::from(by), overflow),
+        };
+        let Range { start, end } = self.values();
+        let new = match overflow {
+            Overflow::Wrap => self.wrapped(wanted),
+            Overflow::Saturate => wanted.clamp(start, end - 1),
+            Overflow::Fail => self.values().contains(&wanted).then_some(wanted)?,
+        };
+        for (shift, bit) in self.bits().rev().enumerate() {
+            let (byte, mask) = (&mut string[bit / 8], 0x80 >> (bit % 8));
+            *byte = if (new >> shift) & 1 == 1 { *byte | mask } else { *byte & !mask };
+        }
+        Some(if matches!(self.action, Action::Set(..)) { old } else { new })
+    }
+
+    /// Bits beyond the string are 0.
+    fn read(self, string: &[u8]) -> i128 {
+        let bit = |bit: usize| string.get(bit / 8).map_or(0, |byte| (byte >> (7 - bit % 8)) & 1);
+        self.wrapped(self.bits().fold(0, |value, place| value << 1 | i128::from(bit(place))))
+    }
+
+    /// The width from the network may be any.
+    fn bits(self) -> Range<usize> {
+        let start = self.offset as usize;
+        start..start.saturating_add(self.width.clamp(1, 64).into())
+    }
+
+    fn values(self) -> Range<i128> {
+        let count = 1 << self.bits().len();
+        if self.is_signed { -count / 2..count - count / 2 } else { 0..count }
+    }
+
+    fn wrapped(self, value: i128) -> i128 {
+        let Range { start, end } = self.values();
+        (value - start).rem_euclid(end - start) + start
+    }
+}
+
+/// An offset that counts in `unit` bits. Redis allows those within 512 MiB.
+fn bit_offset(text: &[u8], unit: u8) -> Result<u32, ParseError> {
+    let offset = integer(text).and_then(|count| u32::try_from(count).ok()?.checked_mul(unit.into()));
+    offset.ok_or(ParseError::Other("bit offset is not an integer or out of range"))
+}

@@ -1,0 +1,148 @@
+//! Commands that count and find the bits of a string. Bit 0 is the highest of the first byte.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::bitfields::{Access, Accesses};
+use crate::error::{CommandError, ParseError};
+use crate::items::Item;
+use crate::reply::{Class, Reply};
+use crate::slot::Slot;
+use crate::words::{is, number};
+
+/// A Redis command for the bits of a string.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BitCommand(Operation);
+
+/// Redis reports a wrong span only if there is a string.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Operation {
+    /// `GETBIT` and `SETBIT`.
+    One(Access),
+    Fields(Accesses),
+    Count(Result<Span, CommandError>),
+    Find(bool, Result<Span, CommandError>),
+}
+
+/// The first and last byte or bit. Negative offsets count from the end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Span {
+    first: i64,
+    last: Option<i64>,
+    is_in_bits: bool,
+}
+
+impl BitCommand {
+    pub(crate) fn parse(name: &str, arguments: &[Bytes]) -> Result<Self, ParseError> {
+        Ok(Self(match (name, arguments) {
+            ("getbit", [offset]) => Operation::One(Access::of_bit(offset, None)?),
+            ("setbit", [offset, bit]) => Operation::One(Access::of_bit(offset, Some(bit))?),
+            ("bitfield" | "bitfield_ro", _) => {
+                Operation::Fields(Accesses::parse(arguments, name == "bitfield")?)
+            }
+            ("bitcount", _) => Operation::Count(Span::of_count(arguments)),
+            ("bitpos", [bit, span @ ..]) => match number(bit)? {
+                bit @ (0 | 1) => Operation::Find(bit == 1, Span::of_search(span)),
+                _ => return Err(ParseError::Other("The bit argument must be 1 or 0.")),
+            },
+            ("getbit" | "setbit" | "bitpos", _) => return Err(ParseError::arity(name)),
+            _ => return Err(ParseError::Unknown),
+        }))
+    }
+
+    pub(crate) fn class(&self) -> Class {
+        match &self.0 {
+            Operation::One(access) => Access::class(&[*access]),
+            Operation::Fields(accesses) => Access::class(&accesses.0),
+            Operation::Count(_) | Operation::Find(..) => Class::Read,
+        }
+    }
+
+    pub(crate) fn carried_len(&self) -> usize {
+        if let Operation::Fields(accesses) = &self.0 { size_of_val(&accesses.0[..]) } else { 0 }
+    }
+
+    pub(crate) fn run(&self, slot: &mut Slot) -> Result<Reply, CommandError> {
+        match (&self.0, slot.string()?) {
+            (Operation::One(access), _) => {
+                Ok(Access::run_all(&[*access], slot)?[0].map_or(Reply::Nil, Reply::Integer))
+            }
+            (Operation::Fields(accesses), _) => {
+                let results = Access::run_all(&accesses.0, slot)?;
+                Reply::array(results.into_iter().map(|result| result.map_or(Item::Nil, Item::Integer)))
+            }
+            (Operation::Count(_), None) => Ok(Reply::Integer(0)),
+            (Operation::Find(bit, _), None) => Ok(Reply::Integer(-i64::from(*bit))),
+            (Operation::Count(span), Some(string)) => {
+                let ones =
+                    masked(string, (*span)?.bits(string), true).map(|(_, byte)| i64::from(byte.count_ones()));
+                Ok(Reply::Integer(ones.sum()))
+            }
+            (Operation::Find(bit, span), Some(string)) => Ok(find(string, *bit, (*span)?)),
+        }
+    }
+}
+
+impl Span {
+    fn of_count(words: &[Bytes]) -> Result<Self, CommandError> {
+        match words {
+            [] => Ok(Self::default()),
+            [first, last, unit @ ..] if unit.len() <= 1 => match (number(first)?, number(last)?) {
+                // This is empty, although both offsets may lie before the string and so become 0.
+                (first @ ..0, last) if first > last => {
+                    Ok(Self { first: 1, last: Some(0), is_in_bits: false })
+                }
+                (first, last) => Ok(Self { first, last: Some(last), is_in_bits: is_in_bits(unit.first())? }),
+            },
+            _ => Err(CommandError::Syntax),
+        }
+    }
+
+    fn of_search(words: &[Bytes]) -> Result<Self, CommandError> {
+        if words.len() > 3 {
+            return Err(CommandError::Syntax);
+        }
+        let offset = |place| words.get(place).map(|word: &Bytes| number(word)).transpose();
+        Ok(Self { first: offset(0)?.unwrap_or(0), is_in_bits: is_in_bits(words.get(2))?, last: offset(1)? })
+    }
+
+    fn bits(self, string: &[u8]) -> Range<usize> {
+        let unit = if self.is_in_bits { 1 } else { 8 };
+        let len = string.len() * 8 / unit;
+        let place = |offset: i64| {
+            let size = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
+            if offset < 0 { len.saturating_sub(size) } else { size.min(len) }
+        };
+        let (start, end) = (place(self.first), len.min(place(self.last.unwrap_or(-1)) + 1));
+        if start < end { start * unit..end * unit } else { 0..0 }
+    }
+}
+
+fn is_in_bits(unit: Option<&Bytes>) -> Result<bool, CommandError> {
+    match unit {
+        Some(unit) if !is(unit, "BYTE") => is(unit, "BIT").then_some(true).ok_or(CommandError::Syntax),
+        Some(_) | None => Ok(false),
+    }
+}
+
+/// Without an end, the string counts as followed by zeros.
+fn find(string: &[u8], bit: bool, span: Span) -> Reply {
+    let bits = span.bits(string);
+    match masked(string, bits.clone(), bit).find(|(_, byte)| *byte != 0) {
+        Some((first, byte)) => Reply::length(first + byte.leading_zeros() as usize),
+        None if !bit && span.last.is_none() && !bits.is_empty() => Reply::length(bits.end),
+        None => Reply::Integer(-1),
+    }
+}
+
+/// For each byte, the offset of its first bit, and ones for those of `bits` that equal `bit`.
+fn masked(string: &[u8], bits: Range<usize>, bit: bool) -> impl Iterator<Item = (usize, u8)> {
+    (bits.start / 8..bits.end.div_ceil(8)).map(move |place| {
+        let (first, byte) = (place * 8, if bit { string[place] } else { !string[place] });
+        let mask =
+            (u8::MAX >> bits.start.saturating_sub(first)) & (u8::MAX << (first + 8).saturating_sub(bits.end));
+        (first, byte & mask)
+    })
+}

@@ -1,0 +1,240 @@
+//! Unions, intersections and differences of sets and sorted sets.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use serde::{Deserialize, Serialize};
+
+use super::edit::Edit;
+use super::lookup::Shown;
+use super::table::{Entry, Table, set_order};
+use crate::double;
+use crate::error::CommandError;
+use crate::items::{Item, Items};
+use crate::reply::{Reply, Shape};
+use crate::slot::Slot;
+use crate::words::{integer, is};
+
+/// Bounds the work, which grows with the bytes of all sources. A key counts each time that it is named.
+const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
+
+/// `SUNION`, `ZINTERCARD` and their kin, without their keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Combination {
+    operator: Operator,
+    /// Whether it is a command for sorted sets. These take sets too, whose members have the score 1.
+    has_scores: bool,
+    /// Redis reports wrong options only after it has checked the kinds of the values.
+    options: Result<Options, CommandError>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Operator {
+    Union,
+    Intersection,
+    Difference,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Options {
+    /// One for each source, or none.
+    weights: Items,
+    aggregate: Aggregate,
+    with_scores: bool,
+    /// The reply is the number of members, up to this limit. 0 is no limit.
+    counts: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Aggregate {
+    #[default]
+    Sum,
+    Min,
+    Max,
+}
+
+impl Combination {
+    /// Reads the options that follow the `sources` keys of the named command.
+    pub(super) fn parse(name: &str, sources: usize, options: &[Bytes]) -> Self {
+        let operator = match name {
+            _ if name.contains("union") => Operator::Union,
+            _ if name.contains("inter") => Operator::Intersection,
+            _ => Operator::Difference,
+        };
+        Self { operator, has_scores: name.starts_with('z'), options: Options::parse(name, sources, options) }
+    }
+
+    /// The reply for the values of the keys, in the order in which the command names them.
+    #[must_use]
+    pub fn run(&self, values: &[Option<&Value>]) -> Reply {
+        let reply =
+            self.members(values.iter().copied()).and_then(|(members, options)| match options.counts {
+                Some(0) => Ok(Reply::length(members.len())),
+                Some(limit) => Ok(Reply::length(members.len().min(limit))),
+                None if self.has_scores => Shown::scores_if(options.with_scores).list(members.into_iter()),
+                None => Shown::Names.shaped(Shape::Set, members.into_iter()),
+            });
+        reply.unwrap_or_else(Reply::Error)
+    }
+
+    pub(super) fn error(&self) -> Option<CommandError> {
+        self.options.as_ref().err().copied()
+    }
+
+    pub(super) fn carried_len(&self) -> usize {
+        self.options.as_ref().map_or(0, |options| options.weights.bytes().len())
+    }
+
+    /// Replaces the value by the combination of `copies` of it. The result has no expiry.
+    pub(super) fn store(&self, slot: &mut Slot, copies: usize) -> Result<Reply, CommandError> {
+        // Copies of no value combine to nothing, however many there are.
+        let copies = if slot.value.is_some() { copies } else { 1 };
+        let (members, _) = self.members(std::iter::repeat_n(slot.value.as_ref(), copies))?;
+        let (kind, reply) = (self.kinds()[0], Reply::length(members.len()));
+        let value = Edit::build(kind, members)?.map(|bytes| Value { kind, bytes, expires: None });
+        slot.replace_if_different(value);
+        Ok(reply)
+    }
+
+    /// The kinds of sources. The first is that of the result.
+    fn kinds(&self) -> &'static [Kind] {
+        if self.has_scores { &[Kind::SORTED_SET, Kind::SET] } else { &[Kind::SET] }
+    }
+
+    /// The result, in the order of its kind.
+    fn members<'a>(
+        &self,
+        values: impl Iterator<Item = Option<&'a Value>>,
+    ) -> Result<(Vec<Entry<'a>>, &Options), CommandError> {
+        let (mut tables, mut len) = (Vec::new(), 0);
+        for value in values {
+            // Opening a source is work too, however short it is.
+            len += value.map_or(0, |value| value.bytes.len() + size_of::<Table<'_>>());
+            if len > SOURCES_LEN_MAX {
+                return Err(CommandError::TooMuchWork);
+            }
+            tables.push(Table::of(value, self.kinds())?.checked()?);
+        }
+        let options = self.options.as_ref().map_err(|error| *error)?;
+        let weights = options.weights.doubles().chain(std::iter::repeat(1.0));
+        let mut sources: Vec<_> =
+            tables.into_iter().zip(weights).map(|(table, weight)| Source { table, weight }).collect();
+        if self.operator != Operator::Difference {
+            // Redis adds the scores in this order, which decides how they are rounded.
+            sources.sort_by_key(|source| source.table.len());
+        }
+        let mut members = match (self.operator, &sources[..]) {
+            (Operator::Union, _) | (_, []) => union(&sources, options.aggregate),
+            (Operator::Intersection, [first, others @ ..]) => intersection(*first, others, options.aggregate),
+            (Operator::Difference, [first, others @ ..]) => difference(*first, others),
+        };
+        if self.has_scores {
+            members.sort_unstable_by(Entry::by_score);
+        } else {
+            members.sort_by_cached_key(|member| set_order(member.name));
+        }
+        Ok((members, options))
+    }
+}
+
+impl Options {
+    fn parse(name: &str, sources: usize, mut words: &[Bytes]) -> Result<Self, CommandError> {
+        let (counts, stores) = (name.ends_with("card"), name.ends_with("store"));
+        let weighs = !counts && !name.contains("diff");
+        let mut options = Self { counts: counts.then_some(0), ..Self::default() };
+        while let [word, rest @ ..] = words {
+            words = match rest {
+                _ if weighs && is(word, "WEIGHTS") && rest.len() >= sources => {
+                    let weights =
+                        rest[..sources].iter().map(|weight| double::exact(weight).map(Item::Double));
+                    let weights: Vec<_> =
+                        weights.collect::<Option<_>>().ok_or(CommandError::WeightNotFloat)?;
+                    options.weights = Items::arguments(weights)?;
+                    &rest[sources..]
+                }
+                [how, rest @ ..] if weighs && is(word, "AGGREGATE") => {
+                    let known = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
+                    options.aggregate =
+                        known.iter().find(|(name, _)| is(how, name)).ok_or(CommandError::Syntax)?.1;
+                    rest
+                }
+                _ if !counts && !stores && is(word, "WITHSCORES") => {
+                    options.with_scores = true;
+                    rest
+                }
+                [limit, rest @ ..] if counts && is(word, "LIMIT") => {
+                    let limit = integer(limit).and_then(|limit| usize::try_from(limit).ok());
+                    options.counts = Some(limit.ok_or(CommandError::NegativeLimit)?);
+                    rest
+                }
+                _ => return Err(CommandError::Syntax),
+            };
+        }
+        Ok(options)
+    }
+}
+
+impl Aggregate {
+    fn of(self, so_far: f64, score: f64) -> f64 {
+        match self {
+            Self::Sum => or_zero(so_far + score),
+            Self::Min if score < so_far => score,
+            Self::Max if score > so_far => score,
+            Self::Min | Self::Max => so_far,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    table: Table<'a>,
+    weight: f64,
+}
+
+impl Source<'_> {
+    fn score(self, entry: Entry<'_>) -> f64 {
+        self.weight * if self.table.kind == Kind::SET { 1.0 } else { entry.score }
+    }
+}
+
+fn union<'a>(sources: &[Source<'a>], aggregate: Aggregate) -> Vec<Entry<'a>> {
+    let mut scores = BTreeMap::new();
+    for source in sources {
+        for entry in source.table.all() {
+            let score = or_zero(source.score(entry));
+            scores
+                .entry(entry.name)
+                .and_modify(|so_far| *so_far = aggregate.of(*so_far, score))
+                .or_insert(score);
+        }
+    }
+    scores.into_iter().map(|(name, score)| Entry::scored(name, score)).collect()
+}
+
+fn intersection<'a>(first: Source<'a>, others: &[Source<'a>], aggregate: Aggregate) -> Vec<Entry<'a>> {
+    let common = |entry: Entry<'a>| {
+        let score = others.iter().try_fold(or_zero(first.score(entry)), |so_far, other| {
+            Some(aggregate.of(so_far, other.score(other.table.find(entry.name)?)))
+        });
+        Some(Entry::scored(entry.name, score?))
+    };
+    first.table.all().filter_map(common).collect()
+}
+
+/// Walks the others once, because searching each of many small ones for each member would be quadratic.
+fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Entry<'a>> {
+    let mut is_kept = vec![true; first.table.len()];
+    for entry in others.iter().flat_map(|other| other.table.all()) {
+        if let Some(position) = first.table.position(entry.name) {
+            is_kept[position] = false;
+        }
+    }
+    let kept = first.table.all().zip(is_kept).filter(|(_, is_kept)| *is_kept);
+    kept.map(|(entry, _)| Entry::scored(entry.name, first.score(entry))).collect()
+}
+
+/// Redis takes infinity times 0, and the sum of both infinities, for 0.
+fn or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}

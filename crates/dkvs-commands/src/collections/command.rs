@@ -1,0 +1,111 @@
+//! All commands on collections in one type.
+
+use bytes::Bytes;
+use dkvs_core::register::Kind;
+use serde::{Deserialize, Serialize};
+
+use super::combine::Combination;
+use super::draft::Draft;
+use super::hashes::HashCommand;
+use super::lists::ListCommand;
+use super::sets::SetCommand;
+use super::sort::Sort;
+use super::sorted_sets::SortedSetCommand;
+use crate::command::Command;
+use crate::error::{CommandError, ParseError};
+use crate::reply::{Class, Reply};
+use crate::slot::Slot;
+
+/// A read that asks for at most this many elements is expected to have a short reply.
+pub(super) const FEW: u64 = 128;
+
+/// A Redis command for a hash, a list, a set or a sorted set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionCommand {
+    /// Boxed, so that the commands for strings stay small.
+    operation: Box<Operation>,
+    /// Decides what a random command draws.
+    pub(crate) seed: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Operation {
+    Hash(HashCommand),
+    List(ListCommand),
+    Set(SetCommand),
+    SortedSet(SortedSetCommand),
+    Sort(Sort),
+    /// Replaces the value by a combination of so many copies of it.
+    Store(Combination, usize),
+}
+
+impl CollectionCommand {
+    pub(crate) fn parse(name: &str, arguments: &[Bytes]) -> Result<Command, ParseError> {
+        let operation = match name.as_bytes() {
+            b"sort" | b"sort_ro" => Operation::Sort(Sort::parse(name, arguments)?),
+            [b'h', ..] => Operation::Hash(HashCommand::parse(name, arguments)?),
+            [b'l' | b'r', ..] => Operation::List(ListCommand::parse(name, arguments)?),
+            [b's', ..] => Operation::Set(SetCommand::parse(name, arguments)?),
+            [b'z', ..] => Operation::SortedSet(SortedSetCommand::parse(name, arguments)?),
+            _ => return Err(ParseError::Unknown),
+        };
+        operation.into_command()
+    }
+
+    /// Whether it is a read whose reply may well be as long as the value.
+    #[must_use]
+    pub fn reads_many(&self) -> bool {
+        match &*self.operation {
+            Operation::Hash(command) => command.reads_many(),
+            Operation::List(command) => command.reads_many(),
+            Operation::Set(command) => command.reads_many(),
+            Operation::SortedSet(command) => command.reads_many(),
+            Operation::Sort(_) => true,
+            Operation::Store(..) => false,
+        }
+    }
+
+    pub(crate) fn class(&self) -> Class {
+        match &*self.operation {
+            Operation::Hash(command) => command.class(),
+            Operation::List(command) => command.class(),
+            Operation::Set(command) => command.class(),
+            Operation::SortedSet(command) => command.class(),
+            Operation::Sort(_) => Class::Read,
+            // The reply is short, but the work is too much for a server's thread.
+            Operation::Store(..) => Class::Long,
+        }
+    }
+
+    pub(crate) fn carried_len(&self) -> usize {
+        match &*self.operation {
+            Operation::Hash(command) => command.carried_len(),
+            Operation::List(command) => command.carried_len(),
+            Operation::Set(command) => command.carried_len(),
+            Operation::SortedSet(command) => command.carried_len(),
+            Operation::Sort(_) => 0,
+            Operation::Store(combination, _) => combination.carried_len(),
+        }
+    }
+
+    pub(crate) fn run(&self, slot: &mut Slot) -> Result<Reply, CommandError> {
+        let seed = self.seed;
+        match &*self.operation {
+            Operation::Hash(command) => Draft::with(slot, Kind::HASH, |draft| command.run(draft, seed)),
+            Operation::List(command) => Draft::with(slot, Kind::LIST, |draft| command.run(draft)),
+            Operation::Set(command) => Draft::with(slot, Kind::SET, |draft| command.run(draft, seed)),
+            Operation::SortedSet(command) => {
+                Draft::with(slot, Kind::SORTED_SET, |draft| command.run(draft, seed))
+            }
+            Operation::Sort(sort) => sort.run(slot.value.as_ref()),
+            Operation::Store(combination, copies) => combination.store(slot, *copies),
+        }
+    }
+}
+
+impl Operation {
+    pub(super) fn into_command(self) -> Result<Command, ParseError> {
+        let command = Command::Collection(CollectionCommand { operation: Box::new(self), seed: 0 });
+        if command.is_too_long() { Err(CommandError::CollectionTooLong.into()) } else { Ok(command) }
+    }
+}

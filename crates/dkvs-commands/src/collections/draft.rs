@@ -1,0 +1,87 @@
+//! A collection while a command runs on it. Only a command that succeeds reaches the [`Slot`].
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, Value};
+
+use super::edit::Edit;
+use super::table::{Entry, Table};
+use crate::error::CommandError;
+use crate::items::Items;
+use crate::reply::Reply;
+use crate::slot::Slot;
+
+pub(super) struct Draft<'a> {
+    /// The collection before the command. It is empty if the key has no value.
+    pub(super) table: Table<'a>,
+    /// `Some(None)` if the last element is gone.
+    written: Option<Option<Bytes>>,
+    keeps_expiry: bool,
+}
+
+impl Draft<'_> {
+    pub(super) fn with(
+        slot: &mut Slot,
+        kind: Kind,
+        command: impl FnOnce(&mut Draft<'_>) -> Result<Reply, CommandError>,
+    ) -> Result<Reply, CommandError> {
+        let table = Table::of(slot.value.as_ref(), &[kind])?;
+        let mut draft = Draft { table, written: None, keeps_expiry: true };
+        let reply = command(&mut draft)?;
+        if let Some(bytes) = draft.written {
+            let expires = slot.expires().filter(|_| draft.keeps_expiry);
+            slot.replace_if_different(bytes.map(|bytes| Value { kind, bytes, expires }));
+        }
+        Ok(reply)
+    }
+
+    /// A command applies at most one edit.
+    pub(super) fn apply(&mut self, edit: Edit<'_>) -> Result<(), CommandError> {
+        if !edit.added.is_empty() || edit.removed.iter().any(|removed| !removed.is_empty()) {
+            self.written = Some(edit.apply(self.table)?);
+        }
+        Ok(())
+    }
+
+    /// Replaces the entry at `position`, or else adds one at the end.
+    pub(super) fn put(&mut self, position: Option<usize>, entry: Entry<'_>) -> Result<(), CommandError> {
+        let mut edit = Edit::default();
+        edit.removed.extend(position.map(one));
+        edit.added.push((position.unwrap_or(self.table.len()), entry));
+        self.apply(edit)
+    }
+
+    pub(super) fn remove(
+        &mut self,
+        removed: impl IntoIterator<Item = Range<usize>>,
+    ) -> Result<(), CommandError> {
+        self.apply(Edit { removed: removed.into_iter().collect(), added: Vec::new() })
+    }
+
+    /// Removes all entries outside `kept`.
+    pub(super) fn keep(&mut self, kept: Range<usize>) -> Result<(), CommandError> {
+        self.remove([0..kept.start, kept.end..self.table.len()])
+    }
+
+    /// Like [`keep`](Self::keep), for a command that writes a new value, which has no expiry.
+    pub(super) fn store(&mut self, kept: Range<usize>) -> Result<(), CommandError> {
+        let removed = vec![0..kept.start, kept.end..self.table.len()];
+        self.written = Some(Edit { removed, added: Vec::new() }.apply(self.table)?);
+        self.keeps_expiry = false;
+        Ok(())
+    }
+
+    /// `HDEL`, `SREM` and `ZREM`.
+    pub(super) fn remove_named(&mut self, names: &Items) -> Result<Reply, CommandError> {
+        let mut positions: Vec<_> = names.words().filter_map(|name| self.table.position(name)).collect();
+        positions.sort_unstable();
+        positions.dedup();
+        self.remove(positions.iter().copied().map(one))?;
+        Ok(Reply::length(positions.len()))
+    }
+}
+
+pub(super) fn one(position: usize) -> Range<usize> {
+    position..position + 1
+}

@@ -1,0 +1,242 @@
+//! Commands for lists.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::draft::{Draft, one};
+use super::edit::Edit;
+use super::lookup::{Shown, directed, size};
+use super::ranges::is_few;
+use super::table::{Entry, Table};
+use crate::error::{CommandError, ParseError};
+use crate::items::{Item, Items, Word};
+use crate::reply::{Class, Reply};
+use crate::words::{at_least, is, negatable, number, pop_count};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ListCommand {
+    Len,
+    /// Redis reports an index that is no integer only if there is a list.
+    Get(Option<i64>),
+    Range(i64, i64),
+    Find(Word, Search),
+    Push {
+        end: End,
+        elements: Items,
+        needs_list: bool,
+    },
+    Insert {
+        pivot: Word,
+        element: Word,
+        is_after: bool,
+    },
+    /// The index is as for `Get`.
+    Set(Option<i64>, Word),
+    Remove(i64, Word),
+    Trim(i64, i64),
+    /// With a count, it replies with a list.
+    Pop(End, Option<usize>),
+    /// `LMOVE` and `RPOPLPUSH` within one list.
+    Move {
+        from: End,
+        to: End,
+    },
+}
+
+/// The head or tail of a list, or the lowest or highest scores of a sorted set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum End {
+    First,
+    Last,
+}
+
+/// The options of `LPOS`. A limit of 0 is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Search {
+    rank: i64,
+    count: Option<usize>,
+    compared_max: usize,
+}
+
+impl ListCommand {
+    pub(super) fn parse(name: &str, arguments: &[Bytes]) -> Result<Self, ParseError> {
+        let end = if name.starts_with('l') { End::First } else { End::Last };
+        Ok(match (name, arguments) {
+            ("llen", []) => Self::Len,
+            ("lindex", [index]) => Self::Get(number(index).ok()),
+            ("lrange", [first, last]) => Self::Range(number(first)?, number(last)?),
+            ("lpos", [element, options @ ..]) => Self::Find(element.into(), Search::parse(options)?),
+            ("lpush" | "rpush" | "lpushx" | "rpushx", [_, ..]) => {
+                Self::Push { end, elements: Items::of_words(arguments)?, needs_list: name.ends_with('x') }
+            }
+            ("linsert", [side, pivot, element]) => {
+                let is_after = End::parse(side, ["BEFORE", "AFTER"])? == End::Last;
+                Self::Insert { pivot: pivot.into(), element: element.into(), is_after }
+            }
+            ("lset", [index, element]) => Self::Set(number(index).ok(), element.into()),
+            ("lrem", [count, element]) => Self::Remove(number(count)?, element.into()),
+            ("ltrim", [first, last]) => Self::Trim(number(first)?, number(last)?),
+            ("lpop" | "rpop", [] | [_]) => Self::Pop(end, pop_count(arguments)?),
+            (
+                "llen" | "lindex" | "lrange" | "lpos" | "lpush" | "rpush" | "lpushx" | "rpushx" | "linsert"
+                | "lset" | "lrem" | "ltrim" | "lpop" | "rpop",
+                _,
+            ) => return Err(ParseError::arity(name)),
+            _ => return Err(ParseError::Unknown),
+        })
+    }
+
+    pub(super) fn class(&self) -> Class {
+        match self {
+            Self::Len | Self::Get(_) | Self::Range(..) | Self::Find(..) => Class::Read,
+            Self::Push { .. } | Self::Insert { .. } | Self::Set(..) | Self::Remove(..) | Self::Trim(..) => {
+                Class::Short
+            }
+            Self::Pop(..) | Self::Move { .. } => Class::Long,
+        }
+    }
+
+    pub(super) fn reads_many(&self) -> bool {
+        matches!(self, Self::Range(first, last) if !is_few(*first, *last))
+    }
+
+    pub(super) fn carried_len(&self) -> usize {
+        match self {
+            Self::Find(element, _) | Self::Set(_, element) | Self::Remove(_, element) => element.len(),
+            Self::Push { elements, .. } => elements.bytes().len(),
+            Self::Insert { pivot, element, .. } => pivot.len() + element.len(),
+            Self::Len
+            | Self::Get(_)
+            | Self::Range(..)
+            | Self::Trim(..)
+            | Self::Pop(..)
+            | Self::Move { .. } => 0,
+        }
+    }
+
+    pub(super) fn run(&self, draft: &mut Draft<'_>) -> Result<Reply, CommandError> {
+        let list = draft.table;
+        match self {
+            Self::Get(_) | Self::Pop(_, None) | Self::Move { .. } if list.is_empty() => Ok(Reply::Nil),
+            Self::Push { needs_list: true, .. } | Self::Insert { .. } if list.is_empty() => {
+                Ok(Reply::Integer(0))
+            }
+            Self::Pop(..) if list.is_empty() => Ok(Reply::NilArray),
+            Self::Set(..) if list.is_empty() => Err(CommandError::NoKey),
+
+            Self::Len => Ok(Reply::length(list.len())),
+            Self::Get(index) => Ok(Reply::copy_or_nil(position(list, *index)?.map(|at| list.entry(at).name))),
+            Self::Range(first, last) => Shown::Names.list(list.entries(list.span(*first, *last))),
+            Self::Find(element, search) => search.run(list, element),
+            Self::Push { end, elements, .. } => push(draft, *end, elements),
+            Self::Insert { pivot, element, is_after } => {
+                let Some(at) = matches(list, pivot, false, 0)?.next() else { return Ok(Reply::Integer(-1)) };
+                let added = vec![(at + usize::from(*is_after), Entry::named(element))];
+                draft.apply(Edit { removed: Vec::new(), added }).map(|()| Reply::length(list.len() + 1))
+            }
+            Self::Set(index, element) => {
+                let position = position(list, *index)?.ok_or(CommandError::NoIndex)?;
+                draft.put(Some(position), Entry::named(element)).map(|()| Reply::Ok)
+            }
+            Self::Remove(count, element) => {
+                let found = matches(list, element, *count < 0, 0)?.take(limit(size(*count)));
+                let removed: Vec<_> = found.map(one).collect();
+                let reply = Reply::length(removed.len());
+                draft.remove(removed).map(|()| reply)
+            }
+            Self::Trim(first, last) => draft.keep(list.span(*first, *last)).map(|()| Reply::Ok),
+            Self::Pop(end, count) => {
+                let popped = list.end(count.unwrap_or(1), *end == End::Last);
+                draft.remove([popped.clone()])?;
+                match count {
+                    Some(_) => Shown::Names.list(list.directed(popped, *end == End::Last)),
+                    None => Ok(Reply::copy_or_nil(Some(list.entry(popped.start).name))),
+                }
+            }
+            Self::Move { from, to } => {
+                let popped = list.end(1, *from == End::Last);
+                let entry = list.entry(popped.start);
+                draft.apply(Edit { removed: vec![popped], added: vec![(to.position(list), entry)] })?;
+                Ok(Reply::copy_or_nil(Some(entry.name)))
+            }
+        }
+    }
+}
+
+impl End {
+    pub(super) fn parse(word: &[u8], [first, last]: [&str; 2]) -> Result<Self, ParseError> {
+        match word {
+            _ if is(word, first) => Ok(Self::First),
+            _ if is(word, last) => Ok(Self::Last),
+            _ => Err(ParseError::Syntax),
+        }
+    }
+
+    fn position(self, list: Table<'_>) -> usize {
+        if self == Self::First { 0 } else { list.len() }
+    }
+}
+
+impl Search {
+    fn parse(options: &[Bytes]) -> Result<Self, ParseError> {
+        const RANK_ZERO: &str = "RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
+                                 or use negative to start from the end of the list";
+        let mut search = Self { rank: 1, count: None, compared_max: 0 };
+        for option in options.chunks(2) {
+            match option {
+                [name, rank] if is(name, "RANK") => match negatable(rank)? {
+                    0 => return Err(ParseError::Other(RANK_ZERO)),
+                    rank => search.rank = rank,
+                },
+                [name, count] if is(name, "COUNT") => {
+                    search.count = Some(at_least(0, count, "COUNT can't be negative")?);
+                }
+                [name, len] if is(name, "MAXLEN") => {
+                    search.compared_max = at_least(0, len, "MAXLEN can't be negative")?;
+                }
+                _ => return Err(ParseError::Syntax),
+            }
+        }
+        Ok(search)
+    }
+
+    fn run(self, list: Table<'_>, element: &[u8]) -> Result<Reply, CommandError> {
+        let skipped = size(self.rank).saturating_sub(1);
+        let mut found = matches(list, element, self.rank < 0, self.compared_max)?.skip(skipped);
+        match self.count {
+            Some(count) => Reply::array(found.take(limit(count)).map(Item::count)),
+            None => Ok(found.next().map_or(Reply::Nil, Reply::length)),
+        }
+    }
+}
+
+fn push(draft: &mut Draft<'_>, end: End, elements: &Items) -> Result<Reply, CommandError> {
+    let position = end.position(draft.table);
+    let mut added: Vec<_> = elements.words().map(|element| (position, Entry::named(element))).collect();
+    if end == End::First {
+        added.reverse();
+    }
+    let reply = Reply::length(draft.table.len() + added.len());
+    draft.apply(Edit { removed: Vec::new(), added }).map(|()| reply)
+}
+
+/// The position that an index stands for. `None` if it is out of range.
+fn position(list: Table<'_>, index: Option<i64>) -> Result<Option<usize>, CommandError> {
+    let index = index.ok_or(CommandError::NotInteger)?;
+    Ok(list.span(index, index).next())
+}
+
+/// The positions of `element` among the first or last `compared_max`.
+fn matches<'a>(
+    list: Table<'a>,
+    element: &'a [u8],
+    is_reversed: bool,
+    compared_max: usize,
+) -> Result<impl Iterator<Item = usize>, CommandError> {
+    let positions = directed(0..list.checked()?.len(), is_reversed).take(limit(compared_max));
+    Ok(positions.filter(move |position| list.entry(*position).name == element))
+}
+
+fn limit(count: usize) -> usize {
+    if count == 0 { usize::MAX } else { count }
+}

@@ -1,0 +1,76 @@
+//! `HSCAN`, `SSCAN` and `ZSCAN`.
+//!
+//! The first page has all elements, as with a small collection of Redis. So no change can come between two pages.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::lookup::Shown;
+use super::table::Table;
+use crate::error::{CommandError, ParseError};
+use crate::glob;
+use crate::items::{Items, Word};
+use crate::reply::{Reply, Shape};
+use crate::words::{cursor, is, number};
+
+/// Bounds the time that a pattern takes on a server's thread. `*text*` needs about two steps for each byte.
+const MATCH_STEPS_MAX: usize = 8 << 20;
+
+/// Redis reports wrong options only if there is a collection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Scan(Result<Options, CommandError>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Options {
+    pattern: Option<Word>,
+    /// `NOVALUES`.
+    has_only_names: bool,
+}
+
+impl Scan {
+    pub(super) fn parse(from: &[u8], options: &[Bytes], is_hash: bool) -> Result<Self, ParseError> {
+        cursor(from).ok_or(ParseError::Other("invalid cursor"))?;
+        Ok(Self(Options::parse(options, is_hash)))
+    }
+
+    pub(super) fn carried_len(&self) -> usize {
+        self.0.as_ref().ok().and_then(|options| options.pattern.as_deref()).map_or(0, <[u8]>::len)
+    }
+
+    pub(super) fn run(&self, table: Table<'_>, shown: Shown) -> Result<Reply, CommandError> {
+        if table.is_empty() {
+            return Ok(Reply::Items(Shape::Page, Items::default()));
+        }
+        let Options { pattern, has_only_names } = self.0.as_ref().map_err(|error| *error)?;
+        let (mut steps, mut has_given_up) = (MATCH_STEPS_MAX, false);
+        let found = table.all().filter(|entry| {
+            let Some(pattern) = pattern else { return true };
+            let is_match = glob::matches_within(pattern, entry.name, &mut steps);
+            has_given_up |= is_match.is_none();
+            is_match == Some(true)
+        });
+        let page = if *has_only_names { Shown::Names } else { shown }.shaped(Shape::Page, found);
+        if has_given_up { Err(CommandError::TooMuchWork) } else { page }
+    }
+}
+
+impl Options {
+    fn parse(mut words: &[Bytes], is_hash: bool) -> Result<Self, CommandError> {
+        let mut options = Self::default();
+        loop {
+            words = match words {
+                [] => return Ok(options),
+                [name, count, rest @ ..] if is(name, "COUNT") && number(count)? > 0 => rest,
+                [name, pattern, rest @ ..] if is(name, "MATCH") => {
+                    options.pattern = Some(pattern.into());
+                    rest
+                }
+                [name, rest @ ..] if is_hash && is(name, "NOVALUES") => {
+                    options.has_only_names = true;
+                    rest
+                }
+                _ => return Err(CommandError::Syntax),
+            };
+        }
+    }
+}

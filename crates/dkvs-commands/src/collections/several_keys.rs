@@ -1,0 +1,130 @@
+//! Commands on collections that name several keys.
+//!
+//! A change is one step on one register, so all its keys must be the same. A read may take its keys one by one.
+
+use bytes::Bytes;
+
+use super::combine::Combination;
+use super::command::Operation;
+use super::lists::{End, ListCommand};
+use super::ranges::Selection;
+use super::sets::SetCommand;
+use super::sorted_sets::SortedSetCommand;
+use crate::command::Command;
+use crate::error::ParseError;
+use crate::words::{at_least, is, number};
+
+const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
+const NO_KEYS: &str = "numkeys should be greater than 0";
+
+/// What a command with several keys comes to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SeveralKeys<'a> {
+    /// All keys are this one.
+    Same(&'a Bytes, Command),
+    /// The reply is a combination of the values of these keys.
+    Combined(&'a [Bytes], Combination),
+}
+
+impl<'a> SeveralKeys<'a> {
+    /// Reads a Redis command from its name, in any case, and all its arguments.
+    ///
+    /// `LMPOP` and `ZMPOP` become pops with a count, whose replies lack the key.
+    ///
+    /// # Errors
+    /// Those that Redis gives before it looks at the keys, and [`ParseError::SeveralKeys`].
+    pub fn parse(name: &[u8], arguments: &'a [Bytes]) -> Result<Self, ParseError> {
+        let name = &String::from_utf8_lossy(name).to_ascii_lowercase()[..];
+        let list_move = |from, to| Operation::List(ListCommand::Move { from, to });
+        let store = |sources: &[Bytes], options| {
+            Operation::Store(Combination::parse(name, sources.len(), options), sources.len())
+        };
+        let (key, others, operation) = match (name, arguments) {
+            ("sunion" | "sinter" | "sdiff", [_, ..]) => return Ok(Self::combined(name, (arguments, &[]))),
+            ("zunion" | "zinter" | "zdiff" | "zintercard", [count, rest @ ..]) if !rest.is_empty() => {
+                return Ok(Self::combined(name, sources(name, count, rest)?));
+            }
+            ("sintercard", [count, rest @ ..]) if !rest.is_empty() => return Self::sintercard(count, rest),
+
+            ("sunionstore" | "sinterstore" | "sdiffstore", [key, sources @ ..]) if !sources.is_empty() => {
+                (key, sources, store(sources, &[]))
+            }
+            ("zunionstore" | "zinterstore" | "zdiffstore", [key, count, rest @ ..]) if !rest.is_empty() => {
+                let (sources, options) = sources(name, count, rest)?;
+                (key, sources, store(sources, options))
+            }
+            ("zrangestore", [key, _, from, to, options @ ..]) => {
+                let selection = Selection::parse([from, to], options, None, false)?;
+                (key, &arguments[1..2], Operation::SortedSet(SortedSetCommand::KeepRange(selection)))
+            }
+            ("rpoplpush", [key, _]) => (key, &arguments[1..], list_move(End::Last, End::First)),
+            ("lmove", [key, _, from, to]) => {
+                (key, &arguments[1..2], list_move(End::parse(from, SIDES)?, End::parse(to, SIDES)?))
+            }
+            ("smove", [key, _, member]) => {
+                (key, &arguments[1..2], Operation::Set(SetCommand::Has(member.into())))
+            }
+            ("lmpop", [count, key, _, ..]) => {
+                let (keys, end, count) = pop(count, &arguments[1..], SIDES)?;
+                (key, keys, Operation::List(ListCommand::Pop(end, Some(count))))
+            }
+            ("zmpop", [count, key, _, ..]) => {
+                let (keys, end, count) = pop(count, &arguments[1..], ["MIN", "MAX"])?;
+                (key, keys, Operation::SortedSet(SortedSetCommand::Pop(end, Some(count))))
+            }
+            (
+                "sunion" | "sinter" | "sdiff" | "zunion" | "zinter" | "zdiff" | "zintercard" | "sintercard"
+                | "sunionstore" | "sinterstore" | "sdiffstore" | "zunionstore" | "zinterstore" | "zdiffstore"
+                | "zrangestore" | "rpoplpush" | "lmove" | "smove" | "lmpop" | "zmpop",
+                _,
+            ) => return Err(ParseError::arity(name)),
+            _ => return Err(ParseError::Unknown),
+        };
+        if others.iter().any(|other| other != key) {
+            return Err(ParseError::SeveralKeys(name.to_ascii_uppercase()));
+        }
+        Ok(Self::Same(key, operation.into_command()?))
+    }
+
+    fn combined(name: &str, (keys, options): (&'a [Bytes], &[Bytes])) -> Self {
+        Self::Combined(keys, Combination::parse(name, keys.len(), options))
+    }
+
+    /// Unlike `ZINTERCARD`, it checks its options before the keys.
+    fn sintercard(count: &[u8], rest: &'a [Bytes]) -> Result<Self, ParseError> {
+        let too_many = ParseError::Other("Number of keys can't be greater than number of args");
+        let (keys, options) = rest.split_at_checked(at_least(1, count, NO_KEYS)?).ok_or(too_many)?;
+        let combination = Combination::parse("sintercard", keys.len(), options);
+        combination.error().map_or(Ok(Self::Combined(keys, combination)), |error| Err(error.into()))
+    }
+}
+
+/// Splits the words after `numkeys` of `ZUNION` and its kin into keys and options.
+fn sources<'a>(
+    name: &str,
+    count: &[u8],
+    rest: &'a [Bytes],
+) -> Result<(&'a [Bytes], &'a [Bytes]), ParseError> {
+    let count = usize::try_from(number(count)?).ok().filter(|count| *count > 0);
+    rest.split_at_checked(count.ok_or_else(|| ParseError::NoSource(name.to_owned()))?)
+        .ok_or(ParseError::Syntax)
+}
+
+/// The keys, the end and the count of `LMPOP` or `ZMPOP`.
+fn pop<'a>(
+    count: &[u8],
+    rest: &'a [Bytes],
+    ends: [&str; 2],
+) -> Result<(&'a [Bytes], End, usize), ParseError> {
+    let Some((keys, [end, options @ ..])) = rest.split_at_checked(at_least(1, count, NO_KEYS)?) else {
+        return Err(ParseError::Syntax);
+    };
+    let end = End::parse(end, ends)?;
+    let (count, rest) = match options {
+        [name, count, rest @ ..] if is(name, "COUNT") => {
+            (at_least(1, count, "count should be greater than 0")?, rest)
+        }
+        rest => (1, rest),
+    };
+    if rest.is_empty() { Ok((keys, end, count)) } else { Err(ParseError::Syntax) }
+}
