@@ -26,6 +26,7 @@ mod redis;
 mod redis_atomic;
 mod redis_clients;
 mod redis_coalescing;
+mod redis_collections;
 mod redis_pubsub;
 mod redis_replies;
 mod redis_scripts;

@@ -62,7 +62,9 @@ async fn replies_are_those_of_redis_byte_for_byte() {
     };
     for version in [2, 3] {
         let random = random_commands(version);
-        for (db, commands) in [(0, COMMANDS), (1, COMMANDS), (1, ATOMIC_COMMANDS), (1, SCRIPT_COMMANDS), (1, &random)] {
+        for (db, commands) in
+            [(0, COMMANDS), (1, COMMANDS), (1, ATOMIC_COMMANDS), (1, SCRIPT_COMMANDS), (1, &random)]
+        {
             let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
             for client in &mut clients {
                 client.send(format!("FLUSHALL\r\nSELECT {db}\r\nHELLO {version}\r\n")).await;

@@ -4,9 +4,10 @@
 //! within a transaction, or on the results of quorum reads.
 
 use std::collections::HashMap;
+use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, Reply as StepReply};
+use dkvs_commands::{Class, Command, Item, Items, Reply as StepReply, Shape, double_text};
 use smallvec::{SmallVec, smallvec};
 
 use crate::failure::Failure;
@@ -94,5 +95,26 @@ pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
         StepReply::Whole(Some(value)) => Reply::Bulk(value.bytes.clone()),
         StepReply::Kind(kind) => Reply::Status(kind.map_or("none", |kind| kind.name()).into()),
         StepReply::Error(error) => return Err((*error).into()),
+        StepReply::NilArray => Reply::NullArray,
+        StepReply::Double(number) => Reply::Double((*number).into()),
+        StepReply::Items(shape, items) => shaped(*shape, items),
     })
+}
+
+fn shaped(shape: Shape, items: &Items) -> Reply {
+    let mut replies = items.iter().map(|item| match item {
+        Item::Nil => Reply::Null,
+        Item::Integer(number) => Reply::Integer(number),
+        Item::Double(score) if shape == Shape::Page => Reply::text(double_text(score)),
+        Item::Double(score) => Reply::Double(score),
+        Item::Bulk(text) => Reply::Bulk(items.bytes().slice_ref(text)),
+    });
+    let pair = || replies.next().zip(replies.next());
+    match shape {
+        Shape::Map => Reply::Map(iter::from_fn(pair).collect()),
+        Shape::Pairs => Reply::Pairs(iter::from_fn(pair).collect()),
+        Shape::Array => Reply::Array(replies.collect()),
+        Shape::Set => Reply::Set(replies.collect()),
+        Shape::Page => Reply::Array(vec![Reply::text("0"), Reply::Array(replies.collect())]),
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use dkvs::register::{DATABASES, Db0};
 use dkvs::{KeyPage, Partition};
-use dkvs_commands::{Command, KeyCommand, Reply as StepReply, is};
+use dkvs_commands::{Command, KeyCommand, Reply as StepReply, cursor, is};
 use futures::future::join_all;
 
 use super::running::run_step;
@@ -42,18 +42,8 @@ const INFO_COUNTED_MAX: usize = 256;
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let cursor = match std::str::from_utf8(&arguments[1]) {
-        // Redis also treats an empty cursor as 0.
-        Ok("") => Some(0),
-        // In Redis, negative numbers count from 2^64 down.
-        Ok(cursor) => match cursor.strip_prefix('-') {
-            Some(cursor) => cursor.parse::<u64>().ok().map(u64::wrapping_neg),
-            None => cursor.parse::<u64>().ok(),
-        },
-        Err(_) => None,
-    };
-    let cursor = cursor.ok_or(Failure::fixed("ERR invalid cursor"))?;
-    let (mut count, mut pattern, mut has_strings) = (COUNT_DEFAULT, None, true);
+    let cursor = cursor(&arguments[1]).ok_or(Failure::fixed("ERR invalid cursor"))?;
+    let (mut count, mut pattern, mut kind) = (COUNT_DEFAULT, None, None);
     for option in arguments[2..].chunks(2) {
         match option {
             [name, number] if is(name, "COUNT") => {
@@ -61,7 +51,7 @@ pub(super) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Resu
                 count = usize::try_from(number).ok().filter(|count| *count > 0).ok_or(Failure::SYNTAX)?;
             }
             [name, given] if is(name, "MATCH") => pattern = Some(given.clone()),
-            [name, kind] if is(name, "TYPE") => has_strings = is(kind, "string"),
+            [name, given] if is(name, "TYPE") => kind = Some(given.clone()),
             _ => return Err(Failure::SYNTAX),
         }
     }
@@ -80,11 +70,31 @@ pub(super) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Resu
             }
             records = records.saturating_mul(2).min(PAGE.max(count));
         }
-        found.retain(|key| has_strings && pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)));
+        found.retain(|key| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)));
+        if let Some(kind) = kind {
+            found = of_kind(&keys, keyspace, found, &kind).await?;
+        }
         let next = next.map_or(0, Partition::number);
         let found = found.into_iter().map(Reply::Bulk).collect();
         Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(found)]))
     })
+}
+
+/// Those of `found` whose values are of the kind with this name.
+async fn of_kind(
+    keys: &Keys,
+    keyspace: Keyspace,
+    found: Vec<Bytes>,
+    name: &[u8],
+) -> Result<Vec<Bytes>, Failure> {
+    if keyspace == Keyspace::Quorum {
+        return Ok(if is(name, "string") { found } else { Vec::new() });
+    }
+    let check = |key: Bytes| async move {
+        let (reply, _) = run_step(keys, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
+        Ok(matches!(reply, StepReply::Kind(Some(kind)) if is(name, kind.name())).then_some(key))
+    };
+    each(found, check).await.into_iter().filter_map(Result::transpose).collect()
 }
 
 /// `KEYS pattern`

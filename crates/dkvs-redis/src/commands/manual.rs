@@ -1,5 +1,7 @@
 //! `COMMAND DOCS`: the text that redis-cli shows as typing hints and for `HELP`.
 
+mod collections;
+
 use std::iter;
 
 use bytes::Bytes;
@@ -249,7 +251,10 @@ pub(super) fn command_docs(all: &'static [Spec], arguments: &[Bytes]) -> Answer 
 
 /// Finds the group and the entry of a command.
 fn find(name: &str) -> Option<(&'static str, &'static Entry)> {
-    GROUPS.iter().find_map(|(group, entries)| Some((*group, entries.iter().find(|entry| entry.0 == name)?)))
+    GROUPS
+        .iter()
+        .chain(collections::GROUPS)
+        .find_map(|(group, entries)| Some((*group, entries.iter().find(|entry| entry.0 == name)?)))
 }
 
 fn describe(spec: &'static Spec) -> (Reply, Reply) {
@@ -313,7 +318,7 @@ mod tests {
             let arity = i32::try_from(words).unwrap() * if has_more { -1 } else { 1 };
             assert_eq!(arity, spec.arity, "{} {arguments}", spec.name);
         }
-        for (name, ..) in GROUPS.iter().flat_map(|(_, entries)| *entries) {
+        for (name, ..) in GROUPS.iter().chain(collections::GROUPS).flat_map(|(_, entries)| *entries) {
             assert!(all().any(|spec| spec.name == *name), "there is no {name}");
         }
     }

@@ -2,6 +2,7 @@
 
 mod checking;
 mod connection;
+mod copy;
 mod expiry;
 mod lcs;
 mod listing;

@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use dkvs_commands::{Command, CommandError, KeyCommand, Reply as StepReply, StringCommand, integer, is};
+use dkvs::register::Kind;
+use dkvs_commands::{
+    Command, CommandError, KeyCommand, Reply as StepReply, SeveralKeys, StringCommand, integer, is,
+};
 
 use crate::failure::Failure;
 use crate::plan::{Distinct, Plan, Step, answer};
@@ -15,6 +18,61 @@ const YES: StepReply = StepReply::Integer(1);
 /// Any command whose first argument is its only key.
 pub(super) fn one(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&arguments[1], Command::parse(&arguments[0], &arguments[2..])?, answer))
+}
+
+/// Like [`one`], for a command that draws random elements.
+pub(super) fn random(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let command = Command::parse(&arguments[0], &arguments[2..])?;
+    Ok(Plan::one(&arguments[1], command.seeded(rand::random()), answer))
+}
+
+/// A command on collections with several keys. A read takes them one by one, and a change needs them to be the same.
+pub(super) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(match SeveralKeys::parse(&arguments[0], &arguments[1..])? {
+        SeveralKeys::Same(key, command) => Plan::one(key, command, answer),
+        SeveralKeys::Combined(keys, combination) => Plan::each(keys, &Command::Fetch, move |replies| {
+            let values = replies
+                .into_iter()
+                .map(|reply| if let StepReply::Whole(value) = reply { value.as_ref() } else { None });
+            answer(&combination.run(&Vec::from_iter(values)))
+        }),
+    })
+}
+
+/// `LMPOP` and `ZMPOP`: a pop whose reply names the key.
+pub(super) fn mpop(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let Plan { steps, finish } = several(arguments)?;
+    let key = Reply::Bulk(steps[0].key.clone());
+    let named = move |replies: &[StepReply]| {
+        let popped = finish(replies)?;
+        let popped = if let Reply::Pairs(pairs) = popped {
+            // These pairs are nested in RESP2 too.
+            pairs.into_iter().map(|(member, score)| Reply::Array(vec![member, score])).collect()
+        } else if let Reply::Array(elements) = popped {
+            elements
+        } else {
+            Vec::new()
+        };
+        Ok(if popped.is_empty() { Reply::NullArray } else { Reply::Array(vec![key, Reply::Array(popped)]) })
+    };
+    Ok(Plan { steps, finish: Box::new(named) })
+}
+
+/// `BLPOP` and its kin.
+pub(super) fn blocking(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
+    Err(Failure::other(format_args!(
+        "{name} is not supported: DKVS cannot wait for a key to change. Poll with {}",
+        name.strip_prefix('B').unwrap_or(&name)
+    )))
+}
+
+/// `XADD` and its kin.
+pub(super) fn stream(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
+    Err(Failure::other(format_args!(
+        "{name} is not supported: DKVS has no streams, because a value has at most 1 MiB and nobody can wait for it"
+    )))
 }
 
 /// `MGET key [key …]`: a value that is no string is nil.
@@ -74,9 +132,12 @@ pub(super) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
     }
 }
 
-/// `OBJECT ENCODING key`: values are kept as they come.
+/// `OBJECT ENCODING key`: strings are kept as they come. A collection is one block, like a listpack of Redis.
 pub(super) fn encoding(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    if_any(&arguments[2], Ok(Reply::text("raw")))
+    Ok(Plan::one(&arguments[2], Command::Key(KeyCommand::Type), |kind| {
+        let StepReply::Kind(Some(kind)) = kind else { return Ok(Reply::Null) };
+        Ok(Reply::text(if *kind == Kind::STRING { "raw" } else { "listpack" }))
+    }))
 }
 
 /// `OBJECT REFCOUNT key`: no two keys share a value.
@@ -99,7 +160,7 @@ fn if_any(key: &Bytes, reply: Result<Reply, Failure>) -> Result<Plan, Failure> {
     Ok(Plan::one(key, EXISTS, |exists| if *exists == YES { reply } else { Ok(Reply::Null) }))
 }
 
-/// `MEMORY USAGE key [SAMPLES count]`: the bytes of the key and its value. Strings have no parts to sample.
+/// `MEMORY USAGE key [SAMPLES count]`: the bytes of the key and its value. The length is known without samples.
 pub(super) fn memory_usage(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let key = &arguments[2];
     for option in arguments[3..].chunks(2) {

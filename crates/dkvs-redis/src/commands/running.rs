@@ -18,9 +18,6 @@ use crate::session::{Keys, shown};
 use crate::spec::{Answer, Handler, Running, Spec};
 use crate::time;
 
-/// The front end's own thread combines values of at most this many bytes, as for `SINTER`.
-const INLINE_LEN_MAX: usize = 64 << 10;
-
 /// Starts a command, whether or not the result is polled.
 pub(crate) fn begin(
     keys: &Keys,
@@ -41,8 +38,8 @@ pub(crate) fn begin(
         (Handler::Sequence(start), Keyspace::Atomic(db)) => start(keys, db, arguments),
         (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
             let plan = plan(arguments)?;
-            // The table of `LCS` takes long to fill.
-            if spec.name == "lcs" {
+            // `LCS`, `SINTER` and the like combine whole values, which may take long.
+            if spec.name == "lcs" || plan.steps.iter().all(|step| step.command == Command::Fetch) {
                 read_all(keys.clone(), keyspace, plan, true)
             } else {
                 run(keys, keyspace, plan)
@@ -113,7 +110,7 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
     }
 }
 
-/// `is_slow` leaves the plan's finish to a worker, as long values do.
+/// `is_slow` leaves the plan's finish  to a worker.
 fn read_all(
     keys: Keys,
     keyspace: Keyspace,
@@ -131,7 +128,7 @@ fn read_all(
             gathered.add(reply.carried_len(), counts[replies.len()]).await?;
             replies.push(reply);
         }
-        let reply = if is_slow || replies.iter().map(StepReply::carried_len).sum::<usize>() > INLINE_LEN_MAX {
+        let reply = if is_slow {
             keys.front_end.workers.run(move || finish(&replies)).await?
         } else {
             finish(&replies)

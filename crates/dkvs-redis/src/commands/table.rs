@@ -1,5 +1,7 @@
 //! The command table. docs/redis.md describes the same commands by topic.
 
+mod collections;
+
 use std::sync::LazyLock;
 
 use dkvs_proto::message::front_end::TopicKind::{Channel, Pattern, Shard};
@@ -35,7 +37,7 @@ const PAIRS: Places = Places::PAIRS;
 
 /// Sorted by name.
 pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
-    let mut all = [GENERAL, MESSAGES].concat();
+    let mut all = [GENERAL, MESSAGES, collections::SPECS].concat();
     all.sort_by_key(|spec| spec.name);
     all
 });
@@ -290,20 +292,20 @@ mod tests {
     }
 
     #[test]
-fn the_check_of_a_redis_judges_each_command_as_the_table_does() {
-use dkvs_commands::{Support, support};
-for spec in COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
-let fits = match support(spec.name) {
-Support::Everywhere => !spec.needs_register(),
-Support::Atomic => spec.needs_register(),
-Support::OneKey | Support::Refused(_) => true,
-Support::Unknown => false,
-};
-assert!(fits, "{} is {:?}", spec.name, support(spec.name));
-}
-}
+    fn the_check_of_a_redis_judges_each_command_as_the_table_does() {
+        use dkvs_commands::{Support, support};
+        for spec in COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
+            let fits = match support(spec.name) {
+                Support::Everywhere => !spec.needs_register(),
+                Support::Atomic => spec.needs_register(),
+                Support::OneKey | Support::Refused(_) => true,
+                Support::Unknown => false,
+            };
+            assert!(fits, "{} is {:?}", spec.name, support(spec.name));
+        }
+    }
 
-#[test]
+    #[test]
     fn every_command_is_found_by_its_name() {
         for command in &*COMMANDS {
             for name in [command.name.to_owned(), command.name.to_uppercase()] {

@@ -110,4 +110,5 @@ impl Registers {
 fn returns_value(command: &Command) -> bool {
     use StringCommand::{Get, GetEx, GetRange};
     matches!(command, Command::Fetch | Command::String(Get | GetRange(..) | GetEx(Ok(Lifetime::Keep))))
+        || matches!(command, Command::Collection(command) if command.reads_many())
 }
