@@ -64,7 +64,7 @@ pub(super) fn install(lua: &Lua, state: &Rc<State>, globals: &Table) -> mlua::Re
     library("string", string::FUNCTIONS)?;
     library("table", table::FUNCTIONS)?;
     library("bit", bit::FUNCTIONS)?;
-    library("cmsgpack", msgpack::FUNCTIONS)?;
+    msgpack::set_constants(&library("cmsgpack", msgpack::FUNCTIONS)?)?;
     library("struct", structs::FUNCTIONS)?;
     json::set_constants(&library("cjson", json::FUNCTIONS)?)?;
     redis::set_constants(&library("redis", redis::FUNCTIONS)?)

@@ -29,6 +29,11 @@ struct Unpacker<'a> {
     rest: &'a [u8],
 }
 
+pub(super) fn set_constants(library: &Table) -> mlua::Result<()> {
+    library.raw_set("_NAME", "cmsgpack")?;
+    library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")
+}
+
 fn pack(call: &Call<'_>) -> Outcome {
     if call.len() == 0 {
         return Err(Failure::argument(0, "MessagePack pack needs input."));

@@ -15,7 +15,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("gmatch", gmatch),
     ("gsub", gsub),
     ("lower", |call| transform(call, <[u8]>::make_ascii_lowercase)),
-    ("match", first_match),
+    ("match", |call| search(call, false)),
     ("rep", rep),
     ("reverse", |call| transform(call, <[u8]>::reverse)),
     ("upper", |call| transform(call, <[u8]>::make_ascii_uppercase)),
@@ -51,10 +51,7 @@ fn find(call: &Call<'_>) -> Outcome {
     call.meter.charge_bytes(pattern.len())?;
     let is_plain = !matches!(call.get(4), Value::Nil | Value::Boolean(false));
     if !is_plain && until_nul(&pattern).iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
-        return search(call, |found| {
-            let captures = if found.captures.is_empty() { MultiValue::new() } else { found.values()? };
-            call.returns((found.range.start + 1, found.range.end, captures))
-        });
+        return search(call, true);
     }
     let start = start(call, subject.len())?;
     let offset = memchr::memmem::find(&subject[start..], &pattern);
@@ -65,19 +62,19 @@ fn find(call: &Call<'_>) -> Outcome {
     }
 }
 
-fn first_match(call: &Call<'_>) -> Outcome {
-    search(call, |found| found.values())
-}
-
-fn search(call: &Call<'_>, results: impl FnOnce(&Found<'_>) -> Outcome) -> Outcome {
+/// Returns the captures of the first match, after its bounds if those are wanted.
+fn search(call: &Call<'_>, wants_bounds: bool) -> Outcome {
     let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
     let mut matcher = Matcher::new(call.meter, &subject, &pattern)?;
     let first = start(call, subject.len())?;
     let last = if matcher.take_anchor() { first } else { subject.len() };
-    match matcher.find(first..=last)? {
-        Some(range) => results(&Found { call, subject: &subject, range, captures: &matcher.captures }),
-        None => call.returns(Value::Nil),
+    let Some(range) = matcher.find(first..=last)? else { return call.returns(Value::Nil) };
+    let found = Found { call, subject: &subject, range, captures: &matcher.captures };
+    if !wants_bounds {
+        return found.values();
     }
+    let captures = if found.captures.is_empty() { MultiValue::new() } else { found.values()? };
+    call.returns((found.range.start + 1, found.range.end, captures))
 }
 
 /// The third argument as an offset. It counts from 1, or from the end if it is negative.

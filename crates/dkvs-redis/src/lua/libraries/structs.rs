@@ -49,11 +49,11 @@ fn pack(call: &Call<'_>) -> Outcome {
         match kind {
             Kind::Zero => {}
             Kind::Float if size == 4 => {
-                bytes[..4].copy_from_slice(&number::single(call.number(index)?).to_le_bytes())
+                bytes[..4].copy_from_slice(&number::single(call.number(index)?).to_le_bytes());
             }
             Kind::Float => bytes[..8].copy_from_slice(&call.number(index)?.to_le_bytes()),
             Kind::Signed | Kind::Unsigned => {
-                bytes[..8].copy_from_slice(&number::word(call.number(index)?).to_le_bytes())
+                bytes[..8].copy_from_slice(&number::word(call.number(index)?).to_le_bytes());
             }
             Kind::Characters | Kind::String => {
                 let string = call.string(index)?.as_bytes();
