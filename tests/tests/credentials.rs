@@ -37,39 +37,14 @@ async fn redis_front_end(cluster: &Cluster) -> RedisFrontEnd {
 }
 
 /// Commands that need more than the role `read`.
-const WRITES: [&str; 31] = [
-    "append",
-    "decr",
-    "decrby",
-    "del",
-    "delifeq",
-    "dkvs.del",
-    "dkvs.put",
-    "eval",
-    "evalsha",
-    "expire",
-    "expireat",
-    "function|flush",
-    "getdel",
-    "getex",
-    "getset",
-    "incr",
-    "incrby",
-    "incrbyfloat",
-    "mset",
-    "msetnx",
-    "persist",
-    "pexpire",
-    "pexpireat",
-    "psetex",
-    "rename",
-    "renamenx",
-    "set",
-    "setex",
-    "setnx",
-    "setrange",
-    "unlink",
-];
+const WRITES: &str = "\
+    append bitfield blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del delifeq \
+    dkvs.del dkvs.put expire expireat function|flush getdel getex getset hdel hincrby hincrbyfloat hmset hset \
+    hsetnx incr incrby incrbyfloat linsert lmove lmpop lpop lpush lpushx lrem lset ltrim mset msetnx persist \
+    pexpire pexpireat psetex publish rename renamenx rpop rpoplpush rpush rpushx sadd script|flush sdiffstore \
+    set setbit setex setnx setrange sinterstore smove spop spublish srem sunionstore unlink xack xadd xautoclaim \
+    xclaim xdel xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore \
+    zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore";
 
 /// Commands that need the role `admin`.
 const FOR_ADMINS: [&str; 17] = [
@@ -93,8 +68,10 @@ const FOR_ADMINS: [&str; 17] = [
 ];
 
 /// Commands that do nothing without a subcommand.
-const CONTAINERS: [&str; 9] =
-    ["acl", "client", "config", "function", "latency", "memory", "module", "object", "slowlog"];
+const CONTAINERS: [&str; 12] = [
+    "acl", "client", "config", "function", "latency", "memory", "module", "object", "pubsub", "script",
+    "sentinel", "slowlog",
+];
 
 /// The names of all commands that do something, and the fewest arguments that they take.
 fn commands(described: &Value, found: &mut Vec<(String, usize)>) {
@@ -119,13 +96,13 @@ async fn each_role_may_run_its_redis_commands() {
     let mut client = client.get_multiplexed_async_connection().await.unwrap();
     let mut all = Vec::new();
     commands(&redis::cmd("COMMAND").query_async(&mut client).await.unwrap(), &mut all);
-    for name in WRITES.iter().chain(&FOR_ADMINS) {
+    for name in WRITES.split(' ').chain(FOR_ADMINS) {
         assert!(all.iter().any(|(known, _)| known == name), "there is no command {name}");
     }
     for (name, arguments) in all {
         let needed = match &*name {
             name if FOR_ADMINS.contains(&name) => Role::Admin,
-            name if WRITES.contains(&name) => Role::Write,
+            name if WRITES.split(' ').any(|write| write == name) => Role::Write,
             _ => Role::Read,
         };
         let mut command = name.replace('|', " ");
@@ -147,6 +124,22 @@ async fn each_role_may_run_its_redis_commands() {
             "{command}: {reply}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_script_has_the_role_of_its_caller() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = redis_front_end(&cluster).await;
+    let mut client = front_end.connect().await;
+    let [set, publish, get] = ["'set', KEYS[1], 1", "'publish', 'a', 1", "'get', KEYS[1]"]
+        .map(|words| format!("EVAL \"return redis.call({words})\" 1 a"));
+    let table = [
+        (&*format!("AUTH {}; SELECT 1; {set}", credential(Role::Read)), "ERR ACL failure in script…"),
+        (&publish, "ERR ACL failure in script…"),
+        (&get, "nil"),
+        (&format!("AUTH {}; {set}", credential(Role::Write)), "OK"),
+    ];
+    client.check(&table).await;
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const STEPS_MAX: usize = 10_000_000;
-const CPU_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Lua's heap, with garbage that is not collected yet.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 
@@ -37,13 +37,15 @@ pub(super) struct Meter {
     next_check_steps: Cell<usize>,
     /// The CPU time cannot run out before this moment.
     next_cpu_check: Cell<Instant>,
+    cpu_time_max: Duration,
     cpu_deadline: Cell<Option<Duration>>,
     reason: RefCell<Option<String>>,
 }
 
 impl Meter {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(cpu_time_max: Duration) -> Self {
         Self {
+            cpu_time_max,
             steps: Cell::new(0),
             next_check_steps: Cell::new(0),
             next_cpu_check: Cell::new(Instant::now()),
@@ -111,9 +113,9 @@ impl Meter {
         let now = Instant::now();
         if now >= self.next_cpu_check.get() {
             let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-            let deadline = self.cpu_deadline.get().unwrap_or(used + CPU_TIME_MAX);
+            let deadline = self.cpu_deadline.get().unwrap_or(used + self.cpu_time_max);
             let Some(left) = deadline.checked_sub(used) else {
-                return Err(self.stop_at_limit(format_args!("{CPU_TIME_MAX:?} of CPU time")));
+                return Err(self.stop_at_limit(format_args!("{:?} of CPU time", self.cpu_time_max)));
             };
             self.cpu_deadline.set(Some(deadline));
             self.next_cpu_check.set(now + left);

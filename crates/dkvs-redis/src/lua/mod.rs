@@ -26,8 +26,11 @@ mod script;
 mod tests;
 mod vm;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
+use self::meter::{CPU_TIME_MAX, Meter};
 pub(crate) use self::script::Script;
 use self::vm::Vm;
 use crate::protocol::{Reply, Version};
@@ -49,12 +52,13 @@ pub(crate) trait Host {
 /// Runs scripts, one at a time, on a thread with [`STACK_LEN`] bytes of stack.
 pub(crate) struct Sandbox {
     vm: Option<Vm>,
+    cpu_time_max: Duration,
 }
 
 impl Sandbox {
     /// The VM is built on first use.
     pub(crate) fn new() -> Self {
-        Self { vm: None }
+        Self { vm: None, cpu_time_max: CPU_TIME_MAX }
     }
 
     /// Checks the syntax and the shebang. The error starts with its code word.
@@ -79,7 +83,8 @@ impl Sandbox {
     fn with_vm<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, String>) -> Result<T, String> {
         let mut vm = match self.vm.take() {
             Some(vm) => vm,
-            None => Vm::new().map_err(|error| format!("ERR Lua failed to start: {error}"))?,
+            None => Vm::new(Meter::new(self.cpu_time_max))
+                .map_err(|error| format!("ERR Lua failed to start: {error}"))?,
         };
         let outcome = work(&mut vm)?;
         self.vm = vm.recycle();

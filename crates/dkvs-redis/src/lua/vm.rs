@@ -29,10 +29,10 @@ pub(super) struct Vm {
 }
 
 impl Vm {
-    pub(super) fn new() -> mlua::Result<Self> {
+    pub(super) fn new(meter: Meter) -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
         let state = Rc::new(State {
-            meter: Meter::new(),
+            meter,
             settings: Cell::new(Settings::new("")),
             host: HostLink::default(),
             thrown: RefCell::new(None),

@@ -1,6 +1,7 @@
 //! Tables of scripts and their replies. All scripts of a table share one sandbox.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -97,7 +98,7 @@ fn no_command_follows_the_hosts_abort() {
 #[test]
 fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
     let script = Script::new("local s = ('x'):rep(1000) while true do redis.call('echo', s) end".into());
-    let mut sandbox = Sandbox::new();
+    let mut sandbox = patient();
     let counts = ["", "for _ = 1, 12345 do end"].map(|earlier| {
         let mut host = Commands::default();
         sandbox.run(&Script::new(earlier.into()), &[], &[], Version::Two, &mut host).unwrap();
@@ -142,12 +143,17 @@ fn bytecode_is_no_script() {
 /// each CR LF. A line that starts with `-- ` is a comment.
 fn check(table: &'static str, version: Version) {
     let run = move || {
-        let (mut sandbox, mut differences) = (Sandbox::new(), String::new());
+        let (mut sandbox, mut differences) = (patient(), String::new());
         let mut lines =
             table.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("-- "));
         while let Some(source) = lines.next() {
             let expected = lines.next().and_then(|line| line.strip_prefix("=> ")).expect(source);
-            let actual = outcome(&mut sandbox, source, version);
+            let mut hasty = Sandbox { vm: None, cpu_time_max: Duration::from_millis(50) };
+            let actual = outcome(
+                if expected.ends_with("CPU time") { &mut hasty } else { &mut sandbox },
+                source,
+                version,
+            );
             if actual != expected {
                 writeln!(differences, "{source}\n  expected {expected}\n  but got  {actual:.300}").unwrap();
             }
@@ -156,6 +162,11 @@ fn check(table: &'static str, version: Version) {
     };
     let differences = std::thread::Builder::new().stack_size(STACK_LEN).spawn(run).unwrap().join().unwrap();
     assert!(differences.is_empty(), "\n{differences}");
+}
+
+/// On a slow machine, the limit on CPU time must not come before the others.
+fn patient() -> Sandbox {
+    Sandbox { vm: None, cpu_time_max: Duration::from_secs(60) }
 }
 
 fn outcome(sandbox: &mut Sandbox, source: &str, version: Version) -> String {
