@@ -42,6 +42,11 @@ impl Script {
         self.shebang.as_ref().is_ok_and(|shebang| shebang.is_read_only)
     }
 
+    /// Whether it has a shebang without that flag, and so declares that it writes.
+    pub(crate) fn declares_writes(&self) -> bool {
+        self.shebang.as_ref().is_ok_and(|shebang| shebang.len > 0 && !shebang.is_read_only)
+    }
+
     /// The Lua code, or the error for a bad shebang.
     pub(super) fn body(&self) -> Result<Bytes, String> {
         self.shebang.as_ref().map(|shebang| self.source.slice(shebang.len..)).map_err(String::clone)

@@ -105,8 +105,12 @@ impl Invocation {
             true => front_end.scripts.get(&arguments[1]).ok_or(NO_SCRIPT)?,
             false => load(front_end, &arguments[1]).await?,
         };
+        let is_read_only = spec.name.ends_with("_ro");
+        if is_read_only && script.declares_writes() {
+            return Err(Failure::fixed("ERR Can not execute a script with write flag using *_ro command."));
+        }
         Ok(Arc::new(Self {
-            is_read_only: spec.name.ends_with("_ro") || script.is_read_only(),
+            is_read_only: is_read_only || script.is_read_only(),
             script,
             keys: keys.to_vec(),
             arguments: rest.to_vec(),
