@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use dkvs::ClientConfig;
+use dkvs::{Client, ClientConfig};
 use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::{Process, binary};
@@ -45,7 +45,8 @@ async fn passes(program: &str, modules: &[&str]) {
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "");
     let front_ends = fleet.configure_redis();
     fleet.start(&fleet.all());
-    let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
+    let client = Client::connect_with(&fleet.address(0).to_string(), config).await.unwrap();
     client.register(1, "ready").set("yes").await.unwrap();
     fleet.wait_for_votes(&client).await;
 

@@ -53,8 +53,8 @@ impl Servers {
         fleet.start(&fleet.all());
         let keys = Keys::client(secrets().credential(Role::Admin, "test"));
         let endpoint = EndpointConfig { keys, ..EndpointConfig::default() };
-        let client =
-            fleet.client(ClientConfig { timeout: PATIENCE, endpoint, ..ClientConfig::default() }).await;
+        let config = ClientConfig { timeout: PATIENCE, endpoint, ..ClientConfig::default() };
+        let client = Client::connect_with(&fleet.address(0).to_string(), config).await.unwrap();
         client.register(1, "ready").set("yes").await.unwrap();
         fleet.wait_for_votes(&client).await;
         Self { fleet, front_ends, client, directory }
