@@ -103,9 +103,11 @@ async fn damaged_store(dir: &std::path::Path, damaged: Keyspace, entries: &[(Byt
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
     store.close().await.unwrap();
 
-    let is_sharded = matches!(damaged, Keyspace::Records | Keyspace::Registers);
-    let tree = format!("{}{}", damaged.name(), if is_sharded { "-3" } else { "" });
-    let tables = dir.join("trees").join(tree).join("tables");
+    // A tree has a folder once it has keys.
+    let is_own =
+        |tree: &std::path::PathBuf| tree.file_name().unwrap().to_str().unwrap().starts_with(damaged.name());
+    let mut trees = std::fs::read_dir(dir.join("trees")).unwrap().map(|tree| tree.unwrap().path());
+    let tables = trees.find(is_own).unwrap().join("tables");
     let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
     assert_eq!(tables.len(), 1, "{tables:?}");
     let mut bytes = std::fs::read(&tables[0]).unwrap();
