@@ -18,13 +18,15 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, time_at};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, Settled, Tombstone};
 use dkvs_proto::message::replica::Ask;
 use dkvs_replica::Totals;
 use dkvs_replica::registers::Due;
 use dkvs_storage::Store;
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
 use crate::clock_witness;
@@ -33,6 +35,8 @@ use crate::clock_witness;
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
 
 const REPAIR_PAUSE: Duration = Duration::from_millis(200);
+
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl<S: Socket, T: Store> Registers<S, T> {
     /// Has damaged states replaced, until dropped.
@@ -141,7 +145,21 @@ impl<S: Socket, T: Store> Registers<S, T> {
     /// Returns whether all other servers that have a request have carried it out.
     async fn ask_others(&self, ask: impl Fn(ServerIndex) -> Option<RegisterAsk>) -> bool {
         let peers = &self.owners.peers;
-        let call = |server| Some(peers.ask(server, Ask::Register(ask(server)?), self.call_deadline()));
-        join_all(peers.others().filter_map(call)).await.iter().all(Result::is_ok)
+        let call = async |(server, ask): (ServerIndex, RegisterAsk)| {
+            let deadline = self.call_deadline();
+            loop {
+                match peers.ask(server, Ask::Register(ask.clone()), deadline).await {
+                    // Among many busy servers, one would spoil every round.
+                    Err(OwnerAnswer::Refused(Refusal::Overloaded))
+                        if Instant::now() + BUSY_PAUSE < deadline =>
+                    {
+                        sleep(BUSY_PAUSE).await
+                    }
+                    answer => return answer.is_ok(),
+                }
+            }
+        };
+        let asks = peers.others().filter_map(|server| Some((server, ask(server)?)));
+        join_all(asks.map(call)).await.into_iter().all(|is_done| is_done)
     }
 }

@@ -165,9 +165,11 @@ impl<S: Socket> Register<S> {
     }
 
     /// Ends a reservation. If that fails, it ends by itself.
-    pub(super) async fn release(&self, Ordered { proposer, route, .. }: &Ordered, op: OpId) {
-        let (order, deadline) =
-            (Order { name: self.name.clone(), action: Action::Release(op) }, Instant::now() + RELEASE_MAX);
+    pub(super) async fn release(&self, Ordered { proposer, route, .. }: &Ordered, op: OpId, start: Instant) {
+        let (order, deadline) = (
+            Order { name: self.name.clone(), action: Action::Release(op) },
+            (Instant::now() + RELEASE_MAX).min(start + self.timeout),
+        );
         let _ = self
             .client
             .send_orders(

@@ -72,7 +72,7 @@ impl<S: Socket> Register<S> {
             let (result, slot) = work(Slot::new(value, *now), *version).await;
             if !slot.is_changed {
                 // The read was decided, so the result holds whatever becomes of this.
-                self.release(&reserved, stamp.op).await;
+                self.release(&reserved, stamp.op, start).await;
                 return Ok(Changed { version: *version, result });
             }
             let command = Command::Store { value: slot.value, ttl_ms: None }.encode();
