@@ -38,7 +38,7 @@ async fn redis_front_end(cluster: &Cluster) -> RedisFrontEnd {
 
 /// Commands that need more than the role `read`.
 const WRITES: &str = "\
-    append bitfield blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del delifeq \
+    append bitfield bitop blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del delifeq \
     dkvs.del dkvs.put expire expireat function|flush getdel getex getset hdel hincrby hincrbyfloat hmset hset \
     hsetnx incr incrby incrbyfloat linsert lmove lmpop lpop lpush lpushx lrem lset ltrim mset msetnx persist \
     pexpire pexpireat psetex publish rename renamenx rpop rpoplpush rpush rpushx sadd script|flush sdiffstore \

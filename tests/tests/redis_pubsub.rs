@@ -85,6 +85,17 @@ async fn counts_are_sums_and_messages_leave_after_the_write() {
     assert_eq!(reader.ask("GET job").await, "2");
     assert_eq!([near.reply().await, near.reply().await], ["[message, job, 1]", "[message, job, 2]"]);
 
+    let mut client = front_ends[0].select(1).await;
+    let script = |key| {
+        format!("EVAL \"redis.call('set', KEYS[1], 1) redis.call('publish', 'job', KEYS[1])\" 1 {key}\r\n")
+    };
+    client.send((0..50).map(script).collect::<String>()).await;
+    for key in 0..50 {
+        assert_eq!(near.reply().await, format!("[message, job, {key}]"));
+    }
+    let _backtracking = listener(&front_ends[1], &format!("PSUBSCRIBE *{}b", "a".repeat(20_000))).await;
+    assert_eq!(reader.ask(&format!("PUBLISH {}b x", "a".repeat(60_000))).await, "0");
+
     drop(near);
     eventually("a closed connection to unsubscribe", || async {
         (front_ends[1].connect().await.ask("PUBSUB NUMSUB job").await == "[job, 1]").then_some(())

@@ -60,6 +60,10 @@ async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
         (&after_set("error('late')", "1 a"), "ERR…"),
         (&format!("MULTI; INCR a; {}; INCR a; EXEC", after_set("while true do end", "1 a")), "[2, ERR…"),
         ("GET a", "3"),
+        (
+            "MULTI; SCRIPT LOAD \"return 1+1\"; EVALSHA a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9 1 a; GET a; EXEC",
+            "[a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9, 2, 3]",
+        ),
         ("SELECT 0", "OK"),
         (&eval("return KEYS[1]", "1 a"), "a"),
         (&after_set("", "1 a"), "ERR EVAL needs a consistent key…"),

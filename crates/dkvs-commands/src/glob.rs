@@ -12,7 +12,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Like [`matches()`], but takes a step for each byte of the pattern that it reads. `None` when none are left.
-pub(crate) fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
+pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
     let (mut rest, mut tail) = (pattern, text);
     let mut last_star: Option<(&[u8], &[u8])> = None;
     while !tail.is_empty() {

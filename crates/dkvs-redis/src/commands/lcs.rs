@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use dkvs_commands::{Command, Reply as StepReply, StringCommand, integer, is};
+use dkvs::register::Kind;
+use dkvs_commands::{Command, Reply as StepReply, , integer, is};
 
 use crate::failure::Failure;
 use crate::plan::Plan;
@@ -24,7 +25,7 @@ struct Options {
 pub(super) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
     // Redis checks the kinds of the values before the options.
     let options = Options::parse(&arguments[3..]);
-    Ok(Plan::each(&arguments[1..3], &Command::String(StringCommand::Get), |replies| {
+    Ok(Plan::each(&arguments[1..3], &Command::Fetch, |replies| {
         let (a, b) = (string(replies[0])?, string(replies[1])?);
         let options = options?;
         if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
@@ -37,10 +38,9 @@ pub(super) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
 }
 
 fn string(reply: &StepReply) -> Result<&[u8], Failure> {
-    if matches!(reply, StepReply::Error(_)) {
-        return Err(Failure::fixed("ERR The specified keys must contain string values"));
-    }
-    Ok(if let StepReply::Bulk(bytes) = reply { bytes } else { &[] })
+    let StepReply::Whole(Some(value)) = reply else { return Ok(&[]) };
+let wrong = Failure::fixed("ERR The specified keys must contain string values");
+if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }
 }
 
 /// The runs of the subsequence in `a` and in `b`, the last first. Among equally long ones it picks that of Redis.

@@ -67,6 +67,11 @@ pub(super) fn blocking(arguments: &[Bytes]) -> Result<Plan, Failure> {
     )))
 }
 
+/// `BITOP operation destination key [key …]`
+pub(super) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
+Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot read one key and write another in one step"))
+}
+
 /// `XADD` and its kin.
 pub(super) fn stream(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();

@@ -1,12 +1,14 @@
 //! Starts a command in the keyspace of the selected database.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dkvs::register::Value;
 use dkvs_commands::{Command, Reply as StepReply, Slot};
 use futures::future::Either;
 use futures::{StreamExt, stream};
 
-use super::{BESIDE_MAX, all_written, each, start, start_holding};
+use super::{BESIDE_MAX, all_written, each, start};
 use crate::coalesce::Fetched;
 use crate::databases::Keyspace;
 use crate::failure::Failure;
@@ -37,13 +39,7 @@ pub(crate) fn begin(
         (Handler::Sequence(_), Keyspace::Quorum) => Err(keys.front_end.refuse(&spec.name.to_uppercase())),
         (Handler::Sequence(start), Keyspace::Atomic(db)) => start(keys, db, arguments),
         (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
-            let plan = plan(arguments)?;
-            // `LCS`, `SINTER` and the like combine whole values, which may take long.
-            if spec.name == "lcs" || plan.steps.iter().all(|step| step.command == Command::Fetch) {
-                read_all(keys.clone(), keyspace, plan, true)
-            } else {
-                run(keys, keyspace, plan)
-            }
+            run(keys, keyspace, plan(arguments)?)
         }
     }
 }
@@ -58,26 +54,48 @@ pub(crate) fn begin_in_line(
     enqueue(keys, Name { db, key }, Job::Command(command, count), Some(finish))
 }
 
-/// Queues a job as a transaction of its own. A command needs its plan's `finish`.
+/// Queues a job as a transaction of its own. A command needs its plan's `finish`. A script's messages leave when the
+/// connection takes the reply, and so in the order of its pipeline.
 pub(super) fn enqueue(keys: &Keys, name: Name, job: Job, finish: Option<Finish>) -> Result<Running, Failure> {
     keys.unsettled.add_register();
     let front_end = keys.front_end.clone();
     let transaction = front_end.registers.transact(name, vec![job], None);
-    start_holding(async move {
-        let (results, charge) = transaction.await?;
-        let done =
-            results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
-        Ok((reply_of(&front_end, done, finish).await?, charge))
-    })
+    Ok(Box::pin(async move {
+        let (results, _charge) = transaction.await?;
+        let done = results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
+        reply_of(&front_end, done, finish).await
+    }))
 }
 
 /// The client's reply for a job that is done.
 pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
     match done {
-        Done::Command(reply) => finish.expect("a command has a plan")(&[reply]),
+        Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         Done::Script(returned) => returned.finish(front_end).await,
         Done::Refused(failure) => Err(failure),
     }
+}
+
+/// Makes a plan's reply. `LCS`, `SINTER` and the like combine whole values, which may take long, so a worker does that.
+async fn finished(front_end: &FrontEnd, finish: Finish, replies: impl AsRef<[StepReply]> + Send + 'static) -> Answer {
+    if replies.as_ref().iter().any(|reply| matches!(reply, StepReply::Whole(Some(_)))) {
+        Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
+    } else {
+        finish(replies.as_ref())
+    }
+}
+
+/// Spawns a plan's steps. Their replies stay packed, and `H` stays alive, until the connection takes the result.
+fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
+    front_end: Arc<FrontEnd>,
+    finish: Finish,
+    steps: impl Future<Output = Result<(R, H), Failure>> + Send + 'static,
+) -> Running {
+    let task = tokio::spawn(steps);
+    Box::pin(async move {
+        let (replies, _held) = task.await.map_err(|_| Failure::STOPPING)??;
+        finished(&front_end, finish, replies).await
+    })
 }
 
 /// Runs the steps of a plan concurrently. On quorum keys they must be reads.
@@ -87,39 +105,28 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
         keys.unsettled.add_register();
     }
     if plan.steps.len() > 1 {
-        return if is_read {
-            read_all(keys.clone(), keyspace, plan, false)
-        } else {
-            write_all(keys.clone(), keyspace, plan)
-        };
+        return if is_read { Ok(read_all(keys.clone(), keyspace, plan)) } else { write_all(keys.clone(), keyspace, plan) };
     }
     let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
-    let step = run_step(keys, keyspace, key, command);
-    let mut gathered = (count > 1).then(|| Gathered::new(&keys.front_end.budget));
-    let finished = async move {
+    let (step, front_end) = (run_step(keys, keyspace, key, command), keys.front_end.clone());
+    let mut gathered = (count > 1).then(|| Gathered::new(&front_end.budget));
+    let step = async move {
         let (reply, charge) = step.await?;
         if let Some(gathered) = &mut gathered {
             gathered.add(reply.carried_len(), count).await?;
         }
-        Ok((finish(&[reply])?, (charge, gathered)))
+        Ok::<_, Failure>(([reply], (charge, gathered)))
     };
-    match keyspace {
+    Ok(match keyspace {
         // The read is under way, and needs no task.
-        Keyspace::Quorum => Ok(Box::pin(async { Ok(finished.await?.0) })),
-        Keyspace::Atomic(_) => start_holding(finished),
-    }
+        Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, step.await?.0).await }),
+        Keyspace::Atomic(_) => start_steps(front_end, finish, step),
+    })
 }
 
-/// `is_slow` leaves the plan's finish  to a worker.
-fn read_all(
-    keys: Keys,
-    keyspace: Keyspace,
-    Plan { steps, finish }: Plan,
-    is_slow: bool,
-) -> Result<Running, Failure> {
-    start_holding(async move {
-        let (mut gathered, mut replies) =
-            (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
+fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
+    start_steps(keys.front_end.clone(), finish, async move {
+        let (mut gathered, mut replies) = (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
         let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
         let read = |Step { key, command, .. }| run_step(&keys, keyspace, key, command);
         let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);
@@ -128,12 +135,7 @@ fn read_all(
             gathered.add(reply.carried_len(), counts[replies.len()]).await?;
             replies.push(reply);
         }
-        let reply = if is_slow {
-            keys.front_end.workers.run(move || finish(&replies)).await?
-        } else {
-            finish(&replies)
-        };
-        Ok((reply?, gathered))
+        Ok((replies, gathered))
     })
 }
 

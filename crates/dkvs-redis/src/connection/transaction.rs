@@ -19,7 +19,7 @@ use crate::plan::{Finish, Plan};
 use crate::protocol::Reply;
 use crate::queue::Queued;
 use crate::registers::{Job, Name};
-use crate::scripts::Invocation;
+use crate::scripts::{self, Invocation};
 use crate::session::Watch;
 use crate::spec::{Answer, Run};
 
@@ -116,7 +116,11 @@ impl Connection {
     }
 
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
-        let (key, job, finish) = if matches!(spec.run, Run::Script) {
+        if spec.name == "script|load" {
+// A later `EVALSHA` must find it. The command tells its error when it runs.
+let _ = scripts::load(&self.session.keys.front_end, &arguments[2]).await;
+}
+let (key, job, finish) = if matches!(spec.run, Run::Script) {
             match Invocation::parse(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => match invocation.only_key() {
                     Some(key) => (key.clone(), Job::Script(invocation), None),
@@ -204,7 +208,10 @@ impl Connection {
         for (finish, queued) in parts {
             let answer = match finish {
                 Some(Ok(finish)) => {
-                    reply_of(&front_end, results.next().expect("each job has a result"), finish).await
+// Earlier messages leave first, and a long transaction must not hold the thread.
+self.settle().await?;
+tokio::task::consume_budget().await;
+reply_of(&front_end, results.next().expect("each job has a result"), finish).await
                 }
                 Some(Err(failure)) => Err(failure),
                 None => {

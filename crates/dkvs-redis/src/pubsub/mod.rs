@@ -28,6 +28,9 @@ pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
 /// What a message or a subscription costs in a queue or a table, beside its bytes.
 const ENTRY_LEN: usize = 64;
 
+/// About a step for each byte of a name, unless the pattern backtracks.
+const MATCH_STEPS_MAX: usize = 100_000;
+
 pub(crate) struct Subscriptions {
     /// Indexed by [`TopicKind`].
     tables: Mutex<[Table; 3]>,
@@ -45,6 +48,11 @@ type Receiver = (Arc<Mailbox>, Option<Bytes>);
 /// The memory that a message takes in a queue.
 pub(crate) fn message_len(message: &Published) -> usize {
     ENTRY_LEN + message.topic.name.len() + message.payload.len()
+}
+
+/// A pattern that takes too long for a name does not match it, since all connections wait meanwhile.
+fn is_match(pattern: &[u8], name: &[u8]) -> bool {
+glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
 }
 
 impl Subscriptions {
@@ -98,7 +106,7 @@ impl Subscriptions {
     /// The topics of the pattern's kind that match it, as many as fit an answer.
     pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
         let (tables, mut len) = (self.lock(), 0);
-        let names = tables[pattern.kind as usize].keys().filter(|name| glob::matches(&pattern.name, name));
+        let names = tables[pattern.kind as usize].keys().filter(|name| is_match(&pattern.name, name));
         let fits = |name: &&Bytes| {
             len += name.len();
             len <= MESSAGE_LEN_MAX
@@ -111,7 +119,7 @@ impl Subscriptions {
         let tables = self.lock();
         let direct = tables[channel.kind as usize].get(&channel.name).map(|mailboxes| (None, mailboxes));
         let matches =
-            |pattern: &Bytes| channel.kind == TopicKind::Channel && glob::matches(pattern, &channel.name);
+            |pattern: &Bytes| channel.kind == TopicKind::Channel && is_match(pattern, &channel.name);
         let patterns = tables[TopicKind::Pattern as usize].iter().filter(|(pattern, _)| matches(pattern));
         direct
             .into_iter()

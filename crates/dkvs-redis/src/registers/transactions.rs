@@ -19,6 +19,9 @@ use crate::reply_memory;
 /// Transactions run on the front end's own thread if they have no script, and touch at most this many bytes.
 const INLINE_LEN_MAX: usize = 1 << 20;
 
+/// What a job counts as, beside the bytes that it touches.
+const JOB_LEN: usize = 4 << 10;
+
 /// For each key with a transaction under way, those that have arrived since.
 #[derive(Default)]
 pub(super) struct Waiting(Mutex<HashMap<Name, Vec<Queued>>>);
@@ -126,7 +129,7 @@ impl Registers {
         let value_len = slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
         let cost = |job: &Job| {
-            if matches!(job, Job::Script(_)) { usize::MAX } else { value_len + job.carried_len() }
+            if matches!(job, Job::Script(_)) { usize::MAX } else { JOB_LEN + value_len + job.carried_len() }
         };
         let jobs = transactions.iter().flat_map(|transaction| &transaction.jobs);
         let is_quick = jobs.map(cost).fold(0, usize::saturating_add) <= INLINE_LEN_MAX;

@@ -19,8 +19,11 @@ use tokio::time::Instant;
 use super::{Changed, Register, RegisterError, nonsense};
 use crate::error::{Error, QuorumKind};
 
-/// How long the first reservation lasts. It doubles after each conflict.
+/// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the work.
 const HOLD_MS: u16 = 100;
+
+/// The timeout is for the cluster, so the time of this many runs of the work does not count.
+const UNTIMED_RUNS: usize = 3;
 
 impl<S: Socket> Register<S> {
     /// Replaces the value with what `change` makes of it; `None` is no value. The expiry stays. `change` runs again if
@@ -61,7 +64,7 @@ impl<S: Socket> Register<S> {
         &self,
         mut work: impl FnMut(Slot, u64) -> F,
     ) -> Result<Changed<T>, Error> {
-        let (client, start, mut hold_ms) = (&self.client, Instant::now(), HOLD_MS);
+        let (client, mut start, mut hold_ms, mut runs) = (&self.client, Instant::now(), HOLD_MS, 0);
         self.check()?;
         let _permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         loop {
@@ -69,7 +72,13 @@ impl<S: Socket> Register<S> {
             let reserved = self.order(Action::Reserve { op: stamp.op, hold_ms }, start, false, None).await?;
             let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
             let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
+            let began = Instant::now();
             let (result, slot) = work(Slot::new(value, *now), *version).await;
+            let worked = began.elapsed();
+            runs += 1;
+            if runs <= UNTIMED_RUNS {
+                start += worked;
+            }
             if !slot.is_changed {
                 // The read was decided, so the result holds whatever becomes of this.
                 self.release(&reserved, stamp.op, start).await;
@@ -80,7 +89,7 @@ impl<S: Socket> Register<S> {
             let store = Action::Change { command, condition: Condition::Unchanged(*version), stamp };
             let stored = self.order(store, start, false, Some(reserved.hint())).await?.decided()?;
             if stored.reply.is_empty() {
-                hold_ms = hold_ms.saturating_mul(2);
+                hold_ms = hold_ms.max(worked.as_millis().try_into().unwrap_or(u16::MAX)).saturating_mul(2);
             } else if let Reply::Error(error) = stored.reply()? {
                 return Err(Error::Usage(error.to_string()));
             } else {
