@@ -198,12 +198,6 @@ async fn a_restarted_server_goes_on_with_the_servers_in_its_data() {
 /// The work of an operator between the commands of docs/operations.md.
 fn before(command: &str, old: &mut Fleet, new: &mut [Fleet; 3]) {
     match command {
-        "status" => {
-            for server in old.all() {
-                assert!(old.terminate(server).success());
-                old.start(&[server]);
-            }
-        }
         "cluster replace --lost 10.0.0.3 4000 10.0.0.3 4000" => {
             old.kill(&[2]);
             std::fs::remove_dir_all(old.data(2)).unwrap();

@@ -12,6 +12,7 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 
 use crate::config::{Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
+use crate::plan::PlanOptions;
 
 /// Size of a local cluster: the smallest that tolerates a failure with majority quorums.
 const SERVERS_DEFAULT: u16 = 3;
@@ -24,6 +25,7 @@ const USAGE: &str = "dkvs-server [OPTIONS]
        dkvs-server [OPTIONS] --config FILE
        dkvs-server check --data-dir DIR
        dkvs-server keygen [OPTIONS] [FILE]
+       dkvs-server plan [OPTIONS] DIRECTORY HOST...
        dkvs-server completions SHELL
        dkvs-server man";
 
@@ -51,6 +53,8 @@ Examples:
           Make the key of a cluster; each server needs a copy and --cluster-key cluster.key
   dkvs-server keygen --client shop --role write
           Print the credential of the client shop, for its environment variable DKVS_CREDENTIAL
+  dkvs-server plan cluster 10.0.0.1 10.0.0.2 10.0.0.3 --allow 10.0.0.0/24
+          Write the files of three machines into ./cluster
 
 servers.txt has one line IP PORT COUNT for each server. IP:PORT COUNT works, too. A server with twice the COUNT \
 gets about twice the keys. A zone may follow, such as a rack: the copies of a key go to different zones. \
@@ -115,6 +119,8 @@ enum Command {
     },
     /// Make the secret of a cluster, change its file, or print the credential of a client
     Keygen(Keygen),
+    /// Write the settings, key, credentials and firewall rules of a cluster, from a list of its machines
+    Plan(PlanOptions),
     /// Print completions for a shell
     Completions {
         /// The shell
@@ -313,6 +319,8 @@ pub(crate) enum Plan {
     /// Check the data in this directory.
     Check(PathBuf),
     Keygen(Keygen),
+    /// Write the files of a cluster's machines.
+    Machines(PlanOptions),
     Completions(Shell),
     Man,
 }
@@ -340,6 +348,7 @@ impl Args {
         match self.command {
             Some(Command::Check { data_dir }) => return Ok((self.flags, Plan::Check(data_dir))),
             Some(Command::Keygen(keygen)) => return Ok((self.flags, Plan::Keygen(keygen))),
+            Some(Command::Plan(options)) => return Ok((self.flags, Plan::Machines(options))),
             Some(Command::Completions { shell }) => return Ok((self.flags, Plan::Completions(shell))),
             Some(Command::Man) => return Ok((self.flags, Plan::Man)),
             None => {}

@@ -59,6 +59,8 @@ mod check;
 
 mod keygen;
 
+mod plan;
+
 mod manual;
 
 use std::process::ExitCode;
@@ -88,6 +90,7 @@ pub fn main() -> ExitCode {
     let ended = match plan {
         Plan::Check(data_dir) => return check::run(&data_dir),
         Plan::Keygen(keygen) => keygen::run(&keygen),
+        Plan::Machines(options) => plan::run(&options),
         Plan::Completions(shell) => manual::completions(shell).map_err(anyhow::Error::from),
         Plan::Man => manual::man().map_err(anyhow::Error::from),
         Plan::Local(local) => run(&flags, Servers::Local(local)),

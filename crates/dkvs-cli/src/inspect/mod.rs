@@ -10,6 +10,8 @@ mod registers;
 
 mod status;
 
+mod shared_hosts;
+
 mod dump;
 
 mod explain;

@@ -9,6 +9,7 @@ use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, Serv
 use serde::Serialize;
 
 use super::registers::{self, RegistersJson};
+use super::shared_hosts;
 use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
@@ -26,6 +27,8 @@ struct StatusJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
     problems: Vec<String>,
+    /// Risks that leave the cluster healthy.
+    warnings: Vec<String>,
     /// The progress of a membership change.
     change: Option<String>,
     has_registers: bool,
@@ -113,7 +116,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
     let (ring, reports) = ask_all(client).await;
     let change = change(client, &ring).await;
     let (registers, db0) = (registers::ask_all(client, &ring, &reports).await, client.redis_db0());
-    let problems = problems(&ring, &reports);
+    let (problems, warnings) = (problems(&ring, &reports), shared_hosts::warnings(&ring));
     let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
     } else {
@@ -135,6 +138,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
             registers::write_table(&ring, &registers, db0, out)?;
             out.finish()?;
             rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
+            warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             if let Some(refusals) = registers::refusals(&registers, db0) {
                 note(&refusals);
             }
@@ -148,7 +152,17 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
             let server = |((name, report), registers)| server_json(&ring, name, report, registers);
             let servers = rows.into_iter().zip(registers).map(server).collect();
             let (ok, has_registers, redis_db0) = (failure.is_none(), client.has_registers(), db0.name());
-            out.json(&StatusJson { ok, error, kind, problems, change, has_registers, redis_db0, servers })?;
+            out.json(&StatusJson {
+                ok,
+                error,
+                kind,
+                problems,
+                warnings,
+                change,
+                has_registers,
+                redis_db0,
+                servers,
+            })?;
         }
     }
     out.finish()?;

@@ -1,0 +1,140 @@
+//! The text of each file that `plan` writes.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use dkvs_auth::{Role, Secrets};
+use dkvs_core::ring::servers::{Host, ServerList};
+
+use super::machines::Network;
+use super::{HOSTS, KEY_FILE};
+
+/// The default of `dkvs-client`, which therefore needs no address on a server's machine.
+pub(super) const NATIVE_PORT: u16 = 1234;
+pub(super) const REDIS_PORT: u16 = 6379;
+pub(super) const HTTP_PORT: u16 = 8080;
+
+/// All files but the original key, with their paths in the directory.
+pub(super) fn all(servers: &ServerList, allow: &[Network], secrets: &Secrets) -> Vec<(PathBuf, String)> {
+    let credential = |role, name| format!("{}\n", *secrets.credential(role, name).line());
+    let ring = format!("# HOST PORT COUNT [ZONE]\n{servers}");
+    let mut files = vec![
+        ("servers.txt".into(), ring.clone()),
+        ("admin.credential".into(), credential(Role::Admin, "admin")),
+        ("app.credential".into(), credential(Role::Write, "app")),
+        ("monitoring/monitor.credential".into(), credential(Role::Read, "monitor")),
+        ("monitoring/prometheus.yml".into(), prometheus(servers)),
+    ];
+    let addresses = servers.iter().filter_map(|server| server.name.ip());
+    let sources: Vec<Network> = allow.iter().copied().chain(addresses.map(Network::from)).collect();
+    // An IPv6 socket serves IPv4 too, but some machines have no IPv6.
+    let has_ipv6 = sources.iter().any(|source| source.address.is_ipv6());
+    let wildcard = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let firewall = (!allow.is_empty()).then(|| firewall(&sources));
+    for host in servers.iter().map(|server| server.name.host()) {
+        let directory = Path::new(HOSTS).join(host.to_string());
+        files.extend([
+            (directory.join("dkvs.toml"), settings(host, wildcard)),
+            (directory.join("servers.txt"), ring.clone()),
+            (directory.join(KEY_FILE), secrets.text().to_string()),
+            (directory.join("openssl.cnf"), certificate_request(host)),
+        ]);
+        files.extend(firewall.clone().map(|rules| (directory.join("firewall.nft"), rules)));
+    }
+    files
+}
+
+fn address(host: &Host, port: u16) -> String {
+    match host {
+        Host::Ip(ip) => SocketAddr::new(*ip, port).to_string(),
+        Host::Name(name) => format!("{name}:{port}"),
+    }
+}
+
+fn settings(host: &Host, wildcard: IpAddr) -> String {
+    let [native, redis, http] =
+        [NATIVE_PORT, REDIS_PORT, HTTP_PORT].map(|port| SocketAddr::new(wildcard, port));
+    let (advertise, announce) = (address(host, NATIVE_PORT), address(host, REDIS_PORT));
+    format!(
+        r#"# The server on {host}. `dkvs-server settings` explains all settings.
+advertise = "{advertise}"
+listen = "{native}"
+ring_file = "servers.txt"
+data_dir = "/var/lib/dkvs"
+cluster_key = "{KEY_FILE}"
+
+redis = "{redis}"
+redis_announce = "{announce}"
+http = "{http}"
+tls_cert = "tls.crt"
+tls_key = "tls.key"
+"#
+    )
+}
+
+fn certificate_request(host: &Host) -> String {
+    let kind = match host {
+        Host::Ip(_) => "IP",
+        Host::Name(_) => "DNS",
+    };
+    format!(
+        "# The certificate of {host}, for `openssl req -config`.
+[req]
+prompt = no
+distinguished_name = subject
+req_extensions = server
+x509_extensions = server
+
+[subject]
+CN = DKVS server
+
+[server]
+subjectAltName = {kind}:{host}
+basicConstraints = critical, CA:FALSE
+keyUsage = critical, digitalSignature
+extendedKeyUsage = serverAuth
+"
+    )
+}
+
+/// The rules have no host names: a machine loads them at boot, before it can resolve any.
+fn firewall(sources: &[Network]) -> String {
+    let accept = |source: &Network| {
+        format!("        {} saddr {source} accept\n", if source.address.is_ipv4() { "ip" } else { "ip6" })
+    };
+    let accepted: String = sources.iter().map(accept).collect();
+    format!(
+        "# Keeps other networks from the ports of DKVS, and leaves all other traffic alone. Load it with `nft -f`.
+# The first two lines remove the rules of an earlier load.
+table inet dkvs
+delete table inet dkvs
+
+table inet dkvs {{
+    chain input {{
+        type filter hook input priority filter; policy accept;
+        iif lo accept
+{accepted}        udp dport {NATIVE_PORT} drop
+        tcp dport {{ {NATIVE_PORT}, {REDIS_PORT}, {HTTP_PORT} }} drop
+    }}
+}}
+"
+    )
+}
+
+fn prometheus(servers: &ServerList) -> String {
+    let target = |host| format!("          - \"{}\"\n", address(host, HTTP_PORT));
+    let targets: String = servers.iter().map(|server| target(server.name.host())).collect();
+    format!(
+        "# Put alerts.yml, and the certificate of the servers' authority as ca.crt, beside this file.
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: dkvs
+    scrape_interval: 15s
+    scheme: https
+    tls_config: {{ ca_file: ca.crt }}
+    authorization: {{ credentials_file: monitor.credential }}
+    static_configs:
+      - targets:
+{targets}"
+    )
+}

@@ -1,0 +1,146 @@
+//! `dkvs-server plan`: writes the files of a cluster from a list of its machines.
+//!
+//! ```text
+//!   DIRECTORY/cluster.key, servers.txt, admin.credential, app.credential
+//!             hosts/HOST/dkvs.toml, servers.txt, cluster.key, openssl.cnf, firewall.nft     for /etc/dkvs
+//!             monitoring/prometheus.yml, monitor.credential
+//! ```
+//!
+//! It checks all input before it writes, and never replaces a file. So a second run keeps the key and the operator's
+//! edits, and only adds what is missing. It contacts no machine, and resolves no name.
+
+mod machines;
+
+mod files;
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use dkvs_auth::Secrets;
+
+use self::machines::Network;
+use crate::config::check_path;
+
+const KEY_FILE: &str = "cluster.key";
+
+/// The directory with a directory for each machine.
+const HOSTS: &str = "hosts";
+
+/// Options of `plan`.
+#[derive(clap::Args, Debug, PartialEq)]
+pub(crate) struct PlanOptions {
+    /// Where to write the files. Those that exist stay as they are
+    #[arg(value_name = "DIRECTORY")]
+    directory: PathBuf,
+
+    /// The name or IP address of each machine, as the others reach it. A zone may follow: kv1.example.org=rack-1
+    #[arg(value_name = "HOST[=ZONE]", required_unless_present = "hosts_file")]
+    hosts: Vec<String>,
+
+    /// Read the hosts from this file, one in each line
+    #[arg(long, value_name = "FILE", conflicts_with = "hosts")]
+    hosts_file: Option<PathBuf>,
+
+    /// Write firewall rules that admit only this network, such as 10.0.0.0/24; can be repeated. The networks must
+    /// cover the servers, their clients and Prometheus
+    #[arg(long, value_name = "NETWORK")]
+    allow: Vec<Network>,
+}
+
+pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
+    let report = write(options)?;
+    Ok(io::stdout().write_all(report.as_bytes())?)
+}
+
+/// Writes the files, and returns what to tell the operator.
+fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> anyhow::Result<String> {
+    check_path("DIRECTORY", directory, Path::new(""))?;
+    let servers = match hosts_file {
+        Some(path) => machines::read(path)?,
+        None => machines::from_arguments(hosts)?,
+    };
+    let secrets = cluster_key(directory)?;
+    let (mut written, mut differing) = (0, String::new());
+    for (name, text) in files::all(&servers, allow, &secrets) {
+        let path = directory.join(name);
+        match fs::read(&path) {
+            Ok(present) if present == text.as_bytes() => {}
+            Ok(_) => differing += &format!("  {}\n", path.display()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                create(&path, &text)?;
+                written += 1;
+            }
+            Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+    let mut report = format!("New files in {}: {written}\n", directory.display());
+    if !differing.is_empty() {
+        report += "These differ from the plan, and were kept. To renew one, delete it and run this again:\n";
+        report += &differing;
+    }
+    if servers.len() < 3 {
+        report += "With fewer than three machines, the cluster stops when one fails.\n";
+    }
+    Ok(report + &next_steps(directory, !allow.is_empty()))
+}
+
+/// The directory's key, or a new one if it has none.
+fn cluster_key(directory: &Path) -> anyhow::Result<Secrets> {
+    let path = directory.join(KEY_FILE);
+    if path.symlink_metadata().is_ok() {
+        return Ok(Secrets::read(&path)?);
+    }
+    let machines = fs::read_dir(directory.join(HOSTS)).into_iter().flatten().flatten();
+    if let Some(copy) = machines.map(|machine| machine.path().join(KEY_FILE)).find(|copy| copy.exists()) {
+        bail!(
+            "{} is missing, and a new key would not match {}: copy that file back, or choose another directory",
+            path.display(),
+            copy.display()
+        );
+    }
+    let secrets = Secrets::new(rand::random());
+    create(&path, &secrets.text())?;
+    Ok(secrets)
+}
+
+/// Creates a file and its directories, which only their owner can read.
+fn create(path: &Path, text: &str) -> anyhow::Result<()> {
+    let write = || -> io::Result<()> {
+        path.parent()
+            .map_or(Ok(()), |parent| DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+        // The next run would keep a partial file.
+        written.inspect_err(|_| drop(fs::remove_file(path)))
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+fn next_steps(directory: &Path, has_firewall: bool) -> String {
+    let firewall = if has_firewall {
+        "Load the firewall rules on each machine: nft -f /etc/dkvs/firewall.nft".into()
+    } else {
+        let (native, redis, http) = (files::NATIVE_PORT, files::REDIS_PORT, files::HTTP_PORT);
+        format!(
+            "Open the ports {native} (UDP and TCP), {redis} and {http}, or get nftables rules with --allow."
+        )
+    };
+    format!(
+        "
+Keep the directory secret: {KEY_FILE} gives full access. docs/production.md has the commands for the next steps.
+  1. Put a certificate and its key into each {hosts}/HOST, as tls.crt and tls.key.
+  2. Copy those files to /etc/dkvs on the machine, readable only for root and the group dkvs.
+  3. {firewall}
+  4. Start each server: systemctl enable --now dkvs
+  5. In {directory}: DKVS_CREDENTIAL=$(cat admin.credential) dkvs-client status
+",
+        hosts = directory.join(HOSTS).display(),
+        directory = directory.display(),
+    )
+}

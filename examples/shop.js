@@ -1,0 +1,39 @@
+// A session, a counter and a lock with ioredis. Arguments: the Redis address of each server.
+const { randomUUID } = require('node:crypto');
+const { readFileSync } = require('node:fs');
+const Redis = require('ioredis');
+
+const addresses = process.argv.length > 2 ? process.argv.slice(2) : ['127.0.0.1:6379'];
+const sentinels = addresses.map((address) => /(.*):(\d+)/.exec(address)).map(([, host, port]) => ({ host, port: +port }));
+const { DKVS_CREDENTIAL: password, DKVS_CA: authority } = process.env;
+const tls = authority ? { ca: readFileSync(authority) } : undefined;
+
+// Every server is also a sentinel, so the client moves to another one when its own fails.
+const connect = (db) => new Redis({
+  name: 'mymaster', sentinels, db, password, sentinelPassword: password,
+  tls, sentinelTLS: tls, enableTLSForSentinelMode: Boolean(tls),
+  connectTimeout: 2000, socketTimeout: 2000, sentinelCommandTimeout: 2000,
+});
+
+const UNLOCK = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end";
+
+async function main(cache, atomic) {
+  // Database 0 has quorum keys, which suit sessions and caches.
+  await cache.set('session:42', 'alice', 'EX', 1800);
+  console.log('session:', await cache.get('session:42'));
+
+  // Databases 1 to 15 are atomic, so they can count and lock.
+  console.log('orders:', await atomic.incr('orders'));
+
+  // The lock expires if its holder dies. The token keeps a late holder from freeing the lock of the next one.
+  const token = randomUUID();
+  if (await atomic.set('lock:invoices', token, 'EX', 30, 'NX')) {
+    console.log('lock: taken');
+    await atomic.eval(UNLOCK, 1, 'lock:invoices', token);
+  } else {
+    console.log('lock: busy');
+  }
+}
+
+const clients = [connect(0), connect(1)];
+main(...clients).finally(() => clients.forEach((client) => client.disconnect()));
