@@ -13,9 +13,9 @@ if authority := os.environ.get("DKVS_CA"):
     options |= {"ssl": True, "ssl_ca_certs": authority}
 
 # Every server is also a sentinel, so the client moves to another one when its own fails.
-sentinel = redis.Sentinel(servers, sentinel_kwargs=options, decode_responses=True, **options)  # type: ignore[no-untyped-call]
-cache: redis.Redis = sentinel.master_for("mymaster", db=0)  # type: ignore[no-untyped-call]
-atomic: redis.Redis = sentinel.master_for("mymaster", db=1)  # type: ignore[no-untyped-call]
+sentinel = redis.Sentinel(servers, sentinel_kwargs=options, decode_responses=True, **options)
+cache: redis.Redis = sentinel.master_for("mymaster", db=0)
+atomic: redis.Redis = sentinel.master_for("mymaster", db=1)
 
 # Database 0 has quorum keys, which suit sessions and caches.
 cache.set("session:42", "alice", ex=1800)

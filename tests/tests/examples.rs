@@ -46,7 +46,8 @@ fn the_javascript_example_runs() {
 fn the_java_example_runs() {
     if has_tool("javac", &["--version"]) {
         let mut program = Command::new("java");
-        program.arg(format!("{EXAMPLES}/Shop.java"));
+        // The optimizing compiler only slows a short program down.
+        program.arg("-XX:TieredStopAtLevel=1").arg(format!("{EXAMPLES}/Shop.java"));
         prints_what_the_readme_says(program, "--http", "http://");
     }
 }
