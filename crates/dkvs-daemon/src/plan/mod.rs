@@ -21,7 +21,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use dkvs_auth::Secrets;
 
 use self::machines::Network;
@@ -61,6 +61,11 @@ pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
 /// Writes the files, and returns what to tell the operator.
 fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> anyhow::Result<String> {
     check_path("DIRECTORY", directory, Path::new(""))?;
+    ensure!(
+        !directory.is_file(),
+        "{} is a file: name a directory first, then the hosts",
+        directory.display()
+    );
     let servers = match hosts_file {
         Some(path) => machines::read(path)?,
         None => machines::from_arguments(hosts)?,

@@ -78,6 +78,7 @@ fn a_file_of_hosts_may_have_comments_and_names_its_wrong_line() {
     };
     assert!(with("# none\n").unwrap_err().contains("lists no host"));
     assert!(with("a\n\nb rack\n").unwrap_err().contains("hosts.txt line 3: the host \"b rack\""));
+    assert!(plan(&file, "a").unwrap_err().contains("is a file: name a directory first"));
     with("\u{feff}a=x # first\r\n\r\nb\r\n").unwrap();
     assert!(text(&directory, "servers.txt").ends_with("a 1234 64 x\nb 1234 64\n"));
 }
