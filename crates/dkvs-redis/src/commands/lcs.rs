@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs_commands::{Command, Reply as StepReply, , integer, is};
+use dkvs_commands::{Command, Reply as StepReply, integer, is};
 
 use crate::failure::Failure;
 use crate::plan::Plan;
@@ -39,8 +39,8 @@ pub(super) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 fn string(reply: &StepReply) -> Result<&[u8], Failure> {
     let StepReply::Whole(Some(value)) = reply else { return Ok(&[]) };
-let wrong = Failure::fixed("ERR The specified keys must contain string values");
-if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }
+    let wrong = Failure::fixed("ERR The specified keys must contain string values");
+    if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }
 }
 
 /// The runs of the subsequence in `a` and in `b`, the last first. Among equally long ones it picks that of Redis.

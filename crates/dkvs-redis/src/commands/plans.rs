@@ -69,7 +69,7 @@ pub(super) fn blocking(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 /// `BITOP operation destination key [key …]`
 pub(super) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
-Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot read one key and write another in one step"))
+    Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot read one key and write another in one step"))
 }
 
 /// `XADD` and its kin.

@@ -62,7 +62,8 @@ pub(super) fn enqueue(keys: &Keys, name: Name, job: Job, finish: Option<Finish>)
     let transaction = front_end.registers.transact(name, vec![job], None);
     Ok(Box::pin(async move {
         let (results, _charge) = transaction.await?;
-        let done = results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
+        let done =
+            results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
         reply_of(&front_end, done, finish).await
     }))
 }
@@ -77,7 +78,11 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
 }
 
 /// Makes a plan's reply. `LCS`, `SINTER` and the like combine whole values, which may take long, so a worker does that.
-async fn finished(front_end: &FrontEnd, finish: Finish, replies: impl AsRef<[StepReply]> + Send + 'static) -> Answer {
+async fn finished(
+    front_end: &FrontEnd,
+    finish: Finish,
+    replies: impl AsRef<[StepReply]> + Send + 'static,
+) -> Answer {
     if replies.as_ref().iter().any(|reply| matches!(reply, StepReply::Whole(Some(_)))) {
         Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
     } else {
@@ -105,7 +110,11 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
         keys.unsettled.add_register();
     }
     if plan.steps.len() > 1 {
-        return if is_read { Ok(read_all(keys.clone(), keyspace, plan)) } else { write_all(keys.clone(), keyspace, plan) };
+        return if is_read {
+            Ok(read_all(keys.clone(), keyspace, plan))
+        } else {
+            write_all(keys.clone(), keyspace, plan)
+        };
     }
     let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
     let (step, front_end) = (run_step(keys, keyspace, key, command), keys.front_end.clone());
@@ -126,7 +135,8 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
 
 fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
     start_steps(keys.front_end.clone(), finish, async move {
-        let (mut gathered, mut replies) = (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
+        let (mut gathered, mut replies) =
+            (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
         let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
         let read = |Step { key, command, .. }| run_step(&keys, keyspace, key, command);
         let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);

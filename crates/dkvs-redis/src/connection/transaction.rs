@@ -117,10 +117,10 @@ impl Connection {
 
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
         if spec.name == "script|load" {
-// A later `EVALSHA` must find it. The command tells its error when it runs.
-let _ = scripts::load(&self.session.keys.front_end, &arguments[2]).await;
-}
-let (key, job, finish) = if matches!(spec.run, Run::Script) {
+            // A later `EVALSHA` must find it. The command tells its error when it runs.
+            let _ = scripts::load(&self.session.keys.front_end, &arguments[2]).await;
+        }
+        let (key, job, finish) = if matches!(spec.run, Run::Script) {
             match Invocation::parse(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => match invocation.only_key() {
                     Some(key) => (key.clone(), Job::Script(invocation), None),
@@ -208,10 +208,10 @@ let (key, job, finish) = if matches!(spec.run, Run::Script) {
         for (finish, queued) in parts {
             let answer = match finish {
                 Some(Ok(finish)) => {
-// Earlier messages leave first, and a long transaction must not hold the thread.
-self.settle().await?;
-tokio::task::consume_budget().await;
-reply_of(&front_end, results.next().expect("each job has a result"), finish).await
+                    // Earlier messages leave first, and a long transaction must not hold the thread.
+                    self.settle().await?;
+                    tokio::task::consume_budget().await;
+                    reply_of(&front_end, results.next().expect("each job has a result"), finish).await
                 }
                 Some(Err(failure)) => Err(failure),
                 None => {

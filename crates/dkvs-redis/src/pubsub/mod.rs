@@ -52,7 +52,7 @@ pub(crate) fn message_len(message: &Published) -> usize {
 
 /// A pattern that takes too long for a name does not match it, since all connections wait meanwhile.
 fn is_match(pattern: &[u8], name: &[u8]) -> bool {
-glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
+    glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
 }
 
 impl Subscriptions {

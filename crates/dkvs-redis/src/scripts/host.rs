@@ -45,8 +45,8 @@ impl<'a> Host<'a> {
             // All scripts on a key see the clock of its proposer.
             ("time", _) => Ok(commands::time_reply(Duration::from_millis(self.slot.now))),
             // Nothing is written before the script ends.
-("wait", _) => Ok(Reply::Integer(0)),
-("ping", [_]) => Ok(Reply::Status("PONG".into())),
+            ("wait", _) => Ok(Reply::Integer(0)),
+            ("ping", [_]) => Ok(Reply::Status("PONG".into())),
             ("ping" | "echo", [_, text]) => Ok(Reply::Bulk(text.clone())),
             ("publish" | "spublish", _) => self.publish(commands::message(words)?),
             ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),

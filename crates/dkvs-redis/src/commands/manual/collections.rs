@@ -197,7 +197,7 @@ const BITMAP: &[Entry] = &[
     ("bitfield_ro", "key [GET type offset ...]", "Reads integers within a string"),
     ("bitpos", "key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is 0, or 1"),
     ("bitop", "operation destination key [key ...]", "Is refused: it reads some keys and writes another"),
-("getbit", "key offset", "Gets a bit of a string"),
+    ("getbit", "key offset", "Gets a bit of a string"),
     ("setbit", "key offset bit", "Sets a bit of a string, and gets the old one"),
 ];
 

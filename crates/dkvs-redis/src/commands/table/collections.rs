@@ -132,7 +132,7 @@ pub(super) static SPECS: &[Spec] = &[
     spec("bitfield_ro", -2, READ, FIRST, READS),
     spec("bitpos", -3, READ_ALL, FIRST, READS),
     spec("bitop", -4, WRITE_NEW, NONE, Keys(All, Atomic(plans::bitop))),
-spec("getbit", 3, READ, FIRST, READS),
+    spec("getbit", 3, READ, FIRST, READS),
     spec("setbit", 4, WRITE_NEW, FIRST, CHANGES),
     // Several kinds
     spec("copy", -3, WRITE_NEW, TWO, Keys(Change, Sequence(copy::copy))),
