@@ -130,9 +130,14 @@ fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
     Ok(config)
 }
 
+/// The role of this client's credential.
+pub(crate) fn role(common: &Common) -> Result<dkvs::Role, Failure> {
+    Ok(config_with_credential(common)?.endpoint.keys.own().role())
+}
+
 /// Fails unless the credential has the role `admin`. Otherwise every server would refuse, and appear to be down.
 pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
-    let role = config_with_credential(common)?.endpoint.keys.own().role();
+    let role = role(common)?;
     if role >= dkvs::Role::Admin { Ok(()) } else { Err(Failure::NeedsAdmin(role)) }
 }
 

@@ -93,7 +93,7 @@ pub(crate) enum Failure {
     /// The library failed. Only after [`dkvs::Error::Unknown`] may something have been written.
     #[error("{}", with_advice(_0))]
     Client(dkvs::Error),
-    /// A membership change was refused. Nothing has changed.
+    /// A membership change or a restore was refused. Nothing has changed.
     #[error("{0}")]
     NotChanged(String),
     /// A membership change may have begun.
@@ -135,6 +135,15 @@ pub(crate) enum Failure {
     /// An import lost contact with the cluster partway.
     #[error("{error}; {keys} keys were imported. Run the same command again to go on")]
     Stopped { error: Box<dkvs::Error>, keys: u64 },
+    /// A backup is corrupt or cut off, or cannot be restored.
+    #[error("{file}: {reason}")]
+    BadBackup { file: String, reason: String },
+    /// A restore has ended before the last key, or some keys were refused.
+    #[error(
+        "{cause}. The restore is incomplete, after changing at least {}: run it again with --yes",
+        counted(*changed, "key")
+    )]
+    PartlyRestored { cause: Box<Failure>, changed: u64 },
     /// The Redis server to import from does not answer as it should.
     #[error("{url}: {reason}")]
     Redis { url: String, reason: String },
@@ -238,6 +247,7 @@ impl Failure {
         match self {
             Self::Client(error) => client_class(error),
             Self::Ring { error, .. } | Self::Stopped { error, .. } => client_class(error),
+            Self::PartlyRestored { cause, .. } => cause.class(),
             Self::Usage(_) => ("usage", Exit::Usage),
             Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {
                 ("not_found", Exit::NotFound)
@@ -253,7 +263,9 @@ impl Failure {
             Self::OutOfRange { .. } => ("out_of_range", Exit::Other),
             Self::TooLong { .. } => ("too_long", Exit::Other),
             Self::Interrupted { .. } => ("interrupted", Exit::Interrupted),
-            Self::BadLine { .. } | Self::CutOff { .. } | Self::EmptyFile(_) => ("bad_file", Exit::Other),
+            Self::BadLine { .. } | Self::CutOff { .. } | Self::EmptyFile(_) | Self::BadBackup { .. } => {
+                ("bad_file", Exit::Other)
+            }
             Self::NotAllImported(_) | Self::NotChanged(_) | Self::NeedsAdmin(_) => ("refused", Exit::Other),
             Self::UnknownChange(_) => ("unknown", Exit::Unavailable),
             Self::Redis { .. } => ("redis", Exit::Other),

@@ -177,6 +177,8 @@ impl<W: Write> Output<W> {
             | Failure::CutOff { .. }
             | Failure::EmptyFile(_)
             | Failure::Stopped { .. }
+            | Failure::BadBackup { .. }
+            | Failure::PartlyRestored { .. }
             | Failure::Redis { .. }
             | Failure::UnknownType(_)
             | Failure::NotChanged(_)

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Ran, client};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Pairs that the servers hold from their start.
-fn pairs(count: usize) -> Vec<(Bytes, Bytes)> {
+pub(crate) fn pairs(count: usize) -> Vec<(Bytes, Bytes)> {
     (0..count).map(|number| (format!("key{number:06}").into(), format!("value {number}").into())).collect()
 }
 
@@ -88,7 +88,7 @@ fn a_reader_may_close_the_list_early() {
 }
 
 /// Values with siblings, deletions, expiries and any bytes.
-fn fill(cluster: &Cluster) {
+pub(crate) fn fill(cluster: &Cluster) {
     cluster.run("put plain text").is(0, "OK\n", "");
     cluster.run("put --ttl 1h session user").is(0, "OK\n", "");
     cluster.run_args(["put", "empty", ""]).is(0, "OK\n", "");

@@ -66,6 +66,16 @@ impl Cluster {
         self.servers.advance_clocks(ms);
     }
 
+    /// Sets the free space of all disks.
+    pub(crate) fn set_free_bytes(&self, bytes: u64) {
+        self.servers.servers().into_iter().for_each(|server| self.servers.set_free_bytes(server, bytes));
+    }
+
+    /// Lets no further write to any disk end.
+    pub(crate) fn hang_disks(&self) {
+        self.servers.servers().into_iter().for_each(|server| self.servers.hang_disk_after(server, 0));
+    }
+
     /// Kills the last server.
     pub(crate) fn stop_last(&mut self) {
         self.stop(self.names.len() - 1);
@@ -105,6 +115,20 @@ impl Cluster {
     /// Writes a file next to `servers.txt`.
     pub(crate) fn file(&self, name: &str, content: &[u8]) {
         std::fs::write(self.directory.path().join(name), content).expect("a file");
+    }
+
+    /// Reads a file next to `servers.txt`.
+    pub(crate) fn read(&self, name: &str) -> Vec<u8> {
+        std::fs::read(self.directory.path().join(name)).expect("the file")
+    }
+
+    /// Runs commands that must succeed.
+    #[track_caller]
+    pub(crate) fn run_all(&self, commands: &[&str]) {
+        for command in commands {
+            let ran = self.run(command);
+            assert_eq!(ran.code, 0, "{command}: {ran:?}");
+        }
     }
 
     /// A key whose first owner is the server with this name.
@@ -152,6 +176,12 @@ impl Ran {
     pub(crate) fn is(&self, code: i32, stdout: &str, stderr: &str) {
         let stdout_shown = String::from_utf8_lossy(&self.stdout);
         assert_eq!((self.code, &*stdout_shown, &*self.stderr), (code, stdout, stderr));
+    }
+
+    /// Checks the exit status, and a part of stderr.
+    #[track_caller]
+    pub(crate) fn says(&self, code: i32, part: &str) {
+        assert!(self.code == code && self.stderr.contains(part), "not {code} with {part:?}: {self:?}");
     }
 
     /// Checks for a usage error with this text, and an empty stdout.

@@ -18,6 +18,10 @@ mod bench;
 
 mod bulk;
 
+mod backup;
+
+mod restore;
+
 mod registers;
 
 mod collections;

@@ -13,18 +13,18 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Files as releases have written them. Every later release must read them.
 const FORMAT_1: &str = include_str!("export-format-1.jsonl");
-const FORMAT_2: &str = include_str!("export-format-2.jsonl");
+pub(crate) const FORMAT_2: &str = include_str!("export-format-2.jsonl");
 
 /// The version that a successful `set` prints.
 #[track_caller]
-fn version(ran: &Ran) -> u64 {
+pub(crate) fn version(ran: &Ran) -> u64 {
     let number = ran.text().trim_start_matches("OK ").trim_end().parse();
     number.unwrap_or_else(|_| panic!("no version: {ran:?}"))
 }
 
 /// Repeats a command until its result is as wanted. The last acceptor may lag behind an answer.
 #[track_caller]
-fn until(cluster: &Cluster, command: &str, is_wanted: impl Fn(&Ran) -> bool) -> Ran {
+pub(crate) fn until(cluster: &Cluster, command: &str, is_wanted: impl Fn(&Ran) -> bool) -> Ran {
     let begun = Instant::now();
     loop {
         let ran = cluster.run(command);
@@ -193,7 +193,7 @@ fn status_tells_an_atomic_database_0_and_a_cluster_without_registers() {
 }
 
 /// The lines of an export without the first one, and without versions, which an import raises.
-fn without_versions(export: &str) -> BTreeSet<String> {
+pub(crate) fn without_versions(export: &str) -> BTreeSet<String> {
     let line = |line| {
         let mut line: serde_json::Map<String, Value> = serde_json::from_str(line).expect("an object");
         line.remove("version");

@@ -153,6 +153,22 @@ fn the_prompt_completes_operations_options_keys_and_files() {
 }
 
 #[test]
+fn a_restore_asks_before_it_changes_a_key() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.run_all(&["put color green", "backup all.gz", "put color red"]);
+    for (typed, code, value) in [("\r", 4, "OK red\n"), (CTRL_C, 130, "OK red\n"), ("yes\r", 0, "OK green\n")]
+    {
+        let Some(mut terminal) = Terminal::start(&cluster, "restore all.gz") else { return };
+        assert!(terminal.until("Type yes to restore: ").contains("replace  1  key   \"color\""));
+        terminal.types(typed);
+        assert_eq!(terminal.ends(), Some(code));
+        cluster.run("get color").is(0, value, "");
+    }
+    let Some(mut terminal) = Terminal::start(&cluster, "backup -") else { return };
+    terminal.until("a backup is binary");
+}
+
+#[test]
 fn the_live_view_shows_a_server_that_stops_and_goes_on() {
     let mut cluster = Cluster::start_with(3, 3, vec![("k".into(), "v".into())]);
     let Some(mut terminal) = Terminal::start(&cluster, "top") else { return };

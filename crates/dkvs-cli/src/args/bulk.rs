@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
 
+use super::backup::{BACKUP_HELP, RestoreOp, VERIFY_HELP};
 use super::bytes;
 use super::numbers::database;
 use super::redis_url::RedisUrl;
@@ -39,13 +40,14 @@ An export does not show a single moment. A key that changes meanwhile is in the 
 its new value.
 
 Examples:
-  dkvs-client export backup.jsonl
-  dkvs-client export backup.jsonl.gz";
+  dkvs-client export all.jsonl
+  dkvs-client export all.jsonl.gz";
 
 const IMPORT_HELP: &str = "\
 From a file of 'dkvs-client export':
   Values keep their times, expiries and siblings. Nothing is replaced: if the cluster has another
   value of a key, both stay as siblings. A key that was deleted gets its value back.
+  To replace and delete keys, use 'dkvs-client restore'.
   A register is written only if it has no value, and gets a higher version than in the file.
   A line needs only \"key\" and \"value\", so other programs can write such files too.
 
@@ -63,9 +65,9 @@ After an interruption, run the same command again. Importing a line twice change
 import reads the keys that the cluster has already, and goes on with the others.
 
 Examples:
-  dkvs-client import backup.jsonl
-  dkvs-client import backup.jsonl.gz
-  zstd -dc backup.jsonl.zst | dkvs-client import -
+  dkvs-client import all.jsonl
+  dkvs-client import all.jsonl.gz
+  zstd -dc all.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379 --check
   dkvs-client import redis://127.0.0.1:6379/0 --db 1
   dkvs-client import rediss://:PASSWORD@HOST:6379 --cacert ca.pem";
@@ -109,6 +111,22 @@ pub(crate) enum BulkOp {
         #[command(flatten)]
         tls: TlsFiles,
     },
+    /// Save all keys and registers in a compressed file with a checksum
+    #[command(after_help = BACKUP_HELP)]
+    Backup {
+        /// The file to write, or - for stdout
+        #[arg(value_hint = ValueHint::FilePath)]
+        file: PathBuf,
+    },
+    /// Check a backup or an export, and tell what it holds; needs no cluster
+    #[command(after_help = VERIFY_HELP)]
+    Verify {
+        /// The file to read, or - for stdin
+        #[arg(value_hint = ValueHint::FilePath)]
+        file: PathBuf,
+    },
+    /// Fill an empty cluster from a backup, or roll a cluster back to it
+    Restore(RestoreOp),
 }
 
 /// The files for `rediss://`. The options have the names that redis-cli gives them.

@@ -13,6 +13,8 @@ pub(crate) mod register;
 
 pub(crate) mod bulk;
 
+pub(crate) mod backup;
+
 pub(crate) mod redis_url;
 
 mod numbers;
@@ -243,7 +245,21 @@ fn without_effect(op: &str) -> &'static [&'static str] {
         "get" | "find" => &["w", "durability"],
         "register" => &["n", "r", "w", "durability", "sloppy", "strict"],
         "keys" => &["w", "durability", "sloppy", "strict"],
-        "export" => &["w", "durability", "sloppy", "strict", "raw"],
+        "export" | "backup" => &["w", "durability", "sloppy", "strict", "raw"],
+        "restore" => &["sloppy", "strict", "raw"],
+        "verify" => &[
+            "servers",
+            "connect",
+            "timeout",
+            "n",
+            "r",
+            "w",
+            "durability",
+            "sloppy",
+            "strict",
+            "raw",
+            "verbose",
+        ],
         "import" | "bench" => &["raw"],
         "ring" | "explain" => &["r", "w", "durability", "sloppy", "strict", "raw"],
         "dump-ring" | "status" | "cluster" => &["n", "r", "w", "durability", "sloppy", "strict", "raw"],
@@ -334,7 +350,12 @@ impl Op {
         matches!(
             self,
             Self::Bench(_)
-                | Self::Bulk(BulkOp::Export { .. } | BulkOp::Import { .. })
+                | Self::Bulk(
+                    BulkOp::Export { .. }
+                        | BulkOp::Import { .. }
+                        | BulkOp::Backup { .. }
+                        | BulkOp::Restore(_)
+                )
                 | Self::Inspect(InspectOp::Top)
         )
     }
@@ -356,6 +377,9 @@ impl Op {
             Self::Bulk(BulkOp::Keys { .. }) => "keys",
             Self::Bulk(BulkOp::Export { .. }) => "export",
             Self::Bulk(BulkOp::Import { .. }) => "import",
+            Self::Bulk(BulkOp::Backup { .. }) => "backup",
+            Self::Bulk(BulkOp::Verify { .. }) => "verify",
+            Self::Bulk(BulkOp::Restore(_)) => "restore",
             Self::Register(_) => "register",
             Self::Bench(_) => "bench",
             Self::Cluster(_) => "cluster",

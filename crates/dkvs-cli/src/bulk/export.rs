@@ -38,11 +38,11 @@ struct Read {
 }
 
 #[derive(Default)]
-struct Exported {
-    keys: u64,
-    with_siblings: u64,
-    registers: u64,
-    time: Duration,
+pub(super) struct Exported {
+    pub(super) keys: u64,
+    pub(super) with_siblings: u64,
+    pub(super) registers: u64,
+    pub(super) time: Duration,
 }
 
 #[derive(Serialize)]
@@ -115,30 +115,36 @@ pub(super) async fn to_file(
     }
 }
 
-/// `40 s ago`, `95 min ago`.
-fn ago(ms: u64) -> String {
+/// `40 s ago`, `95 min ago`, `30 h ago`, `12 days ago`.
+pub(super) fn ago(ms: u64) -> String {
     match ms / 1_000 {
         seconds @ ..120 => format!("{seconds} s ago"),
-        seconds => format!("{} min ago", seconds / 60),
+        seconds @ ..7_200 => format!("{} min ago", seconds / 60),
+        seconds @ ..172_800 => format!("{} h ago", seconds / 3_600),
+        seconds => format!("{} days ago", seconds / 86_400),
     }
 }
 
 impl Export {
     pub(super) async fn open(common: &Common) -> Result<Self, Failure> {
-        let cluster = Cluster::open(common).await?;
+        Self::of(Cluster::open(common).await?, common, "export").await
+    }
+
+    /// `op` is the operation that the user has typed.
+    pub(super) async fn of(cluster: Cluster, common: &Common, op: &str) -> Result<Self, Failure> {
         // `-r 1` saves the keys of a cluster that has lost its majority.
         let accepts_minority = common.r.is_some_and(|r| 2 * r <= cluster.n());
         let databases = match databases_in_use(&cluster).await {
             Ok(databases) => Some(databases),
             Err(error) if accepts_minority && may_pass(&error) => {
-                note(&format!("this export leaves out all registers, because they need a majority: {error}"));
+                note(&format!("this {op} leaves out all registers, because they need a majority: {error}"));
                 None
             }
             Err(error) => {
                 if cluster.client.has_registers() && may_pass(&error) {
-                    note(
-                        "registers need a majority of their servers; 'export -r 1' saves the other keys without them",
-                    );
+                    note(&format!(
+                        "registers need a majority of their servers; '{op} -r 1' saves the other keys without them",
+                    ));
                 }
                 return Err(error.into());
             }
@@ -146,13 +152,14 @@ impl Export {
         Ok(Self { cluster, databases })
     }
 
-    fn origin(&self, started: u64) -> Origin {
+    pub(super) fn origin(&self, started: u64) -> Origin {
         let has_registers = self.databases.as_ref().is_some_and(|databases| !databases.is_empty());
-        Origin::of(&self.cluster.client.ring(), started, has_registers)
+        let origin = Origin::of(&self.cluster.client.ring(), started, has_registers);
+        Origin { registers_left_out: self.databases.is_none(), ..origin }
     }
 
     /// Passes the lines of the export to `write`, from this cursor on.
-    async fn run(
+    pub(super) async fn run(
         &self,
         origin: &Origin,
         from: Cursor,
@@ -182,7 +189,8 @@ impl Export {
     }
 }
 
-async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs::Error> {
+/// The databases that have a register.
+pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs::Error> {
     let (client, timeout) = (&cluster.client, cluster.timeout());
     // A list of servers from a file does not tell whether the cluster has registers.
     persist(timeout, || client.refresh()).await?;
@@ -243,7 +251,7 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<Option<Re
 }
 
 impl Exported {
-    fn in_words(&self, has_resumed: bool) -> String {
+    pub(super) fn in_words(&self, has_resumed: bool) -> String {
         let more = if has_resumed { " more" } else { "" };
         let parts = [(self.with_siblings, "with siblings"), (self.registers, "registers")];
         let parts = parts.iter().filter(|(count, _)| *count > 0);

@@ -1,40 +1,25 @@
 //! `import` from a file: restores the keys of an export, many of them concurrently.
-//!
-//! A thread reads the file, because stdin may block indefinitely. It decompresses gzip and sends blocks of whole lines.
 
-use std::cell::Cell;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::time::Instant;
 
-use dkvs_core::text::{self, BOM, GZIP_MAGIC, START_LEN};
-use flate2::read::MultiGzDecoder;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use super::add::{Restored, restore, restore_register};
+use super::blocks::{Block, open, read_blocks, trimmed};
 use super::line::{Holds, Line};
-use super::now_ms;
-use super::restore::{Restored, restore, restore_register};
 use super::window::Window;
+use super::{REFUSED_SHOWN, now_ms};
 use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::input::check_path;
 use crate::output::{Format, Output};
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
-
-/// The approximate size of a block. A single line may be longer.
-const BLOCK_LEN: usize = 1 << 20;
-
-/// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
-const LINE_LEN_MAX: usize = 256 << 20;
-
-/// How many refused keys are reported individually.
-const REFUSED_SHOWN: u64 = 10;
 
 #[derive(Default, Serialize)]
 struct Imported {
@@ -56,15 +41,6 @@ struct Imported {
     seconds: f64,
 }
 
-/// Whole lines of the file.
-struct Block {
-    lines: Vec<u8>,
-    /// The number of the first line, from 1.
-    first: u64,
-    /// Bytes of the file read so far, before decompression.
-    read: u64,
-}
-
 pub(super) async fn run(
     common: &Common,
     source: &Source,
@@ -72,12 +48,8 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let (name, size, reader): (_, _, Box<dyn Read + Send>) = match source {
         Source::File(path) => {
-            check_path(path).map_err(Failure::Usage)?;
-            let unreadable =
-                |error: io::Error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
-            let file = File::open(path).map_err(unreadable)?;
-            let metadata = file.metadata().map_err(unreadable)?;
-            (path.display().to_string(), metadata.is_file().then_some(metadata.len()), Box::new(file))
+            let (file, size) = open(path)?;
+            (path.display().to_string(), size, Box::new(file))
         }
         Source::Stdin | Source::Redis(_) => ("stdin".into(), None, Box::new(io::stdin())),
     };
@@ -126,7 +98,7 @@ async fn import(
         };
         for (number, line) in (first..).zip(lines.split_inclusive(|&byte| byte == b'\n')) {
             last_number = number;
-            let (key, holds) = match line.strip_prefix(BOM.as_bytes()).unwrap_or(line).trim_ascii() {
+            let (key, holds) = match trimmed(line) {
                 b"" => continue,
                 line => match Line::read(line) {
                     Ok(Line::Start { .. }) => {
@@ -251,74 +223,5 @@ impl Imported {
             }
         }
         text
-    }
-}
-
-/// Reads the file in a thread of its own.
-fn read_blocks(reader: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Block>> {
-    let (sender, blocks) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        let read = Cell::new(0);
-        let (mut reader, mut first) = match text_of(Counted { reader, read: &read }) {
-            Ok(reader) => (BufReader::with_capacity(BLOCK_LEN, reader), 1),
-            Err(error) => return drop(sender.blocking_send(Err(error))),
-        };
-        loop {
-            let block = read_lines(&mut reader).map(|lines| Block { lines, first, read: read.get() });
-            let is_last = block.as_ref().map_or(true, |block| block.lines.is_empty());
-            first += block.as_ref().map_or(0, Block::count);
-            if sender.blocking_send(block).is_err() || is_last {
-                return;
-            }
-        }
-    });
-    blocks
-}
-
-/// Decompresses gzip, and refuses what is not UTF-8. The first bytes decide, because stdin has no file name.
-fn text_of<'a>(reader: impl Read + 'a) -> io::Result<impl Read + 'a> {
-    let (start, reader) = peek(reader)?;
-    let reader: Box<dyn Read + 'a> =
-        if start.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(reader)) } else { Box::new(reader) };
-    let (start, reader) = peek(reader)?;
-    text::check_start(&start).map_err(io::Error::other)?;
-    Ok(reader)
-}
-
-/// The first bytes, and a reader of all bytes.
-fn peek(mut reader: impl Read) -> io::Result<(Vec<u8>, impl Read)> {
-    let mut start = Vec::new();
-    reader.by_ref().take(START_LEN as u64).read_to_end(&mut start)?;
-    Ok((start.clone(), io::Cursor::new(start).chain(reader)))
-}
-
-/// Counts the bytes that are read, for the progress bar.
-struct Counted<'a, R> {
-    reader: R,
-    read: &'a Cell<u64>,
-}
-
-impl<R: Read> Read for Counted<'_, R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.reader.read(into).inspect(|&len| self.read.set(self.read.get() + len as u64))
-    }
-}
-
-/// Reads the buffered bytes, and the rest of their last line.
-fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut lines = reader.fill_buf()?.to_vec();
-    reader.consume(lines.len());
-    if !lines.ends_with(b"\n") {
-        reader.take(LINE_LEN_MAX as u64).read_until(b'\n', &mut lines)?;
-        if lines.len() > LINE_LEN_MAX {
-            return Err(io::Error::other(format!("a line has more than {LINE_LEN_MAX} bytes")));
-        }
-    }
-    Ok(lines)
-}
-
-impl Block {
-    fn count(&self) -> u64 {
-        self.lines.iter().filter(|&&byte| byte == b'\n').count() as u64
     }
 }

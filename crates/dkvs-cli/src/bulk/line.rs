@@ -75,7 +75,7 @@ pub(super) struct RegisterLine {
 }
 
 /// The format, the cluster and the time of an export.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     #[serde(rename = "dkvs_export")]
     pub(super) format: u32,
@@ -85,13 +85,19 @@ pub(super) struct Origin {
     /// When the export began, if the file records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) started: Option<WallMs>,
+    /// Whether the cluster had no majority. The file then says nothing about registers, and a restore keeps them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) registers_left_out: bool,
+    /// The mode of Redis database 0, in a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) redis_db0: Option<String>,
 }
 
 impl Origin {
     pub(super) fn of(ring: &Ring, started: WallMs, has_registers: bool) -> Self {
         let format = if has_registers { FORMAT_REGISTERS } else { FORMAT_KEYS };
         let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
-        Self { format, ring: ring.id().to_string(), servers, started: Some(started) }
+        Self { format, ring: ring.id().to_string(), servers, started: Some(started), ..Self::default() }
     }
 
     /// Whether both are the same cluster. Membership may have changed, as long as one server remains.
@@ -505,7 +511,13 @@ mod tests {
 
     #[test]
     fn the_first_and_the_last_line_are_read_back() {
-        let origin = Origin { format: 2, ring: "ab".into(), servers: vec!["a:1".into()], started: Some(7) };
+        let origin = Origin {
+            format: 2,
+            ring: "ab".into(),
+            servers: vec!["a:1".into()],
+            started: Some(7),
+            ..Origin::default()
+        };
         assert_eq!(Line::read(&start(&origin)), Ok(Line::Start(origin)));
         assert_eq!(Line::read(&end()), Ok(Line::End));
     }

@@ -1,10 +1,13 @@
-//! Operations on all keys: `keys`, `export` and `import`.
+//! Operations on all keys: `keys`, `export`, `import`, `backup`, `verify` and `restore`.
 //!
 //! ```text
 //!   keys     pages ──────────────────────> stdout
 //!   export   pages ──> gets ──> line ────> file
-//!   import   file  ──> line ──> restore ──> get, then puts of the missing values
+//!   import   file  ──> line ──> add ──────> get, then puts of the missing values
 //!            redis ───────────> replace ──> get, then a put if the value differs
+//!   backup   export ──> seal ────────────> file
+//!   verify   file  ──> contents ─────────> a summary
+//!   restore  contents and pages ──> merge ──> get, then puts or a delete if the key differs
 //! ```
 //!
 //! Registers take the same paths. Where a function has `db: Option<u8>`, `None` means the quorum keys.
@@ -26,13 +29,25 @@ mod target;
 
 mod export;
 
-mod restore;
+mod blocks;
+
+mod add;
 
 mod import;
 
 mod replace;
 
 mod redis;
+
+mod seal;
+
+mod backup;
+
+mod contents;
+
+mod verify;
+
+mod restore;
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -50,7 +65,7 @@ use crate::args::Common;
 use crate::args::bulk::{BulkOp, Source};
 use crate::connect::{Cluster, key_page};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, note};
 
 /// The number of partitions.
 const PARTITIONS: u64 = 1 << 16;
@@ -61,6 +76,9 @@ const RETRY_TIMEOUTS: u32 = 10;
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// How many refused keys are reported individually.
+const REFUSED_SHOWN: u64 = 10;
+
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     match op {
         BulkOp::Keys { prefix, count, db } => {
@@ -68,7 +86,7 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
             let cluster = Cluster::open_for(common, *db).await?;
             keys::run(&cluster, *db, prefix.as_deref().unwrap_or_default(), *count, out).await
         }
-        BulkOp::Export { file } if file == Path::new("-") => {
+        BulkOp::Export { file } if is_dash(file) => {
             out.begin_list();
             export::to_stdout(&Export::open(common).await?, out).await
         }
@@ -84,7 +102,35 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin), .. } => {
             import::run(common, source, out).await
         }
+        BulkOp::Backup { file } => backup::run(common, file, out).await,
+        BulkOp::Verify { file } => verify::run(file, out).await,
+        BulkOp::Restore(op) => restore::run(op, common, out).await,
     }
+}
+
+/// Opens the cluster so that reads and listings find every write that its default W has acknowledged, unless `-r` asks
+/// for less. The cluster's own defaults may be weaker: a sloppy quorum, or R + W <= N.
+async fn open_strict(common: &Common) -> Result<Cluster, Failure> {
+    let common = Common { sloppy: false, strict: true, ..common.clone() };
+    let cluster = Cluster::open(&common).await?;
+    persist(cluster.timeout(), || cluster.client.refresh()).await?;
+    let quorum = cluster.client.quorum(None, None, None)?;
+    let needed = quorum.n() + 1 - quorum.w();
+    if quorum.r() >= needed {
+        return Ok(cluster);
+    }
+    if let Some(r) = common.r {
+        note(&format!("-r {r} may miss keys and their latest values: only -r {needed} finds every write"));
+        return Ok(cluster);
+    }
+    let cluster = Cluster::open(&Common { r: Some(needed), ..common }).await?;
+    persist(cluster.timeout(), || cluster.client.refresh()).await?;
+    Ok(cluster)
+}
+
+/// Whether the name of a file stands for stdin or stdout.
+fn is_dash(path: &Path) -> bool {
+    path == Path::new("-")
 }
 
 /// The keys of some partitions.
@@ -150,9 +196,9 @@ fn plain(error: RegisterError) -> dkvs::Error {
 fn may_pass(error: &dkvs::Error) -> bool {
     match error {
         dkvs::Error::Unavailable(_) | dkvs::Error::Unknown(_) | dkvs::Error::Connect { .. } => true,
+        dkvs::Error::Refused { .. } => error.kind() == dkvs::ErrorKind::Overloaded,
         dkvs::Error::Usage(_)
         | dkvs::Error::WrongRing { .. }
-        | dkvs::Error::Refused { .. }
         | dkvs::Error::Siblings(_)
         | dkvs::Error::TooManySiblings { .. } => false,
     }

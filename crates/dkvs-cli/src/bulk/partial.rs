@@ -116,7 +116,7 @@ mod tests {
             format: 1,
             ring: ring.into(),
             servers: servers.iter().map(ToString::to_string).collect(),
-            started: None,
+            ..Origin::default()
         }
     }
 

@@ -3,8 +3,8 @@
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs::{Bytes, WallMs};
 
+use super::add::{put, set};
 use super::line::{Content, Value};
-use super::restore::{put, set};
 use super::{persist, plain};
 use crate::args::register;
 use crate::connect::Cluster;

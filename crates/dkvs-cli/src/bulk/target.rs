@@ -1,4 +1,4 @@
-//! The output file of an export. It is written under a temporary name, and renamed once complete and durable.
+//! The output file of an export or a backup. It is written under a temporary name, and renamed once complete and durable.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -43,13 +43,31 @@ impl Target {
     pub(super) fn open(path: &Path, origin: &Origin) -> Result<(Self, ResumePoint), Failure> {
         check_path(path).map_err(Failure::Usage)?;
         let is_gzip = is_gzip(path)?;
-        let sink = |file| {
+        Self::open_with(path, origin, is_gzip, |file| {
             if is_gzip {
                 Sink::Gzip(Box::new(GzEncoder::new(file, Compression::fast())))
             } else {
                 Sink::Plain(BufWriter::new(file))
             }
-        };
+        })
+    }
+
+    /// Opens a new file for a backup, whose bytes arrive compressed.
+    pub(super) fn for_backup(path: &Path, origin: &Origin) -> Result<Self, Failure> {
+        check_path(path).map_err(Failure::Usage)?;
+        let extension = extension(path);
+        if OTHER_FORMATS.contains(&extension.as_str()) {
+            return Err(Failure::Usage(format!("a backup is gzip, and no .{extension} file: name it .gz")));
+        }
+        Ok(Self::open_with(path, origin, true, |file| Sink::Plain(BufWriter::new(file)))?.0)
+    }
+
+    fn open_with(
+        path: &Path,
+        origin: &Origin,
+        is_gzip: bool,
+        sink: impl Fn(File) -> Sink,
+    ) -> Result<(Self, ResumePoint), Failure> {
         let failed = |error| Failure::File { path: path.into(), error };
         if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             let file = OpenOptions::new().write(true).open(path).map_err(failed)?;
@@ -100,6 +118,13 @@ impl Target {
         finish().map_err(|error| self.failed(error))
     }
 
+    /// Removes the unfinished file, which may have filled the disk.
+    pub(super) fn discard(self) {
+        if self.whole.is_some() {
+            let _stays_for_the_next_run = std::fs::remove_file(&self.partial);
+        }
+    }
+
     fn writer(&mut self) -> &mut dyn Write {
         match &mut self.sink {
             Sink::Plain(writer) => writer,
@@ -114,7 +139,7 @@ impl Target {
 
 /// Whether the name asks for gzip. Fails if it asks for a format that the file would not have.
 fn is_gzip(path: &Path) -> Result<bool, Failure> {
-    let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let extension = extension(path);
     if OTHER_FORMATS.contains(&extension.as_str()) {
         return Err(Failure::Usage(format!(
             "an export has lines of JSON, and is no .{extension} file: name it .jsonl, or .jsonl.gz for gzip, or \
@@ -122,6 +147,10 @@ fn is_gzip(path: &Path) -> Result<bool, Failure> {
         )));
     }
     Ok(matches!(extension.as_str(), "gz" | "gzip"))
+}
+
+fn extension(path: &Path) -> String {
+    path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
 }
 
 /// Resolves symbolic links, which a rename would replace. The target need not exist.
@@ -146,7 +175,7 @@ fn open_partial(path: &Path, origin: &Origin, is_gzip: bool) -> Result<(File, Re
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.open(path).map_err(failed)?;
     if file.try_lock().is_err() {
-        return Err(Failure::Usage(format!("another export is writing {shown}")));
+        return Err(Failure::Usage(format!("another export or backup is writing {shown}")));
     }
     let mut magic = [0; GZIP_MAGIC.len()];
     let mut place = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {

@@ -27,6 +27,11 @@ impl Window {
         self.len = len.max(self.len - self.len / REQUESTS_MAX).max(1);
     }
 
+    /// Records the length of a value that is about to be sent. Only an answer widens the window.
+    pub(super) fn saw_unanswered(&mut self, len: usize) {
+        self.len = self.len.max(len);
+    }
+
     pub(super) fn has_capacity(&self, under_way: usize) -> bool {
         let requests = (BYTES_MAX / self.len).min(REQUESTS_FIRST + self.answers).min(REQUESTS_MAX);
         under_way < requests.max(1)

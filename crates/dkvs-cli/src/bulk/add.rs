@@ -110,7 +110,7 @@ pub(super) fn set<S: Socket>(
     }
 }
 
-fn has_live(got: &Got) -> bool {
+pub(super) fn has_live(got: &Got) -> bool {
     got.siblings().iter().any(Option::is_some)
 }
 
@@ -153,11 +153,11 @@ pub(super) fn put(cluster: &Cluster, key: &Bytes, value: &Value) -> Put {
 }
 
 impl Value {
-    fn is_live(&self) -> bool {
+    pub(super) fn is_live(&self) -> bool {
         matches!(self.content, Content::Value(_))
     }
 
-    fn is_equal(&self, version: &Version) -> bool {
+    pub(super) fn is_equal(&self, version: &Version) -> bool {
         match &self.content {
             Content::Value(value) => version.value.as_ref() == Some(value),
             Content::Deleted => version.value.is_none() && !version.has_expired(),

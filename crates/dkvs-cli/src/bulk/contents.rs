@@ -1,0 +1,167 @@
+//! Reads the keys of a backup or an export, and fails unless the file is whole.
+//!
+//! A restore deletes what the file lacks. So the keys end only after the last line and all checksums have been seen.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use dkvs::{Bytes, Partition};
+use tokio::sync::mpsc;
+
+use super::blocks::{Block, read_blocks, trimmed};
+use super::line::{Holds, Line, Origin};
+use super::partial::Cursor;
+use super::seal::Checked;
+use crate::failure::Failure;
+use crate::printable::one_line;
+
+const OTHER_COPY: &str = "Use another copy, or an older backup";
+
+/// A quorum key or a register. Exports and listings have them in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Name {
+    cursor: Cursor,
+    pub(super) key: Bytes,
+}
+
+/// A file that is being read.
+pub(super) struct Contents {
+    file: String,
+    blocks: mpsc::Receiver<io::Result<Block>>,
+    block: Block,
+    /// Where the next line begins in `block`.
+    offset: usize,
+    /// The number of the last line that was read.
+    number: u64,
+    origin: Option<Origin>,
+    has_ended: bool,
+    /// What is wrong with a line. The rest is still read, because a wrong checksum would explain it better.
+    mistake: Option<String>,
+    is_sealed: Arc<AtomicBool>,
+}
+
+impl Name {
+    pub(super) fn new(db: Option<u8>, key: Bytes) -> Self {
+        Self { cursor: Cursor { db, partition: Partition::of_key(&key) }, key }
+    }
+
+    pub(super) fn db(&self) -> Option<u8> {
+        self.cursor.db
+    }
+}
+
+impl Contents {
+    /// `file` names the reader in errors.
+    pub(super) fn new(file: &str, reader: impl Read + Send + 'static) -> Self {
+        let is_sealed = Arc::new(AtomicBool::new(false));
+        Self {
+            file: file.into(),
+            blocks: read_blocks(Checked::new(reader, is_sealed.clone())),
+            block: Block { lines: Vec::new(), first: 1, read: 0 },
+            offset: 0,
+            number: 0,
+            origin: None,
+            has_ended: false,
+            mistake: None,
+            is_sealed,
+        }
+    }
+
+    /// The next key, or `None` at the end of a whole file. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Option<(Name, Holds)>, Failure> {
+        loop {
+            while self.offset < self.block.lines.len() && self.mistake.is_none() {
+                match self.read_line() {
+                    Ok(None) => {}
+                    Ok(key) => return Ok(key),
+                    Err(reason) => {
+                        self.mistake = Some(format!("line {}: {}", self.number, one_line(&reason)));
+                    }
+                }
+            }
+            // The next block is mostly ready. Requests and Ctrl-C need their turn all the same.
+            tokio::task::yield_now().await;
+            match self.blocks.recv().await {
+                Some(Ok(block)) => (self.block, self.offset) = (block, 0),
+                Some(Err(error)) => return Err(self.unreadable(&error)),
+                None => return self.check_end().map(|()| None),
+            }
+        }
+    }
+
+    /// The first line, once a key or the end has been read.
+    pub(super) fn origin(&self) -> Origin {
+        self.origin.clone().unwrap_or_default()
+    }
+
+    /// Bytes of the file that were read so far.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.block.read
+    }
+
+    pub(super) fn line_number(&self) -> u64 {
+        self.number
+    }
+
+    /// Whether the file has ended with the right seal.
+    pub(super) fn is_sealed(&self) -> bool {
+        self.is_sealed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn bad(&self, reason: String) -> Failure {
+        Failure::BadBackup { file: self.file.clone(), reason }
+    }
+
+    fn read_line(&mut self) -> Result<Option<(Name, Holds)>, String> {
+        let rest = &self.block.lines[self.offset..];
+        let line = rest.split_inclusive(|&byte| byte == b'\n').next().unwrap_or(rest);
+        self.offset += line.len();
+        self.number += 1;
+        let line = trimmed(line);
+        if line.is_empty() {
+            return Ok(None);
+        }
+        match (Line::read(line)?, self.origin.is_some(), self.has_ended) {
+            (Line::Start(origin), false, _) => self.origin = Some(origin),
+            (Line::End, true, false) => self.has_ended = true,
+            (Line::Key { key, holds }, true, false) => {
+                let db = if let Holds::Register(register) = &holds { Some(register.db) } else { None };
+                return Ok(Some((Name::new(db, key), holds)));
+            }
+            (Line::Key { .. } | Line::End, false, _) => {
+                return Err(
+                    "the first line of a backup or an export is missing, so nothing tells that the file is \
+                            whole. 'import' takes such files"
+                        .into(),
+                );
+            }
+            (Line::Start(_), true, _) | (Line::Key { .. } | Line::End, true, true) => {
+                return Err("the file has more than one export. Split it before this line".into());
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_end(&self) -> Result<(), Failure> {
+        Err(self.bad(match (&self.mistake, &self.origin, self.has_ended) {
+            (None, Some(_), true) => return Ok(()),
+            (Some(mistake), ..) => mistake.clone(),
+            (None, None, _) => "it is empty: the command that wrote it may have failed".into(),
+            (None, Some(_), false) => format!("it is cut off after line {}. {OTHER_COPY}", self.number),
+        }))
+    }
+
+    fn unreadable(&self, error: &io::Error) -> Failure {
+        if error.raw_os_error().is_some() && self.number == 0 {
+            return Failure::Usage(format!("cannot read {}: {error}", self.file));
+        }
+        self.bad(if error.kind() == io::ErrorKind::UnexpectedEof {
+            format!("it is cut off, or its end is corrupt. {OTHER_COPY}")
+        } else if error.kind() == io::ErrorKind::InvalidInput {
+            format!("it is corrupt: some bytes have changed since it was written. {OTHER_COPY}")
+        } else {
+            error.to_string()
+        })
+    }
+}

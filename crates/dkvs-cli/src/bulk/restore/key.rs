@@ -1,0 +1,129 @@
+//! Reads one key, and gives it the state of the backup.
+//!
+//! The first put has the context of the get, so it replaces all siblings and tombstones. Further puts add the other
+//! siblings. Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
+//! a put whose id one of the key's siblings has, such as one from an earlier import.
+
+use std::cmp::Reverse;
+
+use dkvs::register::{Register, RegisterError};
+use dkvs::{Bytes, Context};
+use dkvs_core::register::state::time_at;
+
+use super::compare::{self, Effect};
+use super::merge::Pair;
+use crate::bulk::add::{put, set};
+use crate::bulk::contents::Name;
+use crate::bulk::line::{Content, Holds, RegisterLine, Value};
+use crate::bulk::verify::value_len;
+use crate::bulk::{now_ms, persist, plain};
+use crate::connect::Cluster;
+
+/// What a pass over the keys may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// Writes nothing.
+    Plan,
+    /// Only adds. The cluster was empty, so nobody has agreed to lose what was written since.
+    Fill,
+    Overwrite,
+}
+
+pub(super) struct Visited {
+    pub(super) name: Name,
+    pub(super) outcome: Result<Effect, dkvs::Error>,
+    /// Bytes of the values, in the file and in the cluster.
+    pub(super) len: usize,
+}
+
+/// The work on one key.
+struct Visit<'a> {
+    cluster: &'a Cluster,
+    pass: Pass,
+    key: &'a Bytes,
+    is_listed: bool,
+    len: usize,
+}
+
+pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_listed }: Pair) -> Visited {
+    let mut visit =
+        Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, value_len) };
+    let outcome = match (saved, name.db()) {
+        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
+        (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
+        (None, None) => visit.quorum_key(Vec::new()).await,
+        (None, Some(db)) => visit.register(db, None).await,
+    };
+    Visited { len: visit.len, name, outcome }
+}
+
+impl Visit<'_> {
+    async fn quorum_key(&mut self, mut saved: Vec<Value>) -> Result<Effect, dkvs::Error> {
+        let Self { cluster, pass, key, .. } = *self;
+        saved.sort_by_key(|value| Reverse(value.written));
+        if pass == Pass::Plan && !self.is_listed {
+            return Ok(compare::of_key(&saved, &[], now_ms()));
+        }
+        // A key that is not listed may have tombstones, which would hide an older value.
+        let got = persist(cluster.timeout(), || cluster.get(key)).await?;
+        self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
+        let effect = compare::of_key(&saved, got.versions(), now_ms());
+        let values = match (pass, effect) {
+            (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => return Ok(effect),
+            (Pass::Fill, Effect::Replace | Effect::Delete) => return Ok(Effect::Kept),
+            (_, Effect::Add | Effect::Replace) => saved,
+            (_, Effect::Delete) => vec![Value { content: Content::Deleted, written: None, expires: None }],
+        };
+        let mut context = got.context().clone();
+        // Oldest first, which keeps the order also if a server replaces the timestamps by its own time.
+        for value in values.iter().rev() {
+            let put = put(cluster, key, value).named(rand::random()).context(&context);
+            persist(cluster.timeout(), || put.clone()).await?;
+            context = Context::default();
+        }
+        Ok(effect)
+    }
+
+    async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, dkvs::Error> {
+        let (cluster, timeout) = (self.cluster, self.cluster.timeout());
+        let register = cluster.client.register(db, self.key.clone());
+        let found = if self.is_listed {
+            persist(timeout, async || register.get().await.map_err(plain)).await?
+        } else {
+            None
+        };
+        self.len += found.as_ref().map_or(0, |found| found.value.len());
+        let effect = compare::of_register(saved.as_ref(), found.as_ref(), now_ms());
+        match (self.pass, effect, saved) {
+            (Pass::Plan, ..) | (_, Effect::Same | Effect::Gone | Effect::Kept, _) => Ok(effect),
+            (_, Effect::Add | Effect::Replace, Some(saved)) => {
+                Ok(if self.set(&register, &saved).await? { effect } else { Effect::Kept })
+            }
+            (_, Effect::Delete, _) | (_, _, None) => {
+                let delete = register.delete().id(cluster.client.operation_id());
+                persist(timeout, async || delete.clone().await.map_err(plain)).await.map(|_| effect)
+            }
+        }
+    }
+
+    /// Returns false if the pass only adds, and the register has a value.
+    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, dkvs::Error> {
+        let RegisterLine { kind, ref value, version, expires, .. } = *saved;
+        let set = set(register, kind, value, expires).above(version).id(self.cluster.client.operation_id());
+        let set = if self.pass == Pass::Fill { set.if_absent() } else { set };
+        let write = async || match set.clone().await {
+            Ok(_) => Ok(true),
+            Err(RegisterError::Conflict { .. }) => Ok(false),
+            Err(error) => Err(plain(error)),
+        };
+        match (persist(self.cluster.timeout(), write).await, version.checked_sub(time_at(now_ms()))) {
+            // The server would blame the client's clock.
+            (Err(dkvs::Error::Refused { .. }), Some(ahead)) => Err(dkvs::Error::Usage(format!(
+                "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \
+                 restore it then",
+                ahead / time_at(1_000)
+            ))),
+            (ended, _) => ended,
+        }
+    }
+}

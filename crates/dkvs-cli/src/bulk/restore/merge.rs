@@ -1,0 +1,91 @@
+//! Joins the keys of a file with those of the cluster. Both come by database, then partition, then key.
+
+use std::cmp::Ordering;
+use std::vec;
+
+use dkvs::{Bytes, Partition};
+use tokio::sync::mpsc;
+
+use crate::bulk::contents::{Contents, Name};
+use crate::bulk::line::Holds;
+use crate::bulk::{Page, pages};
+use crate::connect::Cluster;
+use crate::failure::Failure;
+
+/// A key that the file has, or the cluster, or both.
+pub(super) struct Pair {
+    pub(super) name: Name,
+    pub(super) saved: Option<Holds>,
+    pub(super) is_listed: bool,
+}
+
+pub(super) struct Merge<'a> {
+    contents: Contents,
+    listing: Listing<'a>,
+    saved: Option<(Name, Holds)>,
+    listed: Option<Name>,
+    is_file_read: bool,
+}
+
+/// The keys of some databases of the cluster.
+struct Listing<'a> {
+    cluster: &'a Cluster,
+    databases: vec::IntoIter<Option<u8>>,
+    db: Option<u8>,
+    pages: Option<mpsc::Receiver<Result<Page, Failure>>>,
+    keys: vec::IntoIter<Bytes>,
+}
+
+impl<'a> Merge<'a> {
+    /// Lists only `databases`, which must be sorted.
+    pub(super) fn new(contents: Contents, cluster: &'a Cluster, databases: Vec<Option<u8>>) -> Self {
+        let (databases, keys) = (databases.into_iter(), Vec::new().into_iter());
+        let listing = Listing { cluster, databases, db: None, pages: None, keys };
+        Self { contents, listing, saved: None, listed: None, is_file_read: false }
+    }
+
+    /// Cancel safe: a key that was read stays in `self` until it is returned.
+    pub(super) async fn next(&mut self) -> Result<Option<Pair>, Failure> {
+        if self.saved.is_none() && !self.is_file_read {
+            self.saved = self.contents.next().await?;
+            self.is_file_read = self.saved.is_none();
+        }
+        if self.listed.is_none() {
+            self.listed = self.listing.next().await?;
+        }
+        let order = match (&self.saved, &self.listed) {
+            (Some((saved, _)), Some(listed)) => saved.cmp(listed),
+            (Some(_), None) => Ordering::Less,
+            (None, _) => Ordering::Greater,
+        };
+        let (saved, listed) = (self.saved.take_if(|_| order.is_le()), self.listed.take_if(|_| order.is_ge()));
+        Ok(match saved {
+            Some((name, holds)) => Some(Pair { name, saved: Some(holds), is_listed: listed.is_some() }),
+            None => listed.map(|name| Pair { name, saved: None, is_listed: true }),
+        })
+    }
+
+    /// Bytes of the file that were read so far.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.contents.file_bytes()
+    }
+}
+
+impl Listing<'_> {
+    async fn next(&mut self) -> Result<Option<Name>, Failure> {
+        loop {
+            if let Some(key) = self.keys.next() {
+                return Ok(Some(Name::new(self.db, key)));
+            }
+            if let Some(pages) = &mut self.pages
+                && let Some(page) = pages.recv().await
+            {
+                self.keys = page?.keys.into_iter();
+                continue;
+            }
+            let Some(db) = self.databases.next() else { return Ok(None) };
+            let all = Partition::new(0)..=Partition::new(u16::MAX);
+            (self.db, self.pages) = (db, Some(pages(self.cluster, db, vec![all])));
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! `restore`: makes the keys of a cluster equal to those of a backup.
+//!
+//! It reads the file three times: to verify it, to say what will change, and to change it. The last two passes merge
+//! the file with the cluster's listing, so memory does not grow with the keys. Nothing is carried from the plan to the
+//! last pass: each key is compared again right before it is written. So a restore can be repeated at any time.
+
+mod archive;
+
+mod merge;
+
+mod compare;
+
+mod key;
+
+mod tally;
+
+use std::io::{self, IsTerminal, Write};
+use std::time::Instant;
+
+use dkvs::register::Db0;
+use dkvs::{Partition, Role};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rustyline::error::ReadlineError;
+use rustyline::{Behavior, Config, DefaultEditor};
+
+use self::archive::Archive;
+use self::key::Pass;
+use self::merge::Merge;
+use self::tally::Tally;
+use super::backup::until_ctrl_c;
+use super::export::databases_in_use;
+use super::verify::{Summary, value_len};
+use super::window::Window;
+use super::{open_strict, persist};
+use crate::args::Common;
+use crate::args::backup::RestoreOp;
+use crate::connect::{Cluster, key_page, role};
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::progress::{Progress, grouped};
+
+/// A verified file, and the cluster that it goes to.
+struct Restore<'a> {
+    op: &'a RestoreOp,
+    archive: Archive,
+    summary: Summary,
+    cluster: Cluster,
+}
+
+pub(super) async fn run(
+    op: &RestoreOp,
+    common: &Common,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let (begun, mut plan) = (Instant::now(), Tally::default());
+    let restore = until_ctrl_c(Restore::open(op, common)).await?;
+    until_ctrl_c(restore.walk(Pass::Plan, &mut plan)).await?;
+    plan.check_none_refused()?;
+    let is_json = out.format() == Format::Json;
+    if op.dry_run || plan.changes() == 0 {
+        return match (is_json, op.dry_run) {
+            (true, _) => out.json(&plan.json(op.dry_run, begun.elapsed())),
+            (false, true) => out.text(format_args!("OK dry run\n{}\n", restore.in_words(&plan))),
+            (false, false) => out.text(format_args!("OK nothing to change: {}\n", plan.in_words())),
+        };
+    }
+    let can_ask = !op.yes && io::stdin().is_terminal() && io::stderr().is_terminal();
+    if can_ask || !is_json {
+        note(&restore.in_words(&plan));
+    }
+    let pass = if op.yes {
+        Pass::Overwrite
+    } else if plan.only_adds() && until_ctrl_c(restore.is_cluster_empty()).await? {
+        Pass::Fill
+    } else if can_ask {
+        ask().map(|()| Pass::Overwrite)?
+    } else {
+        let changes = plan.changes_in_words();
+        return Err(Failure::NotChanged(format!(
+            "this would {changes}. Nothing was changed. Add --yes if you are sure"
+        )));
+    };
+    let (begun, done) = (Instant::now(), restore.apply(pass).await?);
+    if is_json {
+        return out.json(&done.json(false, begun.elapsed()));
+    }
+    out.text(format_args!("OK {}, in {:.1} s\n", done.in_words(), begun.elapsed().as_secs_f64()))
+}
+
+/// Fails unless the user agrees. The editor takes Ctrl-C as a key, so no reader of stdin is left behind at the prompt.
+fn ask() -> Result<(), Failure> {
+    let editor = DefaultEditor::with_config(Config::builder().behavior(Behavior::PreferTerm).build());
+    match editor.and_then(|mut editor| editor.readline("Type yes to restore: ")) {
+        Ok(answer) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
+        Ok(_) | Err(ReadlineError::Eof) => Err(Failure::NotChanged("nothing was changed".into())),
+        Err(ReadlineError::Interrupted) => Err(Failure::Interrupted { can_go_on: false }),
+        Err(error) => Err(Failure::Terminal(error.to_string())),
+    }
+}
+
+impl<'a> Restore<'a> {
+    async fn open(op: &'a RestoreOp, common: &Common) -> Result<Self, Failure> {
+        if !op.dry_run && role(common)? < Role::Write {
+            return Err(Failure::NotChanged(
+                "a restore needs a credential with the role write: make one with 'dkvs-server keygen --client NAME \
+                 --role write'"
+                    .into(),
+            ));
+        }
+        let archive = Archive::open(&op.file).await?;
+        let summary = archive.verify().await?;
+        if summary.origin.registers_left_out && op.db.is_some() {
+            return Err(archive.bad("it was made without registers, so --db has nothing to restore".into()));
+        }
+        let restore = Self { op, archive, summary, cluster: open_strict(common).await? };
+        restore.await_registers().await?;
+        restore.remark();
+        Ok(restore)
+    }
+
+    /// Fails before the first write if the file has registers, and the cluster cannot take them.
+    async fn await_registers(&self) -> Result<(), Failure> {
+        let Some(&db) = self.summary.databases.keys().find(|db| self.has_db(Some(**db))) else {
+            return Ok(());
+        };
+        let list = || key_page(&self.cluster.client, Some(db), Partition::new(u16::MAX));
+        persist(self.cluster.timeout(), list).await.map(drop).map_err(Failure::of_registers)
+    }
+
+    /// Says what a user may not expect.
+    fn remark(&self) {
+        let (origin, mode) = (&self.summary.origin, self.cluster.client.redis_db0());
+        if origin.registers_left_out {
+            note("the file was made without registers, so those of the cluster stay as they are");
+        }
+        let other = if mode == Db0::Quorum { Db0::Atomic } else { Db0::Quorum }.name();
+        if origin.redis_db0.as_deref() == Some(other) {
+            note(&format!(
+                "Redis database 0 was {other} in the backup, and is {} here. A restore does not change that: Redis \
+                 clients find their keys once all servers run with --redis-db0 {other}",
+                mode.name()
+            ));
+        } else if self.op.db == Some(0) && mode == Db0::Quorum {
+            note("--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get");
+        }
+    }
+
+    /// Whether the restore covers this database, or without one the quorum keys.
+    fn has_db(&self, db: Option<u8>) -> bool {
+        (self.op.db.is_none() || self.op.db == db)
+            && !(db.is_some() && self.summary.origin.registers_left_out)
+    }
+
+    /// The databases that have keys in the cluster and that the restore covers, in the order of the file.
+    async fn databases(&self) -> Result<Vec<Option<u8>>, Failure> {
+        let mut databases = vec![None];
+        if !self.summary.origin.registers_left_out {
+            let in_use = databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?;
+            databases.extend(in_use.into_iter().map(Some));
+        }
+        databases.retain(|db| self.has_db(*db));
+        Ok(databases)
+    }
+
+    async fn is_cluster_empty(&self) -> Result<bool, Failure> {
+        let first_key = async || self.cluster.client.key_stream().next().await.transpose();
+        let has_keys = persist(self.cluster.timeout(), first_key).await?.is_some();
+        Ok(!has_keys && databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?.is_empty())
+    }
+
+    async fn apply(&self, pass: Pass) -> Result<Tally, Failure> {
+        let mut done = Tally::default();
+        match until_ctrl_c(self.walk(pass, &mut done)).await.and_then(|()| done.check_none_refused()) {
+            Ok(()) => Ok(done),
+            Err(cause) => Err(Failure::PartlyRestored { cause: cause.into(), changed: done.changes() }),
+        }
+    }
+
+    /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
+    async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Failure> {
+        let databases = if pass == Pass::Fill { Vec::new() } else { self.databases().await? };
+        let mut merge = Merge::new(self.archive.contents()?, &self.cluster, databases);
+        let mut progress = Progress::new(Some(self.archive.len()));
+        let (mut window, mut under_way, mut is_merged) = (Window::new(), FuturesUnordered::new(), false);
+        let prefix = self.op.prefix.as_deref().unwrap_or_default();
+        let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
+        loop {
+            tokio::select! {
+                biased;
+                Some(visited) = under_way.next() => {
+                    let key::Visited { name, outcome, len } = visited;
+                    window.saw(len);
+                    tally.add(name, outcome, &progress)?;
+                }
+                pair = merge.next(), if !is_merged && window.has_capacity(under_way.len()) => match pair? {
+                    Some(pair) if self.has_db(pair.name.db()) && pair.name.key.starts_with(prefix) => {
+                        window.saw_unanswered(pair.saved.as_ref().map_or(0, value_len));
+                        under_way.push(key::visit(&self.cluster, pass, pair));
+                    }
+                    Some(_) => {}
+                    None => is_merged = true,
+                },
+                else => return Ok(()),
+            }
+            progress.update(merge.file_bytes(), || format!("{doing}: {} keys", grouped(tally.keys())));
+        }
+    }
+
+    fn in_words(&self, plan: &Tally) -> String {
+        format!("{} is {}. Restoring it will\n{}", self.archive.name(), self.summary.title(), plan.table())
+    }
+}

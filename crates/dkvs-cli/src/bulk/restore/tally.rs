@@ -1,0 +1,182 @@
+//! Counts what a restore will do or has done, and keeps a few names as examples.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::compare::Effect;
+use crate::bulk::REFUSED_SHOWN;
+use crate::bulk::contents::Name;
+use crate::bulk::line::KeyText;
+use crate::failure::Failure;
+use crate::output::aligned;
+use crate::printable::{counted, escaped};
+use crate::progress::{Progress, grouped};
+
+/// Examples for each kind of change.
+const NAMES_MAX: usize = 3;
+
+/// Bytes of a name that are shown as text.
+const NAME_LEN_MAX: usize = 40;
+
+#[derive(Default)]
+pub(super) struct Tally {
+    added: Group,
+    replaced: Group,
+    deleted: Group,
+    same: u64,
+    gone: u64,
+    kept: u64,
+    refused: u64,
+}
+
+/// The keys with one kind of change.
+#[derive(Default)]
+struct Group {
+    /// Registers included.
+    keys: u64,
+    registers: u64,
+    names: Vec<Name>,
+}
+
+impl Tally {
+    /// Counts a key. A refused one does not end the pass, so that the others are restored.
+    pub(super) fn add(
+        &mut self,
+        name: Name,
+        outcome: Result<Effect, dkvs::Error>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        match outcome {
+            Ok(Effect::Add) => self.added.add(name),
+            Ok(Effect::Replace) => self.replaced.add(name),
+            Ok(Effect::Delete) => self.deleted.add(name),
+            Ok(Effect::Same) => self.same += 1,
+            Ok(Effect::Gone) => self.gone += 1,
+            Ok(Effect::Kept) => self.kept += 1,
+            Err(
+                error @ (dkvs::Error::Usage(_)
+                | dkvs::Error::Refused { .. }
+                | dkvs::Error::TooManySiblings { .. }),
+            ) => {
+                self.refused += 1;
+                if self.refused <= REFUSED_SHOWN {
+                    progress.note(&format!("{}: {error}", shown(&name)));
+                }
+            }
+            Err(error) if name.db().is_some() => return Err(Failure::of_registers(error)),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_none_refused(&self) -> Result<(), Failure> {
+        match self.refused {
+            0 => Ok(()),
+            refused => Err(Failure::NotChanged(format!("the cluster refused {}", counted(refused, "key")))),
+        }
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.changes() + self.same + self.gone + self.kept + self.refused
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.added.keys + self.replaced.keys + self.deleted.keys
+    }
+
+    pub(super) fn only_adds(&self) -> bool {
+        self.changes() == self.added.keys
+    }
+
+    /// The plan, with a line for each kind of change.
+    pub(super) fn table(&self) -> String {
+        let row = |verb: &str, keys: u64, remark: String| {
+            vec![format!("  {verb}"), grouped(keys), if keys == 1 { "key" } else { "keys" }.into(), remark]
+        };
+        let mut rows = vec![
+            row("add", self.added.keys, self.added.examples()),
+            row("replace", self.replaced.keys, self.replaced.examples()),
+            row("delete", self.deleted.keys, self.deleted.examples()),
+            row("keep", self.same, "that are as in the backup".into()),
+        ];
+        rows.extend((self.gone > 0).then(|| row("skip", self.gone, "that have expired".into())));
+        aligned(&rows, &[1]).collect::<Vec<_>>().join("\n")
+    }
+
+    /// `add 1, replace 2 and delete 3 keys`.
+    pub(super) fn changes_in_words(&self) -> String {
+        let [added, replaced, deleted] =
+            [&self.added, &self.replaced, &self.deleted].map(|group| grouped(group.keys));
+        format!("add {added}, replace {replaced} and delete {deleted} keys")
+    }
+
+    /// `1 added, 2 replaced, 3 deleted, 4 unchanged`.
+    pub(super) fn in_words(&self) -> String {
+        let always = [
+            (self.added.keys, "added"),
+            (self.replaced.keys, "replaced"),
+            (self.deleted.keys, "deleted"),
+            (self.same, "unchanged"),
+        ];
+        let rare = [(self.gone, "expired"), (self.kept, "kept as other clients have written them meanwhile")];
+        let parts = always.into_iter().chain(rare.into_iter().filter(|(count, _)| *count > 0));
+        parts.map(|(count, what)| format!("{} {what}", grouped(count))).collect::<Vec<_>>().join(", ")
+    }
+
+    pub(super) fn json(&self, is_dry_run: bool, time: Duration) -> serde_json::Value {
+        json!({
+            "ok": true,
+            "dry_run": is_dry_run,
+            "added": self.added.json(),
+            "replaced": self.replaced.json(),
+            "deleted": self.deleted.json(),
+            "unchanged": self.same,
+            "expired": self.gone,
+            "kept": self.kept,
+            "seconds": time.as_secs_f64(),
+        })
+    }
+}
+
+impl Group {
+    fn add(&mut self, name: Name) {
+        self.keys += 1;
+        self.registers += u64::from(name.db().is_some());
+        // The first in the file's order, so that a dry run and the restore show the same.
+        let place = self.names.partition_point(|other| *other < name);
+        self.names.insert(place, name);
+        self.names.truncate(NAMES_MAX);
+    }
+
+    fn examples(&self) -> String {
+        let mut text = self.names.iter().map(shown).collect::<Vec<_>>().join(", ");
+        if self.keys > self.names.len() as u64 {
+            text.push_str(", ...");
+            if self.registers > 0 {
+                text.push_str(&format!(" (registers: {})", grouped(self.registers)));
+            }
+        }
+        text
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let example = |name: &Name| {
+            let mut example = json!(KeyText::of(&name.key));
+            if let Some(db) = name.db() {
+                example["db"] = db.into();
+            }
+            example
+        };
+        let examples: Vec<_> = self.names.iter().map(example).collect();
+        json!({"keys": self.keys, "registers": self.registers, "examples": examples})
+    }
+}
+
+/// A name on one short line. The quotes keep it apart from the text around it.
+fn shown(name: &Name) -> String {
+    let start = escaped(&name.key[..name.key.len().min(NAME_LEN_MAX)]).replace('"', "\\\"");
+    let cut = if name.key.len() > NAME_LEN_MAX { "..." } else { "" };
+    let db = name.db().map(|db| format!(" in database {db}")).unwrap_or_default();
+    format!("\"{start}\"{cut}{db}")
+}

@@ -1,0 +1,189 @@
+//! `verify`: reads a whole backup or export, and tells what it holds.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::Path;
+
+use dkvs::WallMs;
+use serde_json::json;
+
+use super::blocks::open;
+use super::contents::Contents;
+use super::export::ago;
+use super::line::{Content, Holds, Origin, Value};
+use super::{is_dash, now_ms};
+use crate::failure::Failure;
+use crate::output::{Format, Output, note};
+use crate::printable::{counted, one_line};
+use crate::progress::{Progress, grouped};
+
+/// What a whole file holds.
+#[derive(Default)]
+pub(super) struct Summary {
+    pub(super) origin: Origin,
+    /// Registers by database.
+    pub(super) databases: BTreeMap<u8, u64>,
+    /// The first line whose key does not come after the one before it.
+    pub(super) out_of_order: Option<u64>,
+    is_sealed: bool,
+    /// Registers included.
+    keys: u64,
+    with_siblings: u64,
+    /// Bytes of keys and values.
+    bytes: u64,
+    file_bytes: u64,
+}
+
+pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    let summary = if is_dash(path) {
+        verify(Contents::new("stdin", io::stdin()), None).await?
+    } else {
+        let (file, size) = open(path)?;
+        verify(Contents::new(&path.display().to_string(), file), size).await?
+    };
+    if out.format() == Format::Json {
+        return out.json(&summary.json());
+    }
+    out.text(format_args!("OK {}\n", summary.title()))?;
+    out.table(&summary.rows(), &[])?;
+    out.finish()?;
+    if !summary.is_sealed {
+        note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");
+    }
+    if let Some(number) = summary.out_of_order {
+        note(&out_of_order(number));
+    }
+    Ok(())
+}
+
+/// Reads a file of `size` bytes to its end.
+pub(super) async fn verify(mut contents: Contents, size: Option<u64>) -> Result<Summary, Failure> {
+    let (mut summary, mut last, mut progress) = (Summary::default(), None, Progress::new(size));
+    while let Some((name, holds)) = contents.next().await? {
+        summary.add(&name.key, &holds);
+        if last.as_ref().is_some_and(|last| *last >= name) {
+            summary.out_of_order.get_or_insert(contents.line_number());
+        }
+        last = Some(name);
+        progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
+    }
+    let (origin, is_sealed, file_bytes) = (contents.origin(), contents.is_sealed(), contents.file_bytes());
+    Ok(Summary { origin, is_sealed, file_bytes, ..summary })
+}
+
+/// Why a file cannot be restored, and what to do instead.
+pub(super) fn out_of_order(number: u64) -> String {
+    format!(
+        "line {number}: the keys are not in the order of an export, which 'restore' needs. Load the file into an \
+         empty cluster with 'import', and make a backup of that"
+    )
+}
+
+/// Bytes of a key's values.
+pub(super) fn value_len(holds: &Holds) -> usize {
+    let len = |value: &Value| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
+    match holds {
+        Holds::Siblings(values) => values.iter().map(len).sum(),
+        Holds::Register(register) => register.value.len(),
+    }
+}
+
+impl Summary {
+    /// `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
+    pub(super) fn title(&self) -> String {
+        let what = if self.is_sealed { "a backup" } else { "an export" };
+        let Some(started) = self.origin.started else {
+            return format!("{what} that does not record its time");
+        };
+        let age = now_ms().checked_sub(started).map(|age| format!(", {}", ago(age)));
+        format!("{what} from {}{}", utc(started), age.unwrap_or_default())
+    }
+
+    fn add(&mut self, key: &[u8], holds: &Holds) {
+        self.keys += 1;
+        self.bytes += (key.len() + value_len(holds)) as u64;
+        match holds {
+            Holds::Siblings(values) => self.with_siblings += u64::from(values.len() > 1),
+            Holds::Register(register) => *self.databases.entry(register.db).or_default() += 1,
+        }
+    }
+
+    fn registers(&self) -> u64 {
+        self.databases.values().sum()
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let by_database =
+            self.databases.iter().map(|(db, count)| format!("{} in database {db}", grouped(*count)));
+        let registers = match (self.origin.registers_left_out, self.databases.is_empty()) {
+            (true, _) => "left out, because the cluster had no majority".into(),
+            (false, true) => "0".into(),
+            (false, false) => by_database.collect::<Vec<_>>().join(", "),
+        };
+        let keys = format!(
+            "{}, {} with siblings",
+            grouped(self.keys - self.registers()),
+            grouped(self.with_siblings)
+        );
+        let bytes =
+            format!("{} of keys and values, {} in the file", grouped(self.bytes), grouped(self.file_bytes));
+        let servers = &self.origin.servers;
+        let cluster =
+            format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
+        let rows = [
+            ("quorum keys", Some(keys)),
+            ("registers", Some(registers)),
+            ("bytes", Some(bytes)),
+            ("cluster", (!servers.is_empty()).then_some(cluster)),
+            ("Redis database 0", self.origin.redis_db0.as_deref().map(one_line)),
+        ];
+        rows.into_iter().filter_map(|(name, text)| Some(vec![name.into(), text?])).collect()
+    }
+
+    fn json(&self) -> serde_json::Value {
+        json!({
+            "ok": true,
+            "is_backup": self.is_sealed,
+            "is_in_order": self.out_of_order.is_none(),
+            "started": self.origin.started,
+            "keys": self.keys,
+            "with_siblings": self.with_siblings,
+            "registers": (!self.origin.registers_left_out).then(|| self.registers()),
+            "databases": self.databases,
+            "bytes": self.bytes,
+            "file_bytes": self.file_bytes,
+            "servers": self.origin.servers,
+            "redis_db0": self.origin.redis_db0,
+        })
+    }
+}
+
+/// `2025-12-18 16:52:59 UTC`, by Howard Hinnant's `civil_from_days`. Its years begin in March, so leap days come last.
+fn utc(time: WallMs) -> String {
+    let (days, seconds) = (time / 86_400_000 + 719_468, time / 1_000 % 86_400);
+    let (era, day) = (days / 146_097, days % 146_097);
+    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let day = day - (153 * month + 2) / 5 + 1;
+    let (year, month) = (era * 400 + year + month / 10, (month + 2) % 12 + 1);
+    format!(
+        "{year}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC",
+        seconds / 3_600,
+        seconds / 60 % 60,
+        seconds % 60
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_dates_in_utc() {
+        assert_eq!(utc(0), "1970-01-01 00:00:00 UTC");
+        assert_eq!(utc(1_709_251_199_999), "2024-02-29 23:59:59 UTC");
+        assert_eq!(utc(1_766_076_779_000), "2025-12-18 16:52:59 UTC");
+        assert_eq!(utc(4_107_542_400_000), "2100-03-01 00:00:00 UTC");
+    }
+}
