@@ -50,7 +50,7 @@ fn a_backup_has_all_keys_or_fails_and_keeps_the_older_one() {
     cluster.stop(1);
     assert_eq!(until(&cluster, "backup --timeout 2s --json all.gz", |ran| ran.code == 0).json()["keys"], 302);
     let older = cluster.read("all.gz");
-    cluster.stop(0);
+    cluster.stop(2);
     let failed = cluster.run("backup --timeout 100ms all.gz");
     assert_eq!((failed.code, failed.text()), (3, "FAIL\n"), "{failed:?}");
     assert!(cluster.read("all.gz") == older && !cluster.directory.path().join("all.gz.partial").exists());

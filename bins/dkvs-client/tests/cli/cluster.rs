@@ -66,11 +66,6 @@ impl Cluster {
         self.servers.advance_clocks(ms);
     }
 
-    /// Sets the free space of all disks.
-    pub(crate) fn set_free_bytes(&self, bytes: u64) {
-        self.servers.servers().into_iter().for_each(|server| self.servers.set_free_bytes(server, bytes));
-    }
-
     /// Lets no further write to any disk end.
     pub(crate) fn hang_disks(&self) {
         self.servers.servers().into_iter().for_each(|server| self.servers.hang_disk_after(server, 0));

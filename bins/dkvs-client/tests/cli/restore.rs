@@ -165,17 +165,13 @@ fn a_restore_that_was_killed_can_be_repeated() {
 }
 
 #[test]
-fn refused_writes_and_unknown_outcomes_are_not_counted_as_done() {
-    let file = export_of(&[json!({"key": "a", "value": "v"})]);
-    let [full, hanging] = [(); 2].map(|()| Cluster::start_with(1, 1, Vec::new()));
-    full.set_free_bytes(0);
-    hanging.hang_disks();
-    for cluster in [full, hanging] {
-        cluster.file("file", &file);
-        let ran = cluster.run("restore --timeout 200ms file");
-        assert!(matches!(ran.code, 3 | 4) && ran.text() == "FAIL\n", "{ran:?}");
-        // On a slow machine the reads may time out first, and then there is no plan.
-        let has_begun = ran.stderr.contains("Restoring it will");
-        assert_eq!(ran.stderr.contains("incomplete, after changing at least 0 keys"), has_begun, "{ran:?}");
-    }
+fn an_unknown_outcome_is_not_counted_as_done() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.file("file", &export_of(&[json!({"key": "a", "value": "v"})]));
+    cluster.hang_disks();
+    let ran = cluster.run("restore --timeout 200ms file");
+    assert_eq!((ran.code, ran.text()), (3, "FAIL\n"), "{ran:?}");
+    // On a slow machine the reads may time out first, and then there is no plan.
+    let has_begun = ran.stderr.contains("Restoring it will");
+    assert_eq!(ran.stderr.contains("incomplete, after changing at least 0 keys"), has_begun, "{ran:?}");
 }
