@@ -45,7 +45,7 @@ fn a_backup_has_all_keys_or_fails_and_keeps_the_older_one() {
     let mut cluster = Cluster::start_with(3, 3, pairs(300));
     cluster.run_all(&["register set lock me"]);
     cluster.stop(0);
-    cluster.run_all(&["put missed v"]);
+    until(&cluster, "put missed v", |ran| ran.code == 0);
     cluster.restart(0);
     cluster.stop(1);
     assert_eq!(until(&cluster, "backup --timeout 2s --json all.gz", |ran| ran.code == 0).json()["keys"], 302);

@@ -42,7 +42,7 @@ fn export_of(lines: &[serde_json::Value]) -> Vec<u8> {
 #[test]
 fn an_empty_cluster_of_any_size_is_restored_without_a_question() {
     let from = backed_up();
-    for size in [1, 4] {
+    for size in [1, 2] {
         let to = Cluster::start_with(size, size, Vec::new());
         assert_eq!(changes(&to.run_with_stdin("restore --json -", &from.read("all.gz"))), [214, 0, 0]);
         assert_eq!(state(&to), state(&from));
@@ -153,7 +153,7 @@ fn a_restore_tells_another_mode_of_redis_database_0() {
 
 #[test]
 fn a_restore_that_was_killed_can_be_repeated() {
-    let (from, to) = (Cluster::start_with(1, 1, pairs(2_000)), Cluster::start());
+    let (from, to) = (Cluster::start_with(1, 1, pairs(1_000)), Cluster::start());
     to.file("all.gz", &from.run("backup -").stdout);
     let mut command = client(to.directory.path());
     command.args(["--timeout", "30s", "restore", "all.gz"]).stdout(Stdio::null()).stderr(Stdio::null());

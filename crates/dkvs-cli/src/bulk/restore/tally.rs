@@ -98,9 +98,9 @@ impl Tally {
             row("add", self.added.keys, self.added.examples()),
             row("replace", self.replaced.keys, self.replaced.examples()),
             row("delete", self.deleted.keys, self.deleted.examples()),
-            row("keep", self.same, "that are as in the backup".into()),
+            row("keep", self.same, "as in the backup".into()),
         ];
-        rows.extend((self.gone > 0).then(|| row("skip", self.gone, "that have expired".into())));
+        rows.extend((self.gone > 0).then(|| row("skip", self.gone, "expired since the backup".into())));
         aligned(&rows, &[1]).collect::<Vec<_>>().join("\n")
     }
 
