@@ -1,0 +1,8 @@
+apiVersion: v2
+name: dkvs
+description: A leaderless, replicated, durable key-value store
+type: application
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.21.0-0"
+keywords: [database, key-value, redis]

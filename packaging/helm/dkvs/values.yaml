@@ -1,0 +1,41 @@
+image:
+  # Required: where you have pushed the image that packaging/build makes.
+  repository: ""
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# More replicas join by themselves. Before you lower the number, remove the last servers with
+# `dkvs-client cluster remove`, and wait for the change to end. Then delete their volume claims.
+replicas: 3
+
+# How many pods form the cluster at the installation. Never change it afterwards.
+founders: 3
+
+# A secret with the entry cluster.key, from `dkvs-server keygen`.
+keySecret: dkvs-key
+
+# A secret of the type kubernetes.io/tls for the Redis and HTTP front ends. Without one they are not encrypted.
+tlsSecret: ""
+
+# Further settings from `dkvs-server settings`, such as `redis_db0: atomic` or `revoked: [shop]`.
+settings: {}
+
+storage:
+  size: 10Gi
+  # Default: the cluster's default class.
+  className: ""
+
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+
+# "required" puts each server on another node. "preferred" also works with fewer nodes, which then hold several copies.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+
+clusterDomain: cluster.local
