@@ -13,12 +13,13 @@ use dkvs_core::ring::servers::ServerName;
 
 use crate::config::{Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
 use crate::plan::PlanOptions;
+use crate::environment;
 
 /// Size of a local cluster: the smallest that tolerates a failure with majority quorums.
 const SERVERS_DEFAULT: u16 = 3;
 /// Each server has its own threads and open files.
 const SERVERS_MAX: i64 = 64;
-const BASE_PORT_DEFAULT: u16 = 1234;
+pub(crate) const BASE_PORT_DEFAULT: u16 = 1234;
 
 const USAGE: &str = "dkvs-server [OPTIONS]
        dkvs-server [OPTIONS] IP PORT [KEY VALUE]...
@@ -26,6 +27,8 @@ const USAGE: &str = "dkvs-server [OPTIONS]
        dkvs-server check --data-dir DIR
        dkvs-server keygen [OPTIONS] [FILE]
        dkvs-server plan [OPTIONS] DIRECTORY HOST...
+       dkvs-server health [OPTIONS] [HOST:PORT]
+       dkvs-server settings
        dkvs-server completions SHELL
        dkvs-server man";
 
@@ -59,6 +62,9 @@ Examples:
 servers.txt has one line IP PORT COUNT for each server. IP:PORT COUNT works, too. A server with twice the COUNT \
 gets about twice the keys. A zone may follow, such as a rack: the copies of a key go to different zones. \
 Start all servers with the same list. Later, 'dkvs-client cluster' adds and removes servers.
+
+'dkvs-server settings' explains all settings. Each has an environment variable, such as DKVS_DATA_DIR for data_dir, \
+which overrides the file. Flags override both. DKVS_CONFIG names the file.
 
 Stop a server with Ctrl-C or SIGTERM. SIGHUP has it read its cluster key, revoked clients and certificate again.
 
@@ -121,6 +127,10 @@ enum Command {
     Keygen(Keygen),
     /// Write the settings, key, credentials and firewall rules of a cluster, from a list of its machines
     Plan(PlanOptions),
+    /// Ask the server on this machine whether it takes requests; exit status 1 if it does not
+    Health(HealthCheck),
+    /// Print all settings with their defaults and explanations, as a configuration file
+    Settings,
     /// Print completions for a shell
     Completions {
         /// The shell
@@ -128,6 +138,22 @@ enum Command {
     },
     /// Print the man page, for example for 'man -l -'
     Man,
+}
+
+/// Options of `health`. It also reads the server's environment variables.
+#[derive(clap::Args, Debug, PartialEq)]
+pub(crate) struct HealthCheck {
+    /// Where the server listens [default: as its settings say, else 127.0.0.1:1234]
+    #[arg(value_name = "HOST:PORT")]
+    pub(crate) address: Option<String>,
+
+    /// The server's configuration file [default: DKVS_CONFIG if set]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// The server's file of secrets [default: as its settings say]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster_key: Option<PathBuf>,
 }
 
 /// Options of `keygen`. Without any, it creates a new key.
@@ -145,6 +171,15 @@ pub(crate) struct Keygen {
     /// The rights of the client: read, write or admin. Each includes the one before
     #[arg(long, value_name = "ROLE", requires = "client")]
     pub(crate) role: Option<Role>,
+
+    /// Write the credential to this file, which only its owner can read, instead of printing it
+    #[arg(long, value_name = "FILE", requires = "client")]
+    pub(crate) output: Option<PathBuf>,
+
+    /// Succeed if FILE has a key already, and leave it as it is
+    #[arg(long, action = ArgAction::SetTrue, requires = "file")]
+    #[arg(conflicts_with_all = ["client", "add", "first", "drop"])]
+    pub(crate) if_missing: bool,
 
     /// Make the first key for a cluster that already runs without one. Its servers go on to accept everybody until you
     /// drop secret 0
@@ -168,7 +203,7 @@ pub(crate) struct Keygen {
 /// Flags that override settings of the configuration file.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Flags {
-    /// Read settings from this TOML file; configs/dkvs.toml explains all of them
+    /// Read settings from this TOML file; 'dkvs-server settings' explains all of them
     #[arg(long, value_name = "FILE", help_heading = "One server", conflicts_with_all = ["servers", "base_port"])]
     pub(crate) config: Option<PathBuf>,
 
@@ -260,7 +295,7 @@ pub(crate) struct Flags {
     pub(crate) http_hosts: Vec<String>,
 
     /// Level of log messages on stderr: off, error, warn, info, debug, trace, or TARGET=LEVEL,... [default:
-    /// RUST_LOG if set, else warn]
+    /// DKVS_LOG or RUST_LOG if set, else warn]
     #[arg(long, value_name = "LEVEL", help_heading = "Running")]
     pub(crate) log: Option<String>,
 
@@ -321,6 +356,8 @@ pub(crate) enum Plan {
     Keygen(Keygen),
     /// Write the files of a cluster's machines.
     Machines(PlanOptions),
+    Health(HealthCheck),
+    Settings,
     Completions(Shell),
     Man,
 }
@@ -344,12 +381,14 @@ pub(crate) struct SinglePlan {
 
 impl Args {
     /// Validates what clap cannot.
-    pub(crate) fn into_plan(self) -> Result<(Flags, Plan), clap::Error> {
+    pub(crate) fn into_plan(mut self) -> Result<(Flags, Plan), clap::Error> {
         match self.command {
             Some(Command::Check { data_dir }) => return Ok((self.flags, Plan::Check(data_dir))),
             Some(Command::Keygen(keygen)) => return Ok((self.flags, Plan::Keygen(keygen))),
             Some(Command::Plan(options)) => return Ok((self.flags, Plan::Machines(options))),
             Some(Command::Completions { shell }) => return Ok((self.flags, Plan::Completions(shell))),
+            Some(Command::Health(check)) => return Ok((self.flags, Plan::Health(check))),
+            Some(Command::Settings) => return Ok((self.flags, Plan::Settings)),
             Some(Command::Man) => return Ok((self.flags, Plan::Man)),
             None => {}
         }
@@ -361,7 +400,12 @@ impl Args {
             }
             _ => None,
         };
-        if name.is_some() || self.flags.config.is_some() {
+        let wants_local = self.servers.is_some() || self.base_port.is_some();
+        if name.is_some()
+            || self.flags.config.is_some()
+            || (!wants_local && environment::describes_one_server())
+        {
+            self.flags.config = self.flags.config.or_else(environment::config_file);
             return Ok((self.flags, Plan::Single(SinglePlan { name, pairs, join: self.join })));
         }
         let needs_a_server = [

@@ -3,7 +3,7 @@
 //! The file is flat, and each key ends in its unit. `configs/dkvs.toml` documents every key, and a test keeps it in
 //! sync with [`Config`]. Unknown keys are errors, so that a typo cannot go unnoticed.
 //!
-//! [`crate::settings`] checks the ranges, whether a value comes from the file, a flag or a default.
+//! [`crate::settings`] checks the ranges, whether a value comes from the file, a variable, a flag or a default.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,12 @@ use dkvs_core::text;
 use dkvs_net::EndpointConfig;
 use dkvs_storage::{DiskConfig, Durability};
 use serde::Deserialize;
+use toml::Table;
+
+use crate::{environment, load_credential};
+
+/// Every setting with its default and an explanation. In the repository, the file is a link to `configs/dkvs.toml`.
+pub(crate) const ANNOTATED: &str = include_str!("../dkvs.toml");
 
 /// Minimum Jaro-Winkler similarity for suggesting a known key in place of an unknown one.
 const LIKENESS_MIN: f64 = 0.75;
@@ -36,6 +42,8 @@ pub(crate) struct Config {
     pub(crate) tls: Option<TlsChoice>,
     pub(crate) insecure: bool,
     pub(crate) ring_file: Option<PathBuf>,
+    pub(crate) join: Option<String>,
+    pub(crate) join_wait_ms: u64,
     pub(crate) redis: Option<String>,
     pub(crate) http: Option<String>,
     pub(crate) http_hosts: Vec<String>,
@@ -168,6 +176,8 @@ impl Default for Config {
             tls: None,
             insecure: false,
             ring_file: None,
+            join: None,
+            join_wait_ms: 0,
             redis: None,
             http: None,
             http_hosts: Vec::new(),
@@ -222,15 +232,36 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads a file. Relative paths in it are resolved against its directory.
+    /// Combines the defaults, the file if there is one, and the environment.
+    pub(crate) fn load(file: Option<&Path>) -> anyhow::Result<Self> {
+        let variables = environment::settings(environment::variable)?;
+        let mut config = match file {
+            Some(path) => Self::read_under(path, &variables)?,
+            None => variables.try_into()?,
+        };
+        load_credential::substitute(&mut config);
+        Ok(config)
+    }
+
+    /// Reads a file alone, without the environment.
+    #[cfg(test)]
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+        Self::read_under(path, &Table::new())
+    }
+
+    /// Reads a file, and applies `overrides`. Relative paths from the file are resolved against its directory.
+    fn read_under(path: &Path, overrides: &Table) -> anyhow::Result<Self> {
         let unreadable = || format!("cannot read the configuration file {}", path.display());
         check_path("--config", path, Path::new(""))?;
         let bytes = fs::read(path).with_context(unreadable)?;
         let text = text::decode(&bytes).with_context(unreadable)?;
-        let mut config = Self::parse(text, &path.display().to_string())?;
+        // The file is checked alone first, because a table has no line numbers.
+        Self::parse(text, &path.display().to_string())?;
+        let mut table: Table = text.parse()?;
+        table.extend(overrides.clone());
+        let mut config: Self = table.try_into()?;
         let directory = path.parent().unwrap_or(Path::new(""));
-        for (key, setting) in config.paths() {
+        for (key, setting) in config.paths().filter(|(key, _)| !overrides.contains_key(*key)) {
             check_path(&format!("{key} in {}", path.display()), setting, directory)?;
             *setting = directory.join(&*setting);
         }
@@ -309,7 +340,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 }
 
 /// Replaces the Rust type names in serde's message.
-fn in_plain_words(message: &str) -> String {
+pub(crate) fn in_plain_words(message: &str) -> String {
     let message = message.trim_end().replace('\n', "; ");
     let types = ["u16", "u32", "u64", "usize"];
     types
@@ -337,8 +368,6 @@ fn known_keys(expected: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const ANNOTATED: &str = include_str!("../../../configs/dkvs.toml");
 
     fn error(text: &str) -> String {
         Config::parse(text, "dkvs.toml").unwrap_err().to_string()

@@ -279,7 +279,7 @@ fn listener(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Maps a wildcard address to loopback.
-fn reachable(server: SocketAddr) -> SocketAddr {
+pub(crate) fn reachable(server: SocketAddr) -> SocketAddr {
     let ip = match server.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

@@ -1,15 +1,44 @@
 //! Adds new servers to a running cluster, as `dkvs-client cluster add` does.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::Context;
 use dkvs::cluster::{self, Layout, View};
 use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
+use tokio::time::{Instant, sleep};
 
 use crate::settings::Settings;
 
 /// Concurrent joins race for the same epoch. One membership change wins, and the others retry.
 const TRIES: u32 = 16;
+
+/// The pause before a server asks again for a cluster that is not ready.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Reads a list of seed servers.
+pub(crate) fn seeds(known: &str) -> anyhow::Result<Vec<ServerName>> {
+    let seeds: Result<_, _> = known.split(',').map(|name| name.trim().parse()).collect();
+    seeds.with_context(|| format!("cannot join the cluster of {known}"))
+}
+
+/// Adds one server, and tries again for `join_wait_ms`. Where all servers start at once, the cluster may not have formed
+/// yet, and names may not resolve.
+pub(crate) async fn join_when_ready(
+    known: &str,
+    name: &ServerName,
+    settings: &Settings,
+) -> anyhow::Result<View> {
+    let deadline = Instant::now() + Duration::from_millis(settings.config.join_wait_ms);
+    loop {
+        match join(known, std::iter::once(name), None, settings).await {
+            Ok((_, view)) => return Ok(view),
+            Err(error) if Instant::now() >= deadline => return Err(error),
+            Err(error) => tracing::warn!(error = format_args!("{error:#}"), "waiting for the cluster"),
+        }
+        sleep(PAUSE).await;
+    }
+}
 
 /// Adds the servers that are not members yet, and returns their number and the resulting view. `known` lists seed
 /// servers. Without `nodes`, a new server gets the most common number of virtual nodes.

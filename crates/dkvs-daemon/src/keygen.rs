@@ -15,13 +15,21 @@ const FILE_DEFAULT: &str = "cluster.key";
 const NEXT: &str = "Next: copy it to every server, and have the server read it: pkill -HUP dkvs-server";
 
 pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
-    let Keygen { file: named, client, role, open, add, first, drop } = plan;
+    let Keygen { file: named, client, role, output, if_missing, open, add, first, drop } = plan;
     let file = named.as_deref().unwrap_or(Path::new(FILE_DEFAULT));
     check_path("FILE", file, Path::new(""))?;
     let shown = file.display();
     if let (Some(client), Some(role)) = (client, role) {
         let credential = Secrets::read(file)?.credential(*role, client);
-        return print(&format!("{}\n", *credential.line()));
+        let line = format!("{}\n", *credential.line());
+        return match output {
+            Some(output) => write_credential(output, &line, file),
+            None => print(&line),
+        };
+    }
+    if *if_missing && file.exists() {
+        Secrets::read(file)?;
+        return Ok(writeln!(io::stderr(), "{shown} has a key already")?);
     }
     if !add && first.is_none() && drop.is_none() {
         let make = if *open { Secrets::beside_open } else { Secrets::new };
@@ -62,6 +70,18 @@ pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes a credential to `path`, but never over the key that it is derived from.
+fn write_credential(path: &Path, line: &str, key: &Path) -> anyhow::Result<()> {
+    let shown = path.display();
+    check_path("--output", path, Path::new(""))?;
+    ensure!(
+        fs::canonicalize(path).ok() != fs::canonicalize(key).ok(),
+        "{shown} has the cluster's key, and was left as it is: choose another name for --output"
+    );
+    let written = create_private(path).and_then(|mut file| file.write_all(line.as_bytes()));
+    written.with_context(|| format!("cannot write {shown}"))
+}
+
 /// Creates a key file. It never overwrites one, because all of a cluster's credentials depend on it.
 fn create(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
     let shown = path.display();
@@ -97,11 +117,31 @@ fn replace(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
         let path = fs::canonicalize(path)?;
         let new = path.with_extension("new");
         let mut file = create_private(&new)?;
+        keep_access(&file, &path)?;
         file.write_all(secrets.text().as_bytes())?;
         file.sync_all()?;
         fs::rename(&new, path)
     };
     write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Gives `new` the owner, group and mode of `old`. Root may change a key that a server reads as another user.
+#[cfg(unix)]
+fn keep_access(new: &File, old: &Path) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+
+    let old = fs::metadata(old)?;
+    // Only root can give a file away.
+    if rustix::process::geteuid().is_root() {
+        fchown(new, Some(old.uid()), Some(old.gid()))?;
+        new.set_permissions(old.permissions())?;
+    }
+    Ok(())
+}
+
+#[cfg(not(unix))]
+fn keep_access(_: &File, _: &Path) -> io::Result<()> {
+    Ok(())
 }
 
 /// Creates a file that only its owner can read.

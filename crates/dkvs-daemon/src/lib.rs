@@ -6,15 +6,15 @@
 //! ```text
 //!   args ──┐                      ┌─> local  ─┐
 //!          ├─> config ─> settings ┤           ├─> listen ─> running (data directory, store, server) ─> banner
-//!   file ──┘                      └─> single ─┘                                                          │
-//!                                                      stop, mark the data directory clean <─ signals <──┘
+//!   file ──┤                      └─> single ─┘                                                          │
+//!   env  ──┘                                           stop, mark the data directory clean <─ signals <──┘
 //! ```
 //!
 //! All ports are bound before a data directory is touched, so a port conflict leaves nothing on disk. The banner
 //! appears once all servers listen. SIGHUP reloads the cluster key, the revoked clients and the certificate.
 //!
-//! Two subcommands run no server: `check` scans the data of a stopped server for corruption, and `keygen` creates
-//! secrets and credentials.
+//! The subcommands run no server: `check` scans the data of a stopped server for corruption, `keygen` creates secrets
+//! and credentials, and `health` asks a running server.
 //!
 //! Exit status: 0 after a clean stop, 1 after a failure, 2 for a usage error, 130 if a second signal cut the stop
 //! short.
@@ -22,6 +22,10 @@
 mod args;
 
 mod config;
+
+mod environment;
+
+mod load_credential;
 
 mod settings;
 
@@ -54,6 +58,10 @@ mod banner;
 mod signals;
 
 mod reload;
+
+mod notify;
+
+mod health;
 
 mod check;
 
@@ -92,6 +100,8 @@ pub fn main() -> ExitCode {
         Plan::Keygen(keygen) => keygen::run(&keygen),
         Plan::Machines(options) => plan::run(&options),
         Plan::Completions(shell) => manual::completions(shell).map_err(anyhow::Error::from),
+        Plan::Health(check) => health::run(check),
+        Plan::Settings => manual::settings().map_err(anyhow::Error::from),
         Plan::Man => manual::man().map_err(anyhow::Error::from),
         Plan::Local(local) => run(&flags, Servers::Local(local)),
         Plan::Single(single) => run(&flags, Servers::Single(single)),
@@ -113,14 +123,12 @@ enum Servers {
 }
 
 fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
-    let mut config = match &flags.config {
-        Some(path) => Config::read(path)?,
-        None => Config::default(),
-    };
+    let mut config = Config::load(flags.config.as_deref())?;
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
     config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = Settings::new(config)?;
+    let starting = notify::starting();
 
     // Each server has its own thread and runtime. This runtime waits for signals.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -138,10 +146,13 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
             has_http: front_ends.has(Protocol::Http),
         };
         settings.connections = process.claim(settings.connections);
-        let (servers, mut banner) = match servers {
-            Servers::Local(local) => local::start(&local, &settings).await?,
-            Servers::Single(single) => single::start(single, &settings).await?,
+        let start = async {
+            match servers {
+                Servers::Local(local) => local::start(&local, &settings).await,
+                Servers::Single(single) => single::start(single, &settings).await,
+            }
         };
+        let (servers, mut banner) = signals::interruptible(Box::pin(start)).await?;
         let names = banner.servers.iter().map(|row| row.name.clone());
         let own: Vec<_> = names.zip(&servers).map(|(name, server)| server.for_front_ends(name)).collect();
         let front_ends = front_ends.open(&own, &settings).await?;
@@ -151,6 +162,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         }
         let reload = Reload { config: flags.config.clone(), settings };
         reload.warn_if_open();
+        drop(starting);
         running::until_signal(servers, front_ends, &banner, &reload).await
     });
     // All servers have stopped. Do not wait for the remaining tasks.

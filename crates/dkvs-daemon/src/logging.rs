@@ -1,7 +1,7 @@
 //! Sets up logging to stderr.
 //!
-//! The filter comes from `--log`, then `RUST_LOG`, then the configuration file, and defaults to `warn`. A healthy
-//! server logs nothing at that level.
+//! The filter comes from `--log`, `DKVS_LOG`, `RUST_LOG` or the configuration file, in this order, and defaults to
+//! `warn`. A healthy server logs nothing at that level.
 //!
 //! Each directive must be a level or `TARGET=LEVEL`, because `EnvFilter` would take the typo `inof` for a module. The
 //! storage engine logs every file it opens, so a bare level leaves it at `warn`; name it for more (`fjall=info`).
@@ -14,7 +14,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::{Config, LogFormat};
-use crate::stderr;
+use crate::{environment, stderr};
 
 const ENVIRONMENT: &str = "RUST_LOG";
 const LEVEL_DEFAULT: &str = "warn";
@@ -23,6 +23,7 @@ pub(crate) fn start(flag: Option<&str>, config: &Config) -> anyhow::Result<()> {
     let environment = env::var(ENVIRONMENT).ok().filter(|text| !text.is_empty());
     let (source, text) = match (flag, &environment, &config.log) {
         (Some(text), _, _) => ("--log", text),
+        (None, _, Some(text)) if environment::variable("log").is_some() => ("DKVS_LOG", text.as_str()),
         (None, Some(text), _) => (ENVIRONMENT, text.as_str()),
         (None, None, Some(text)) => ("the setting log", text.as_str()),
         (None, None, None) => ("the default", LEVEL_DEFAULT),

@@ -1,4 +1,4 @@
-//! Prints shell completions and the man page.
+//! Prints shell completions, the man page and the commented settings.
 
 use std::io::{self, Write};
 
@@ -6,6 +6,11 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use crate::args::Args;
+use crate::config::ANNOTATED;
+
+pub(crate) fn settings() -> io::Result<()> {
+    io::stdout().write_all(ANNOTATED.as_bytes())
+}
 
 pub(crate) fn completions(shell: Shell) -> io::Result<()> {
     let mut script = Vec::new();

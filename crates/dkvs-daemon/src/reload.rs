@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use dkvs_core::utc;
 
 use crate::config::Config;
+use crate::load_credential;
 use crate::settings::{Settings, accepted};
 
 pub(crate) struct Reload {
@@ -18,6 +19,7 @@ pub(crate) struct Reload {
 impl Reload {
     /// Reloads, and logs what is now in force. It logs at `warn`, so that the default level shows it.
     pub(crate) fn run(&self) {
+        load_credential::warn_of_copies(&self.settings.config);
         match self.replace_keys() {
             Ok(true) => self.warn_if_open(),
             Ok(false) if self.settings.tls.is_some() => {}
@@ -58,7 +60,7 @@ impl Reload {
     fn replace_keys(&self) -> anyhow::Result<bool> {
         let mut config = self.settings.config.clone();
         if let Some(path) = &self.config {
-            config.revoked = Config::read(path)?.revoked;
+            config.revoked = Config::load(Some(path))?.revoked;
         }
         let (Some((secrets, revoked)), Some(path)) = (accepted(&config)?, &config.cluster_key) else {
             return Ok(false);

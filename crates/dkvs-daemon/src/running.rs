@@ -21,6 +21,7 @@ use crate::banner::Banner;
 use crate::config::millis;
 use crate::front_ends::{FrontEnds, OwnServer};
 use crate::migrate;
+use crate::notify;
 use crate::reload::Reload;
 use crate::signals::{Asked, Signals};
 
@@ -190,9 +191,13 @@ pub(crate) async fn until_signal(
     // Until here, a signal kills the process. During startup that is safe, and faster than a clean stop.
     let mut signals = Signals::install().context("cannot listen for signals")?;
     banner.print();
+    notify::ready();
     while signals.next().await == Asked::Reload {
+        notify::reloading();
         reload.run();
+        notify::ready();
     }
+    notify::stopping();
     tracing::info!("stopping");
     signals.exit_at_next();
     drop(front_ends);

@@ -1,4 +1,4 @@
-//! The settings of a server, combined from defaults, file and flags, and checked once.
+//! The settings of a server, combined from defaults, file, environment and flags, and checked once.
 //!
 //! [`Settings::new`] checks all ranges. The quorums depend on the ring, so [`Settings::server`] checks them
 //! when the ring is known. Both happen before any data is opened.
@@ -78,6 +78,7 @@ impl Settings {
         within("ping_interval_ms", config.ping_interval_ms, 10..=MS_MAX)?;
         within("retransmit_max_ms", config.retransmit_max_ms, 1..=MS_MAX)?;
         within("stream_idle_max_ms", config.stream_idle_max_ms, 1..=MS_MAX)?;
+        within("join_wait_ms", config.join_wait_ms, 0..=MS_MAX)?;
         within("stop_grace_ms", config.stop_grace_ms, 0..=MS_MAX)?;
         within("clock_skew_max_ms", config.clock_skew_max_ms, 0..=MS_MAX)?;
         within("flush_interval_ms", config.flush_interval_ms, 1..=MS_MAX)?;

@@ -61,6 +61,23 @@ impl Signals {
     }
 }
 
+/// Runs `start`, and lets a stop signal end the process meanwhile. That is the default, except for the first process of
+/// a container: the kernel drops the signals that it has no handler for.
+pub(crate) async fn interruptible<T>(start: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    if std::process::id() != 1 {
+        return start.await;
+    }
+    let mut signals = Signals::install()?;
+    let watch = tokio::spawn(async move {
+        while signals.next().await != Asked::Stop {}
+        crate::stderr::flush();
+        std::process::exit(STATUS_INTERRUPTED);
+    });
+    let started = start.await;
+    watch.abort();
+    started
+}
+
 impl Signals {
     /// Exits at the next stop signal, even in the middle of a clean stop.
     pub(crate) fn exit_at_next(mut self) {

@@ -37,11 +37,24 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         let default = || Path::new(DATA_DIRS_DEFAULT).join(directory_name(&name));
         config.data_dir.clone().unwrap_or_else(default)
     });
-    let (mut ring, mut source) = match (&plan.join, &config.ring_file) {
+    let mut seeds = plan.join.as_deref().or(config.join.as_deref());
+    let (mut ring, mut source) = match (seeds, config.ring_file.as_deref()) {
         // A joining server learns the membership from its seeds.
         (Some(_), None) => (alone(&name)?, Source::Alone),
-        (_, file) => read_ring(&name, file.as_deref())?,
+        (Some(known), file) => match read_ring(&name, file)? {
+            (ring, _) if ring.position(&name).is_none() => (alone(&name)?, Source::Joining),
+            listed => {
+                // A seed that the file lists founds the cluster. So founders and later servers can share their settings.
+                if join::seeds(known)?.contains(&name) {
+                    seeds = None;
+                }
+                listed
+            }
+        },
+        (None, file) => read_ring(&name, file)?,
     };
+    // No amount of waiting cures a typo.
+    seeds.map(join::seeds).transpose()?;
     let unlisted = find(&name, &ring, &source).err();
     if let Some(unlisted) = unlisted {
         // A server that was added later has the membership in its data.
@@ -56,7 +69,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     let ring = Arc::new(Ring::new(ring));
     // In that case N comes from the cluster, not from the settings.
     let may_join = !matches!(source, Source::File(..))
-        && (plan.join.is_some() || data_dir.as_ref().is_some_and(|path| path.is_dir()));
+        && (seeds.is_some() || data_dir.as_ref().is_some_and(|path| path.is_dir()));
     let (mut server_config, mut quorum) = if may_join {
         (settings.server_alone(&ring, me, addresses.clone(), data_dir.as_ref())?, Quorum::new(1, 1, 1)?)
     } else {
@@ -95,7 +108,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     let view = data.view().await?;
     // Before the first membership change, a different server list is a mistake.
     if let Some(path) = data.path()
-        && view.as_ref().is_none_or(|view| view.is_first_layout() && plan.join.is_none())
+        && view.as_ref().is_none_or(|view| view.is_first_layout() && seeds.is_none())
         && let Err(reason) = check_ring(path, &name, ring.servers(), &source)
     {
         data.close().await?;
@@ -115,7 +128,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         (None, None) => {}
     }
 
-    server_config.is_joining = plan.join.is_some() && ring.servers().len() == 1;
+    server_config.is_joining = seeds.is_some() && ring.servers().len() == 1;
     let mut banner = Banner {
         what: format!("server {name}, {source}"),
         servers: vec![Row {
@@ -131,9 +144,8 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         note: None,
     };
     let server = Running::start(port, data, plan.pairs, server_config).await?;
-    if let (Some(cluster), false) = (&plan.join, is_in_a_cluster) {
-        let names = banner.servers.iter().map(|row| &row.name);
-        let (_, view) = join::join(cluster, names, None, settings).await?;
+    if let (Some(cluster), false) = (seeds, is_in_a_cluster) {
+        let view = join::join_when_ready(cluster, &name, settings).await?;
         banner.quorum = settings.quorum_in(&view)?;
         // If the server already holds records, a member has given it the view.
         if let Err(error) = server.join(view).await {
@@ -169,6 +181,8 @@ enum Source {
     File(PathBuf, usize),
     /// There is no file, so the server is alone.
     Alone,
+    /// The file lists only the founders of the cluster that this server joins.
+    Joining,
     /// The file does not list this server. Holds the error message.
     Unlisted(String),
     /// The membership view in the server's own data.
@@ -181,7 +195,7 @@ impl std::fmt::Display for Source {
             Self::File(path, 1) => write!(f, "the only one of {}", path.display()),
             Self::File(path, servers) => write!(f, "one of the {servers} of {}", path.display()),
             Self::Alone => write!(f, "alone on its ring (there is no {RING_FILE_DEFAULT} here)"),
-            Self::Unlisted(_) => write!(f, "alone on its ring"),
+            Self::Joining | Self::Unlisted(_) => write!(f, "alone on its ring"),
             Self::Data(view) => {
                 let (epoch, servers) = (view.epoch, view.goal().servers.len());
                 write!(f, "in a cluster of {servers} since epoch {epoch}")
@@ -222,7 +236,7 @@ fn find(name: &ServerName, ring: &ServerList, source: &Source) -> anyhow::Result
     ring.position(name).ok_or_else(|| {
         let file = match source {
             Source::File(path, _) => path.display().to_string(),
-            Source::Alone | Source::Unlisted(_) | Source::Data(_) => "the ring".into(),
+            Source::Alone | Source::Joining | Source::Unlisted(_) | Source::Data(_) => "the ring".into(),
         };
         let listed = remembered::listed(ring.iter().map(|entry| entry.name.to_string()));
         anyhow!(
@@ -271,6 +285,9 @@ fn check_ring(data_dir: &Path, name: &ServerName, ring: &ServerList, source: &So
     let mismatch = match source {
         Source::File(path, _) => {
             format!("{} differs from the list with which the data in {shown} was written", path.display())
+        }
+        Source::Joining => {
+            format!("the ring file lacks {name}, but the data in {shown} belongs to a ring with it")
         }
         Source::Alone | Source::Unlisted(_) | Source::Data(_) => {
             format!(

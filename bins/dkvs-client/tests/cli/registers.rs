@@ -65,7 +65,8 @@ fn a_lock_has_one_holder_and_its_tokens_grow() {
 
     #[cfg(unix)]
     {
-        let page = include_str!("../../../../docs/cli.md");
+        let page =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md")).unwrap();
         let script =
             page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("the lock");
         let program = format!("'{}' --timeout 30s --servers servers.txt", env!("CARGO_BIN_EXE_dkvs-client"));

@@ -8,10 +8,14 @@ mod support;
 mod check;
 #[cfg(target_os = "linux")]
 mod descriptors;
+mod environment;
 mod files;
+mod health;
+mod joining;
 #[cfg(target_os = "linux")]
 mod load_balancer;
 mod local_cluster;
 mod log;
 mod one_server;
 mod security;
+mod systemd;

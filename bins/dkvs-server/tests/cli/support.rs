@@ -21,6 +21,31 @@ pub(crate) fn start_with_log(directory: &Path, arguments: &[&str], log: Stdio) -
     Process::start(Command::new(SERVER).args(arguments).current_dir(directory), log)
 }
 
+/// The server's command with these arguments, separated by spaces.
+pub(crate) fn command(directory: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(SERVER);
+    command.args(arguments.split_whitespace()).current_dir(directory);
+    command
+}
+
+/// Runs a command to its end.
+pub(crate) fn ran(command: &mut Command) -> Ended {
+    Process::spawn(command, Stdio::piped()).wait()
+}
+
+/// Starts the command that `for_port` makes for a free port. Tries again if the port is taken.
+pub(crate) fn command_up(for_port: impl Fn(u16) -> Command) -> (Process, u16) {
+    for _ in 0..PORT_TRIES {
+        let port = free_port();
+        match Process::start(&mut for_port(port), Stdio::piped()) {
+            Ok(process) => return (process, port),
+            Err(ended) if ended.stderr.contains("is in use: stop the program") => {}
+            Err(ended) => panic!("{:?}: {ended:?}", for_port(port)),
+        }
+    }
+    panic!("no free port after {PORT_TRIES} tries");
+}
+
 /// Starts a server whose hard limit of open files is `files_max`.
 #[cfg(target_os = "linux")]
 pub(crate) fn up_with_files(directory: &Path, arguments: &[&str], files_max: usize) -> Process {
@@ -47,17 +72,11 @@ pub(crate) fn refused(directory: &Path, arguments: &[&str]) -> (Option<i32>, Str
 
 /// Starts a server on a free port, which `arguments` receives. Tries again if the port is taken.
 pub(crate) fn up_on_free_port(directory: &Path, arguments: impl Fn(u16) -> Vec<String>) -> (Process, u16) {
-    for _ in 0..PORT_TRIES {
-        let port = free_port();
-        let arguments = arguments(port);
-        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        match start(directory, &arguments) {
-            Ok(process) => return (process, port),
-            Err(ended) if ended.stderr.contains("is in use: stop the program") => {}
-            Err(ended) => panic!("{arguments:?}: {ended:?}"),
-        }
-    }
-    panic!("no free port after {PORT_TRIES} tries");
+    command_up(|port| {
+        let mut server = command(directory, "");
+        server.args(arguments(port));
+        server
+    })
 }
 
 /// Finds a free port that no other call has returned. Another process may take it at any moment.

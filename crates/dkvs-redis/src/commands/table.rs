@@ -277,7 +277,8 @@ mod tests {
 
     #[test]
     fn the_documentation_has_every_command() {
-        let page = include_str!("../../../../docs/redis.md");
+        let page =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis.md")).unwrap();
         for command in &*COMMANDS {
             let name = command.name.to_uppercase();
             let quoted = ["`", " "].iter().any(|end| page.contains(&format!("`{name}{end}")));

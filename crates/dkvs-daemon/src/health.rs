@@ -1,0 +1,75 @@
+//! `dkvs-server health`: asks the server on this machine whether it takes requests, as a container's check.
+//!
+//! It reads the server's own settings, and calls the port that the server listens on. So it needs no front end, no
+//! credential, and no name that resolves. Like `/ready`, it ignores the other servers.
+
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use dkvs_auth::{Keys, Role};
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::Ring;
+use dkvs_net::{CallOptions, Endpoint, EndpointConfig, Port};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::health::HealthState;
+use dkvs_proto::message::{Answer, Request};
+use tokio::time::Instant;
+
+use crate::args::{BASE_PORT_DEFAULT, HealthCheck};
+use crate::config::Config;
+use crate::front_ends::reachable;
+use crate::settings::accepted;
+use crate::{environment, listen};
+
+/// Shorter than the timeout of the image's check, so that the reason gets into its log.
+const TIME_MAX: Duration = Duration::from_secs(3);
+
+pub(crate) fn run(plan: HealthCheck) -> anyhow::Result<()> {
+    let mut config = Config::load(plan.config.or_else(environment::config_file).as_deref())?;
+    config.cluster_key = plan.cluster_key.or(config.cluster_key);
+    let keys =
+        accepted(&config)?.map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let state = runtime.context("cannot start the runtime")?.block_on(async {
+        let address = match plan.address.or(config.listen).or(config.advertise) {
+            Some(address) => reachable(listen::address(&address).await?),
+            None => (Ipv4Addr::LOCALHOST, BASE_PORT_DEFAULT).into(),
+        };
+        // No client can have this name, so it cannot be revoked.
+        check(address, keys.of_client_beside(Role::Admin, "(health)")).await
+    })?;
+    Ok(writeln!(io::stdout(), "{}", state.name())?)
+}
+
+/// Returns the state of a server that takes requests.
+async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
+    let config = EndpointConfig { keys, ..EndpointConfig::default() }.validated()?;
+    let endpoint = Endpoint::start(Port::for_calls(&[address])?, config, rand::random());
+    let deadline = Instant::now() + TIME_MAX;
+    let ask = async |request| {
+        let answer = endpoint.call(address, &Request::Admin(request), CallOptions::until(deadline)).await;
+        answer
+            .with_context(|| format!("{address} does not answer: it is not running yet, or has another key"))
+    };
+    let report = match ask(AdminRequest::Ring).await? {
+        Answer::Admin(AdminAnswer::Ring(report)) => report,
+        other @ (Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
+            bail!("{address} does not tell its ring: {other:?}")
+        }
+    };
+    let view = View::try_from(&report.view).map_err(anyhow::Error::msg)?;
+    let health = match ask(AdminRequest::health(Ring::of(&view)?.id())).await? {
+        Answer::Admin(AdminAnswer::Health(health)) => health,
+        other @ (Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
+            bail!("{address} does not tell its health: {other:?}")
+        }
+    };
+    ensure!(health.state.is_ready(), "{}", health.describe(&address));
+    ensure!(
+        view.epoch > 0 || health.state != HealthState::Filling,
+        "{address} has not joined its cluster yet"
+    );
+    Ok(health.state)
+}
