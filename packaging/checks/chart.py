@@ -29,12 +29,12 @@ def check(host: Host) -> None:
     eventually(lambda: "waiting for the cluster" in early.log(), "the fourth pod waits")
     expect(early.stop() == 130, "SIGTERM ends a start")
 
-    # All start at once, and their names resolve only after that.
+    # All start at once, and find each other's names only after that.
     pods = [cluster.start(number) for number in range(4)]
     for pod in pods[:3]:
         cluster.wait_for_probes(pod)
     for pod in pods:
-        cluster.publish(pod)
+        host.publish(pod)
     cluster.wait_for_probes(pods[3])
     eventually(lambda: cluster.has_settled(pods[0], 4), "the fourth pod has joined")
     eventually(lambda: cluster.redis(pods[3], "SET color green"), "a write")
@@ -44,7 +44,7 @@ def check(host: Host) -> None:
         expect(pods[number].stop() == 0, "a clean stop")
         pods[number] = cluster.start(number)
         cluster.wait_for_probes(pods[number])
-        cluster.publish(pods[number])
+        host.publish(pods[number])
     for pod in pods:
         eventually(partial(cluster.client, pod, "get", "-r", "3", "color"), "all owners answer")
         eventually(partial(cluster.redis, pod, "GET color"), "every front end has the value")
@@ -133,12 +133,9 @@ class Cluster:
             Mount(sources[mount["name"]], mount["mountPath"], mount.get("readOnly", False))
             for mount in self.container["volumeMounts"]
         ]
-        pod = Container(self.host, name, self.image, env, mounts)
+        pod = Container(self.host, f"{name}.{self.service}.{NAMESPACE}.svc.cluster.local", self.image, env, mounts)
         pod.start(self.container.get("args", []))
         return pod
-
-    def publish(self, pod: Container) -> None:
-        self.host.publish(f"{pod.name}.{self.service}.{NAMESPACE}.svc.cluster.local", pod)
 
     def wait_for_probes(self, pod: Container) -> None:
         for kind in ("startupProbe", "livenessProbe", "readinessProbe"):

@@ -35,7 +35,7 @@ def check(host: Host) -> None:
     expect(len(servers) == 3, "three servers")
     for name, server in servers.items():
         server.start(services[name].get("command") or [])
-        host.publish(name, server)
+        host.publish(server)
     for name, server in servers.items():
         eventually(partial(server.exec, *host.image.health), f"{name} is healthy")
 

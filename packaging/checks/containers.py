@@ -1,7 +1,7 @@
 """Runs the image as a container engine would, with util-linux alone.
 
 A container has a read-only root, its own user, process IDs and address, and only the variables that it is given. All share
-one bridge and one /etc/hosts, which stands for the engine's DNS.
+one bridge. As in Docker and Kubernetes, its /etc/hosts has its own name from the start. That file also stands for DNS.
 """
 
 import itertools
@@ -18,6 +18,7 @@ from pathlib import Path
 from .support import WAIT_MAX_S, expect, run
 
 SUBNET = "10.77.0"
+LOG_SHOWN_MAX = 4000
 
 
 @dataclass(frozen=True)
@@ -61,8 +62,6 @@ class Host:
     def __init__(self, work: Path) -> None:
         self.work = work
         self.image = Image.unpack(self.package("*-image-*.tar"), work / "image")
-        self.hosts = work / "hosts"
-        self.hosts.touch()
         self.names: dict[str, str] = {}
         self.containers: list[Container] = []
         self.numbers = itertools.count(2)
@@ -81,15 +80,15 @@ class Host:
         path.chmod(mode)
         return path
 
-    def publish(self, name: str, container: "Container") -> None:
-        """Lets `name` resolve to the container's address."""
-        self.names[name] = container.address
-        # In place, because the containers have mounted this very file.
-        self.hosts.write_text("".join(f"{address} {name}\n" for name, address in self.names.items()))
+    def publish(self, container: "Container") -> None:
+        """Lets the other containers resolve this one's name."""
+        self.names[container.name] = container.address
+        for other in self.containers:
+            other.learn(self.names)
 
     def print_logs(self) -> None:
         for container in self.containers:
-            print(f"--- {container.name}\n{container.log()}")
+            print(f"--- {container.name}\n{container.log()[-LOG_SHOWN_MAX:]}")
 
     def remove_containers(self) -> None:
         for container in self.containers:
@@ -97,6 +96,7 @@ class Host:
                 container.process.kill()
                 container.process.wait()
         self.containers.clear()
+        self.names.clear()
 
 
 class Container:
@@ -111,9 +111,19 @@ class Container:
         self.log_file = host.work / f"log-{number}"
         self.log_file.touch()
         self.network = f"net-{number}"
-        self._mount([*mounts, Mount(host.hosts, "/etc/hosts", True)])
+        self.hosts = host.work / f"hosts-{number}"
+        self.learn(host.names)
+        self._mount([*mounts, Mount(self.hosts, "/etc/hosts", True)])
         self._connect()
         host.containers.append(self)
+
+    def learn(self, names: Mapping[str, str]) -> None:
+        known = {self.name: self.address} | {name: address for name, address in names.items() if name != self.name}
+        # In place, because this very file is mounted. It is never empty in between.
+        self.hosts.touch()
+        with self.hosts.open("r+") as file:
+            file.write("".join(f"{address} {name}\n" for name, address in known.items()))
+            file.truncate()
 
     def _mount(self, mounts: Sequence[Mount]) -> None:
         run("cp", "-al", self.image.root, self.root)

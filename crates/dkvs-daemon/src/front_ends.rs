@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
@@ -27,6 +27,9 @@ const OFF: &str = "off";
 
 /// How many consecutive ports a local cluster tries for a front end.
 const PORT_TRIES: u16 = 100;
+
+/// How long a front end waits for the first answer of its own servers.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
@@ -79,6 +82,19 @@ struct Setup {
 }
 
 impl Setup {
+    /// Connects to the servers of this process. On a busy machine, their first answer can take longer than a request may.
+    async fn connect(&self) -> Result<Client, dkvs::Error> {
+        let start = Instant::now();
+        loop {
+            match Client::connect_with(&self.servers, self.client.clone()).await {
+                Err(dkvs::Error::Unavailable(_)) if start.elapsed() < CONNECT_TIME_MAX => {
+                    tokio::time::sleep(self.client.timeout / 10).await;
+                }
+                connected => return connected,
+            }
+        }
+    }
+
     fn hint(&self, protocol: Protocol, address: SocketAddr) -> String {
         let (ip, port, is_encrypted) = (address.ip(), address.port(), self.tls.is_some());
         match protocol {
@@ -190,8 +206,8 @@ impl FrontEnd {
             runtime.block_on(async {
                 let opened = async {
                     let listener = tokio::net::TcpListener::from_std(listener)?;
-                    let client = Client::connect_with(&setup.servers, setup.client.clone()).await?;
-                    client.link_locally(setup.local).await;
+                    let client = setup.connect().await?;
+                    client.link_locally(setup.local.clone()).await;
                     anyhow::Ok((listener, client))
                 };
                 match opened.await {
