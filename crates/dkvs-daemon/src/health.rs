@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use dkvs_auth::{Keys, Role};
-use dkvs_core::membership::view::View;
-use dkvs_core::ring::Ring;
+use dkvs_core::ring::RingId;
 use dkvs_net::{CallOptions, Endpoint, EndpointConfig, Port};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::health::HealthState;
@@ -53,23 +52,14 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
         answer
             .with_context(|| format!("{address} does not answer: it is not running yet, or has another key"))
     };
-    let report = match ask(AdminRequest::Ring).await? {
-        Answer::Admin(AdminAnswer::Ring(report)) => report,
-        other @ (Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
-            bail!("{address} does not tell its ring: {other:?}")
-        }
-    };
-    let view = View::try_from(&report.view).map_err(anyhow::Error::msg)?;
-    let health = match ask(AdminRequest::health(Ring::of(&view)?.id())).await? {
-        Answer::Admin(AdminAnswer::Health(health)) => health,
-        other @ (Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
-            bail!("{address} does not tell its health: {other:?}")
-        }
+    // A server answers this on any ring.
+    let Answer::Admin(AdminAnswer::Health(health)) = ask(AdminRequest::health(RingId::from_bits(0))).await?
+    else {
+        bail!("{address} does not tell its health: it may run an older release");
     };
     ensure!(health.state.is_ready(), "{}", health.describe(&address));
-    ensure!(
-        view.epoch > 0 || health.state != HealthState::Filling,
-        "{address} has not joined its cluster yet"
-    );
+    // A server that waits for its cluster already counts as filling, but has no ring to tell.
+    let has_ring = matches!(ask(AdminRequest::Ring).await?, Answer::Admin(AdminAnswer::Ring(_)));
+    ensure!(has_ring, "{address} has not joined its cluster yet");
     Ok(health.state)
 }
