@@ -12,8 +12,8 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 
 use crate::config::{Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
-use crate::plan::PlanOptions;
 use crate::environment;
+use crate::plan::PlanOptions;
 
 /// Size of a local cluster: the smallest that tolerates a failure with majority quorums.
 const SERVERS_DEFAULT: u16 = 3;

@@ -14,7 +14,7 @@
 //! appears once all servers listen. SIGHUP reloads the cluster key, the revoked clients and the certificate.
 //!
 //! The subcommands run no server: `check` scans the data of a stopped server for corruption, `keygen` creates secrets
-//! and credentials, and `health` asks a running server.
+//! and credentials, `plan` writes the files of a cluster's machines, and `health` asks a running server.
 //!
 //! Exit status: 0 after a clean stop, 1 after a failure, 2 for a usage error, 130 if a second signal cut the stop
 //! short.
