@@ -153,7 +153,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
                     Err(OwnerAnswer::Refused(Refusal::Overloaded))
                         if Instant::now() + BUSY_PAUSE < deadline =>
                     {
-                        sleep(BUSY_PAUSE).await
+                        sleep(BUSY_PAUSE).await;
                     }
                     answer => return answer.is_ok(),
                 }
