@@ -57,7 +57,7 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     else {
         bail!("{address} does not tell its health: it may run an older release");
     };
-    ensure!(health.state.is_ready(), "{}", health.describe(&address));
+    ensure!(health.state.is_ready(), "{}", health.describe(address));
     // A server that waits for its cluster already counts as filling, but has no ring to tell.
     let has_ring = matches!(ask(AdminRequest::Ring).await?, Answer::Admin(AdminAnswer::Ring(_)));
     ensure!(has_ring, "{address} has not joined its cluster yet");
