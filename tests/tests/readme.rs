@@ -14,8 +14,9 @@ use dkvs_tests::{PATIENCE, free_ports};
 
 const README: &str = include_str!("../../README.md");
 /// Pages with commands between backquotes.
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
     README,
+    include_str!("../../docs/backup.md"),
     include_str!("../../docs/cli.md"),
     include_str!("../../docs/consistency.md"),
     include_str!("../../docs/operations.md"),
