@@ -12,7 +12,7 @@ use dkvs_auth::{Credential, Keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::peers::Address;
+use crate::address::Address;
 
 /// The user name of a client without a credential.
 pub(crate) const DEFAULT_USER: &str = "default";

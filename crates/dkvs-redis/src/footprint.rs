@@ -36,8 +36,8 @@ impl Footprint {
         Self { access, keys, generation: None }
     }
 
-    /// Lets a command on one register join the transactions of its key instead of waiting for `earlier`, if `earlier` is
-    /// one of them or `is_worth` it. Returns whether it does.
+    /// Lets a command on one register join the transactions of its key instead of waiting for `earlier`, if `earlier`
+    /// is one of them or `is_worth` it. Returns whether it does.
     pub(crate) fn join(&mut self, earlier: &Self, is_worth: bool) -> bool {
         let joins = self.access == Access::Change
             && self.keys.len() == 1

@@ -12,14 +12,15 @@ use dkvs_proto::message::front_end::Published;
 use dkvs_tls::Tls;
 use tokio::time::Instant;
 
+use crate::address::Address;
 use crate::backpressure::Backpressure;
 use crate::clients::Clients;
 use crate::coalesce::{Reads, Writes};
 use crate::databases::Databases;
 use crate::failure::Failure;
 use crate::metrics::Metrics;
+use crate::peers::Peers;
 use crate::peers::inbox::Inbox;
-use crate::peers::{Address, Peers};
 use crate::pubsub::Subscriptions;
 use crate::registers::Registers;
 use crate::scripts::Cache;

@@ -16,6 +16,7 @@
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.
 
+mod address;
 mod backpressure;
 mod buffers;
 mod clients;
@@ -47,11 +48,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use address::Address;
 use dkvs::{Client, Socket};
 use dkvs_commands::glob;
 pub use front_end::Config;
 pub use metrics::Metrics;
-pub use peers::Address;
 pub use peers::inbox::Inbox;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};

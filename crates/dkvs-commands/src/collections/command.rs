@@ -16,9 +16,6 @@ use crate::error::{CommandError, ParseError};
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
 
-/// A read that asks for at most this many elements is expected to have a short reply.
-pub(super) const FEW: u64 = 128;
-
 /// A Redis command for a hash, a list, a set or a sorted set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionCommand {

@@ -9,6 +9,9 @@ use crate::error::CommandError;
 use crate::items::{Item, Items};
 use crate::reply::{Reply, Shape};
 
+/// A read that asks for at most this many elements is expected to have a short reply.
+pub(super) const FEW: u64 = 128;
+
 /// What a reply tells of each entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shown {

@@ -5,8 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::command::FEW;
-use super::lookup::{Shown, size};
+use super::lookup::{FEW, Shown, size};
 use super::table::Table;
 use crate::double::{self, Double};
 use crate::error::{CommandError, ParseError};

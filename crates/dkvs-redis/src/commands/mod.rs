@@ -22,7 +22,7 @@ mod waiting;
 pub(crate) use checking::checked;
 pub(crate) use pubsub::message;
 pub(crate) use running::{begin, begin_in_line, reply_of};
-pub(crate) use scripting::eval;
+pub(crate) use scripting::{eval, load_script, parse_eval};
 pub(crate) use server::time_reply;
 pub(crate) use table::{COMMANDS, refused_by_quorum_keys};
 

@@ -14,8 +14,10 @@ use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::plan::{Finish, Plan, Step};
+use crate::protocol::Reply;
 use crate::registers::{Charged, Done, Job, Name};
 use crate::reply_memory::Gathered;
+use crate::scripts::Returned;
 use crate::session::{Keys, shown};
 use crate::spec::{Answer, Handler, Running, Spec};
 use crate::time;
@@ -72,8 +74,26 @@ pub(super) fn enqueue(keys: &Keys, name: Name, job: Job, finish: Option<Finish>)
 pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
-        Done::Script(returned) => returned.finish(front_end).await,
+        Done::Script(returned) => finish_script(front_end, returned).await,
         Done::Refused(failure) => Err(failure),
+    }
+}
+
+/// Publishes a script's messages at once. The result is its reply, once they have arrived.
+pub(super) fn finish_script(
+    front_end: &FrontEnd,
+    returned: Returned,
+) -> impl Future<Output = Result<Reply, Failure>> + use<> {
+    // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
+    let sent: Vec<_> =
+        returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
+    async move {
+        futures::future::join_all(sent).await;
+        if let Reply::Error(text) = returned.reply {
+            Err(Failure::new(text.into_owned()))
+        } else {
+            Ok(returned.reply)
+        }
     }
 }
 

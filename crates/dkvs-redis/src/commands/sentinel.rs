@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
+use crate::address::Address;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::peers::Address;
 use crate::protocol::Reply;
 use crate::session::Session;
 use crate::spec::Answer;

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::connection::REDIS_VERSION;
 use super::listing::count_registers;
+use super::scripting::split_eval;
 use super::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
@@ -21,7 +22,7 @@ use crate::glob;
 use crate::protocol::{BULK_LEN_MAX, Reply, integer};
 use crate::session::{Keys, Session};
 use crate::spec::{Answer, Run, Running, Spec};
-use crate::{scripts, time};
+use crate::time;
 
 /// Timeout for the key count in `INFO`. Many clients send it first, so it must not wait for down servers.
 const COUNTING_MAX: Duration = Duration::from_millis(100);
@@ -355,7 +356,7 @@ pub(super) fn command_getkeys(all: &'static [Spec], arguments: &[Bytes]) -> Answ
     let command = &arguments[2..];
     let spec = find(all, &command[0]).ok_or(Failure::fixed("ERR Invalid command specified"))?;
     if matches!(spec.run, Run::Script) && spec.takes(command.len()) {
-        return Ok(Reply::Array(scripts::split(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
+        return Ok(Reply::Array(split_eval(command)?.0.iter().cloned().map(Reply::Bulk).collect()));
     }
     if spec.places.first == 0 {
         return Err(Failure::fixed("ERR The command has no key arguments"));

@@ -6,13 +6,12 @@ use tokio::time::Instant;
 use super::io::WRITE_LEN;
 use super::pipeline::UnderWay;
 use super::{Connection, End};
-use crate::commands::{COMMANDS, begin, begin_in_line, checked, eval};
+use crate::commands::{COMMANDS, begin, begin_in_line, checked, eval, parse_eval};
 use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::footprint::Footprint;
 use crate::protocol::Reply;
 use crate::queue::Queue;
-use crate::scripts::Invocation;
 use crate::session::Replies;
 use crate::spec::{Access, Answer, Handler, Run, Running, Spec};
 
@@ -191,7 +190,7 @@ impl Connection {
         let (begun, db) = (Instant::now(), self.session.db);
         // A `SCRIPT LOAD` may be under way.
         self.make_way(&mut Footprint::of(Access::Read, None)).await?;
-        let invocation = match Invocation::parse(&self.session, db, spec, arguments).await {
+        let invocation = match parse_eval(&self.session, db, spec, arguments).await {
             Ok(invocation) => invocation,
             Err(failure) => return self.answer(Err(failure)).await,
         };

@@ -12,14 +12,13 @@ use tokio::time::Instant;
 
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::commands::reply_of;
+use crate::commands::{load_script, parse_eval, reply_of};
 use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::plan::{Finish, Plan};
 use crate::protocol::Reply;
 use crate::queue::Queued;
 use crate::registers::{Job, Name};
-use crate::scripts::{self, Invocation};
 use crate::session::Watch;
 use crate::spec::{Answer, Run};
 
@@ -118,10 +117,10 @@ impl Connection {
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
         if spec.name == "script|load" {
             // A later `EVALSHA` must find it. The command tells its error when it runs.
-            let _ = scripts::load(&self.session.keys.front_end, &arguments[2]).await;
+            let _ = load_script(&self.session.keys.front_end, &arguments[2]).await;
         }
         let (key, job, finish) = if matches!(spec.run, Run::Script) {
-            match Invocation::parse(&self.session, *db, spec, arguments).await {
+            match parse_eval(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => match invocation.only_key() {
                     Some(key) => (key.clone(), Job::Script(invocation), None),
                     None => return if invocation.has_keys() { Part::Alone } else { Part::Keyless },

@@ -7,52 +7,12 @@
 use mlua::{Lua, Value};
 
 use super::convert::{error_table, single_field};
-use super::meter::Stopped;
-use super::native::{Call, Outcome, type_name, until_nul};
+use super::native::{Call, Failure, Outcome, type_name, until_nul};
 
 /// The chunk name of `prelude.lua`, which clients are not shown.
 pub(super) const PRELUDE_NAME: &str = "=prelude";
-/// Lua's message for a failed allocation.
-const NO_MEMORY: &[u8] = b"not enough memory";
 /// mlua builds a traceback for each error.
 const RAISE_STEPS: usize = 2000;
-
-/// Why a native function has no result.
-#[derive(Debug)]
-pub(super) enum Failure {
-    /// A message that gets the caller's position in front.
-    Message(String),
-    /// A complaint about the argument with this index.
-    Argument(usize, String),
-    /// Raised as it is.
-    Value(Value),
-    /// Raised as the `redis` library does, in a table.
-    Redis(&'static str),
-    Lua(mlua::Error),
-    Stopped,
-}
-
-impl Failure {
-    pub(super) fn message(message: impl Into<String>) -> Self {
-        Self::Message(message.into())
-    }
-
-    pub(super) fn argument(index: usize, complaint: impl Into<String>) -> Self {
-        Self::Argument(index, complaint.into())
-    }
-}
-
-impl From<mlua::Error> for Failure {
-    fn from(error: mlua::Error) -> Self {
-        Self::Lua(error)
-    }
-}
-
-impl From<Stopped> for Failure {
-    fn from(_: Stopped) -> Self {
-        Self::Stopped
-    }
-}
 
 /// Puts the error's value aside, and returns what unwinds the Lua stack.
 pub(super) fn raise(call: &Call<'_>, failure: Failure) -> mlua::Error {
@@ -71,25 +31,9 @@ pub(super) fn unwind() -> mlua::Error {
     mlua::Error::RuntimeError(String::new())
 }
 
-/// The value that a caught error stands for. Fails if the error must not be caught.
-pub(super) fn resolve(call: &Call<'_>, error: &Value) -> Outcome<Value> {
-    call.meter.charge(0)?;
-    if let Value::Error(error) = error {
-        return call.state.thrown.take().map_or_else(|| internal(call, error), Ok);
-    }
-    if is_no_memory(error) {
-        return Err(call.meter.stop_for_memory().into());
-    }
-    Ok(error.clone())
-}
-
-pub(super) fn is_no_memory(error: &Value) -> bool {
-    error.as_string().is_some_and(|text| text.as_bytes() == NO_MEMORY)
-}
-
 /// `caught(error)` in the prelude: what the script sees of an error.
 pub(super) fn caught(call: &Call<'_>) -> Outcome {
-    let error = resolve(call, call.get(1))?;
+    let error = call.resolve(call.get(1))?;
     if let Value::String(text) = &error
         && let Some(message) = without_prelude_position(&text.as_bytes())
     {
@@ -100,7 +44,7 @@ pub(super) fn caught(call: &Call<'_>) -> Outcome {
 
 /// The handler for errors that a script does not catch. Returns the error reply as a table.
 pub(super) fn uncaught(call: &Call<'_>) -> Outcome {
-    let error = resolve(call, call.get(1))?;
+    let error = call.resolve(call.get(1))?;
     let frame =
         (1..8).filter_map(|level| Frame::at(call.lua, level)).find(|frame| frame.source != PRELUDE_NAME);
     let mut reply = Vec::new();
@@ -159,7 +103,7 @@ fn value_of(call: &Call<'_>, failure: Failure) -> Outcome<Value> {
         Failure::Redis(message) => {
             return Ok(Value::Table(error_table(call.lua, b"ERR", message.as_bytes())?));
         }
-        Failure::Lua(error) => return internal(call, &error),
+        Failure::Lua(error) => return call.mlua_message(&error),
         Failure::Stopped => return Err(Failure::Stopped),
     };
     let position = Frame::at(call.lua, 1).as_ref().map(Frame::position).unwrap_or_default();
@@ -177,22 +121,6 @@ fn bad_argument(lua: &Lua, index: usize, complaint: &str) -> String {
         Some(0) if is_method => format!("calling '{name}' on bad self ({complaint})"),
         shown => format!("bad argument #{} to '{name}' ({complaint})", shown.unwrap_or(0)),
     }
-}
-
-/// The message for an error of mlua itself, such as a full stack.
-fn internal(call: &Call<'_>, error: &mlua::Error) -> Outcome<Value> {
-    if let mlua::Error::CallbackError { cause, .. } = error {
-        return internal(call, cause);
-    }
-    if let mlua::Error::MemoryError(_) = error {
-        return Err(call.meter.stop_for_memory().into());
-    }
-    if let mlua::Error::StackError = error {
-        return call.text(b"stack overflow (too many arguments or results)");
-    }
-    let text = error.to_string();
-    let line = text.lines().next().unwrap_or_default();
-    call.text(line.trim_start_matches("runtime error: ").as_bytes())
 }
 
 fn without_prelude_position(message: &[u8]) -> Option<&[u8]> {

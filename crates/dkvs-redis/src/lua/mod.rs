@@ -3,7 +3,7 @@
 //! Scripts of all clients share one VM, inside the server's process. Three rules make that safe:
 //!
 //! - **A script leaves nothing behind.** It sees globals and libraries only through read-only proxies
-//!   (`environment`). Settings such as the random seed last for one run.
+//!   (`environment`, `proxy`). Settings such as the random seed last for one run.
 //! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own
 //!   work. Those of Lua's C functions that a script could keep busy without bound are replaced (`libraries`).
 //! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`).
@@ -17,11 +17,16 @@
 mod convert;
 mod environment;
 mod errors;
+mod host;
 mod libraries;
 mod meter;
 mod native;
 mod number;
+mod proxy;
+mod rand48;
+mod register;
 mod script;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod vm;
@@ -30,6 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(crate) use self::host::Host;
 use self::meter::{CPU_TIME_MAX, Meter};
 pub(crate) use self::script::Script;
 use self::vm::Vm;
@@ -38,16 +44,6 @@ use crate::protocol::{Reply, Version};
 /// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
 /// through 1,000 levels of JSON.
 pub(crate) const STACK_LEN: usize = 16 << 20;
-
-/// Executes a script's commands.
-pub(crate) trait Host {
-    /// `redis.call` and `redis.pcall`. `words` is never empty. The script can catch a `Reply::Error`. `Err` ends the
-    /// script at once, and is returned by [`Sandbox::run`].
-    fn call(&mut self, words: &[Bytes]) -> Result<Reply, String>;
-
-    /// `redis.acl_check_cmd`. `None` for an unknown command.
-    fn is_allowed(&self, words: &[Bytes]) -> Option<bool>;
-}
 
 /// Runs scripts, one at a time, on a thread with [`STACK_LEN`] bytes of stack.
 pub(crate) struct Sandbox {

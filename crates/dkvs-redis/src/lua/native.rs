@@ -1,23 +1,39 @@
 //! Functions that scripts call and that are written in Rust: their arguments, results and shared state.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
 
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
-use super::errors::{self, Failure};
-use super::libraries::{Settings, redis::HostLink};
-use super::meter::{Meter, VALUE_STEPS};
+use super::host::HostLink;
+use super::meter::{Meter, Stopped, VALUE_STEPS};
 use super::number;
+use super::settings::Settings;
 
 /// The cost of a native call, without its arguments and results.
-const CALL_STEPS: usize = 12;
+pub(super) const CALL_STEPS: usize = 12;
 /// Lua's limit on the arguments and results of one native call, taken together.
 pub(super) const VALUES_MAX: usize = 8000;
 pub(super) const EXCERPT_LEN_MAX: usize = 4096;
+/// Lua's message for a failed allocation.
+const NO_MEMORY: &[u8] = b"not enough memory";
 
 pub(super) type Native = fn(&Call<'_>) -> Outcome;
 pub(super) type Outcome<T = MultiValue> = Result<T, Failure>;
+
+/// Why a native function has no result.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// A message that gets the caller's position in front.
+    Message(String),
+    /// A complaint about the argument with this index.
+    Argument(usize, String),
+    /// Raised as it is.
+    Value(Value),
+    /// Raised as the `redis` library does, in a table.
+    Redis(&'static str),
+    Lua(mlua::Error),
+    Stopped,
+}
 
 /// What the native functions of one VM share.
 pub(super) struct State {
@@ -42,23 +58,26 @@ pub(super) struct Call<'a> {
     pub(super) arguments: MultiValue,
 }
 
-/// Sets fields of `table` to native functions.
-pub(super) fn register(
-    lua: &Lua,
-    state: &Rc<State>,
-    table: &Table,
-    natives: &[(&str, Native)],
-) -> mlua::Result<()> {
-    natives.iter().try_for_each(|&(name, native)| table.raw_set(name, function(lua, state, native)?))
+impl Failure {
+    pub(super) fn message(message: impl Into<String>) -> Self {
+        Self::Message(message.into())
+    }
+
+    pub(super) fn argument(index: usize, complaint: impl Into<String>) -> Self {
+        Self::Argument(index, complaint.into())
+    }
 }
 
-pub(super) fn function(lua: &Lua, state: &Rc<State>, native: Native) -> mlua::Result<Function> {
-    let state = Rc::clone(state);
-    lua.create_function(move |lua, arguments: MultiValue| {
-        let call = Call { lua, state: &state, meter: &state.meter, arguments };
-        let charged = call.meter.charge(CALL_STEPS + call.len() * VALUE_STEPS).map_err(Failure::from);
-        charged.and_then(|()| native(&call)).map_err(|failure| errors::raise(&call, failure))
-    })
+impl From<mlua::Error> for Failure {
+    fn from(error: mlua::Error) -> Self {
+        Self::Lua(error)
+    }
+}
+
+impl From<Stopped> for Failure {
+    fn from(_: Stopped) -> Self {
+        Self::Stopped
+    }
 }
 
 impl Call<'_> {
@@ -142,12 +161,40 @@ impl Call<'_> {
         if results.pop_front() == Some(Value::Boolean(true)) {
             return Ok(results);
         }
-        Err(Failure::Value(errors::resolve(self, &results.pop_front().unwrap_or_default())?))
+        Err(Failure::Value(self.resolve(&results.pop_front().unwrap_or_default())?))
     }
 
     /// Calls one of [`State::internals`].
     pub(super) fn invoke_internal(&self, name: &str, arguments: impl IntoLuaMulti) -> Outcome {
         self.invoke(&self.state.internals.raw_get(name)?, arguments)
+    }
+
+    /// The value that a caught error stands for. Fails if the error must not be caught.
+    pub(super) fn resolve(&self, error: &Value) -> Outcome<Value> {
+        self.meter.charge(0)?;
+        if let Value::Error(error) = error {
+            return self.state.thrown.take().map_or_else(|| self.mlua_message(error), Ok);
+        }
+        if is_no_memory(error) {
+            return Err(self.meter.stop_for_memory().into());
+        }
+        Ok(error.clone())
+    }
+
+    /// The message for an error of mlua itself, such as a full stack.
+    pub(super) fn mlua_message(&self, error: &mlua::Error) -> Outcome<Value> {
+        if let mlua::Error::CallbackError { cause, .. } = error {
+            return self.mlua_message(cause);
+        }
+        if let mlua::Error::MemoryError(_) = error {
+            return Err(self.meter.stop_for_memory().into());
+        }
+        if let mlua::Error::StackError = error {
+            return self.text(b"stack overflow (too many arguments or results)");
+        }
+        let text = error.to_string();
+        let line = text.lines().next().unwrap_or_default();
+        self.text(line.trim_start_matches("runtime error: ").as_bytes())
     }
 
     pub(super) fn update_settings<T>(&self, update: impl FnOnce(&mut Settings) -> T) -> T {
@@ -156,6 +203,10 @@ impl Call<'_> {
         self.state.settings.set(settings);
         result
     }
+}
+
+pub(super) fn is_no_memory(error: &Value) -> bool {
+    error.as_string().is_some_and(|text| text.as_bytes() == NO_MEMORY)
 }
 
 /// What Lua's `type` says.

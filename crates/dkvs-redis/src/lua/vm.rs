@@ -7,11 +7,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
 
-use super::errors::{self, Failure};
-use super::libraries::{Settings, load, redis::HostLink};
+use super::host::{Host, HostLink};
+use super::libraries::load;
 use super::meter::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Meter};
-use super::native::{self, Call, Outcome, State, excerpt};
-use super::{Host, Script, convert, environment};
+use super::native::{Call, Failure, Outcome, State, excerpt};
+use super::register::native_function;
+use super::settings::Settings;
+use super::{Script, convert, environment, errors};
 use crate::protocol::{Reply, Version};
 
 const COMPILED_MAX: usize = 1000;
@@ -41,7 +43,7 @@ impl Vm {
             pcall: lua.globals().raw_get("pcall")?,
         });
         let xpcall = lua.globals().raw_get("xpcall")?;
-        let uncaught = native::function(&lua, &state, errors::uncaught)?;
+        let uncaught = native_function(&lua, &state, errors::uncaught)?;
         let globals = environment::build(&lua, &state)?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         Ok(Self { state, globals, xpcall, uncaught, compiled: HashMap::new(), lua })
@@ -114,7 +116,7 @@ impl Vm {
             return convert::to_reply(&context, &value, version, 0);
         }
         // The handler did not run or did not finish.
-        let error = errors::resolve(&context, &value)?;
+        let error = context.resolve(&value)?;
         Ok(Reply::Error(format!("ERR {}", error.to_string()?).into()))
     }
 

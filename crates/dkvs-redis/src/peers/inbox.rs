@@ -6,7 +6,7 @@ use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
-use super::Address;
+use crate::address::Address;
 use crate::pubsub::Subscriptions;
 
 /// Most requests that wait. Each other front end has one with messages under way.

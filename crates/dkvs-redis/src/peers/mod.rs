@@ -7,7 +7,6 @@ mod outbox;
 pub(crate) mod inbox;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dkvs::{Client, Error, ServerName, Socket};
@@ -17,6 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::outbox::Outbox;
 pub(crate) use self::outbox::Peer;
+use crate::address::Address;
 use crate::failure::Failure;
 use crate::pubsub::Subscriptions;
 
@@ -33,29 +33,12 @@ pub(crate) trait Servers: Send + Sync + 'static {
     fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>>;
 }
 
-/// Where clients reach a front end.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
-    /// A name or an IP address, without brackets.
-    pub host: String,
-    /// The TCP port.
-    pub port: u16,
-}
-
 pub(crate) struct Peers {
     servers: Arc<dyn Servers>,
     /// Told when a front end goes down.
     subscriptions: Arc<Subscriptions>,
     /// The guard ends the outbox's task.
     outboxes: Mutex<BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>>,
-}
-
-impl Address {
-    /// The host is empty for a wildcard address.
-    pub(crate) fn of(address: SocketAddr) -> Self {
-        let ip = address.ip().to_canonical();
-        Self { host: if ip.is_unspecified() { String::new() } else { ip.to_string() }, port: address.port() }
-    }
 }
 
 impl Peers {

@@ -1,7 +1,8 @@
 //! The messages for one other server, and the probe that tells whether it is up.
 //!
-//! One request is under way at a time, so messages keep their order, and those that wait share the next request. None is
-//! sent twice. Messages go to a server that seems down too, since it may just have returned, but nobody waits for it.
+//! One request is under way at a time, so messages keep their order, and those that wait share the next request. None
+//! is sent twice. Messages go to a server that seems down too, since it may just have returned, but nobody waits for
+//! it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +13,8 @@ use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Address, Servers};
+use super::Servers;
+use crate::address::Address;
 use crate::pubsub::message_len;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);

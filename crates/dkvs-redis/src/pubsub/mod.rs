@@ -19,8 +19,8 @@ use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
+use crate::address::Address;
 use crate::glob;
-use crate::peers::Address;
 
 /// Longest message, with its channel.
 pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
@@ -72,7 +72,8 @@ impl Subscriptions {
         count
     }
 
-    /// Tells Sentinel clients that the master has moved from `down` to the address at which each reaches this front end.
+    /// Tells Sentinel clients that the master has moved from `down` to the address at which each reaches this front
+    /// end.
     pub(crate) fn tell_failover(&self, down: &Address) {
         let old = format!("{} {} {}", self.master_name, down.host, down.port);
         self.tell("+sdown", |_| format!("master {old}"));

@@ -136,7 +136,10 @@ impl Mailbox {
             self.has_messages.notify_one();
         } else if !self.client.closed.is_cancelled() {
             self.metrics.evicted();
-            tracing::warn!(client = %self.client.address, "a Redis subscriber does not keep up, so its connection is closed");
+            tracing::warn!(
+                client = %self.client.address,
+                "a Redis subscriber does not keep up, so its connection is closed"
+            );
             self.client.closed.cancel();
         }
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::lua::Script;
 
 /// The digits of a SHA-1 hash.
-pub(super) const SHA_LEN: usize = 40;
+pub(crate) const SHA_LEN: usize = 40;
 
 /// The bytes of scripts in one generation.
 const GENERATION_LEN: usize = 16 << 20;
@@ -37,7 +37,7 @@ impl Cache {
         scripts.old.remove(&sha[..]).inspect(|script| scripts.insert(script.clone()))
     }
 
-    pub(super) fn insert(&self, script: Arc<Script>) {
+    pub(crate) fn insert(&self, script: Arc<Script>) {
         self.lock().insert(script);
     }
 

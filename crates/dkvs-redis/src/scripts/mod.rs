@@ -14,22 +14,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_commands::{Slot, integer};
+use dkvs_commands::Slot;
 use dkvs_proto::message::front_end::Published;
 
-pub(crate) use self::cache::Cache;
+pub(crate) use self::cache::{Cache, SHA_LEN};
 use self::host::Host;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::lua::{Sandbox, Script};
 use crate::protocol::{Reply, Version};
 use crate::pubsub::Subscriptions;
-use crate::session::Session;
-use crate::spec::Spec;
 use crate::time;
-
-/// Longest script, in bytes.
-const SOURCE_LEN_MAX: usize = 1 << 20;
 
 thread_local! {
     /// Only workers use it.
@@ -38,14 +32,14 @@ thread_local! {
 
 /// One `EVAL`, with what it needs of its caller.
 pub(crate) struct Invocation {
-    script: Arc<Script>,
-    keys: Vec<Bytes>,
-    arguments: Vec<Bytes>,
-    is_read_only: bool,
-    version: Version,
-    role: Option<Role>,
-    db: u8,
-    subscriptions: Arc<Subscriptions>,
+    pub(crate) script: Arc<Script>,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) arguments: Vec<Bytes>,
+    pub(crate) is_read_only: bool,
+    pub(crate) version: Version,
+    pub(crate) role: Option<Role>,
+    pub(crate) db: u8,
+    pub(crate) subscriptions: Arc<Subscriptions>,
 }
 
 /// A script's result.
@@ -63,64 +57,12 @@ pub(crate) enum Keyless {
     Touched(Bytes),
 }
 
-/// Compiles a script unless it is cached, and caches it.
-pub(crate) async fn load(front_end: &FrontEnd, source: &Bytes) -> Result<Arc<Script>, Failure> {
-    if source.len() > SOURCE_LEN_MAX {
-        return Err(Failure::other(format_args!("a script has at most {SOURCE_LEN_MAX} bytes")));
-    }
-    // Copy it, because a slice would pin the whole request buffer.
-    let script = Script::new(Bytes::copy_from_slice(source));
-    if let Some(cached) = front_end.scripts.get(script.sha().as_bytes()) {
-        return Ok(cached);
-    }
-    let compile = move || SANDBOX.with_borrow_mut(|sandbox| sandbox.compile(&script)).map(|()| script);
-    let script = Arc::new(front_end.workers.run(compile).await?.map_err(Failure::new)?);
-    front_end.scripts.insert(script.clone());
-    Ok(script)
-}
-
-/// The keys and the other arguments of `EVAL` and its kin.
-pub(crate) fn split(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Failure> {
-    let count = usize::try_from(integer(&arguments[2]).ok_or(Failure::NO_INTEGER)?)
-        .map_err(|_| Failure::fixed("ERR Number of keys can't be negative"))?;
-    let too_many = Failure::fixed("ERR Number of keys can't be greater than number of args");
-    arguments[3..].split_at_checked(count).ok_or(too_many)
+/// Checks the syntax and the shebang of a script. Only for workers.
+pub(crate) fn compile(script: &Script) -> Result<(), String> {
+    SANDBOX.with_borrow_mut(|sandbox| sandbox.compile(script))
 }
 
 impl Invocation {
-    /// Reads `EVAL`, `EVALSHA` or one of their `_RO` forms, for database `db`.
-    pub(crate) async fn parse(
-        session: &Session,
-        db: u8,
-        spec: &Spec,
-        arguments: &[Bytes],
-    ) -> Result<Arc<Self>, Failure> {
-        const NO_SCRIPT: Failure = Failure::fixed("NOSCRIPT No matching script. Please use EVAL.");
-        let (front_end, is_by_sha) = (&session.keys.front_end, spec.name.starts_with("evalsha"));
-        if is_by_sha && arguments[1].len() != cache::SHA_LEN {
-            return Err(NO_SCRIPT);
-        }
-        let (keys, rest) = split(arguments)?;
-        let script = match is_by_sha {
-            true => front_end.scripts.get(&arguments[1]).ok_or(NO_SCRIPT)?,
-            false => load(front_end, &arguments[1]).await?,
-        };
-        let is_read_only = spec.name.ends_with("_ro");
-        if is_read_only && script.declares_writes() {
-            return Err(Failure::fixed("ERR Can not execute a script with write flag using *_ro command."));
-        }
-        Ok(Arc::new(Self {
-            is_read_only: is_read_only || script.is_read_only(),
-            script,
-            keys: keys.to_vec(),
-            arguments: rest.to_vec(),
-            version: session.version,
-            role: session.role,
-            db,
-            subscriptions: front_end.subscriptions.clone(),
-        }))
-    }
-
     pub(crate) fn has_keys(&self) -> bool {
         !self.keys.is_empty()
     }
@@ -154,22 +96,5 @@ impl Invocation {
         };
         let reply = SANDBOX.with_borrow_mut(run).map_err(Failure::new)?;
         Ok(Returned { reply, messages: std::mem::take(&mut host.messages) })
-    }
-}
-
-impl Returned {
-    /// Publishes the script's messages at once. The result is its reply, once they have arrived.
-    pub(crate) fn finish(self, front_end: &FrontEnd) -> impl Future<Output = Result<Reply, Failure>> + use<> {
-        // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
-        let sent: Vec<_> =
-            self.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
-        async move {
-            futures::future::join_all(sent).await;
-            if let Reply::Error(text) = self.reply {
-                Err(Failure::new(text.into_owned()))
-            } else {
-                Ok(self.reply)
-            }
-        }
     }
 }

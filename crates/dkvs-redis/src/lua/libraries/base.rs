@@ -2,10 +2,9 @@
 
 use mlua::{MultiValue, Table, Value};
 
-use crate::lua::environment::{behind, writable};
-use crate::lua::errors::Failure;
 use crate::lua::meter::VALUE_STEPS;
-use crate::lua::native::{Call, Native, Outcome, VALUES_MAX, excerpt};
+use crate::lua::native::{Call, Failure, Native, Outcome, VALUES_MAX, excerpt};
+use crate::lua::proxy::{behind, writable};
 
 /// Covers the allocation, and the coroutine's last instructions, which end before its hook is due.
 const COROUTINE_STEPS: usize = 200;

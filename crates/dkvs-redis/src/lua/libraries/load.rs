@@ -2,9 +2,9 @@
 
 use mlua::{Function, LuaString, Value};
 
-use crate::lua::errors::{self, Failure};
+use crate::lua::errors;
 use crate::lua::meter::Buffer;
-use crate::lua::native::{Call, EXCERPT_LEN_MAX, Native, Outcome, until_nul};
+use crate::lua::native::{Call, EXCERPT_LEN_MAX, Failure, Native, Outcome, until_nul};
 
 /// Lua's parser has no hook, and takes quadratic time on long chains of `or` and on colliding constants. So it gets
 /// the source in pieces, and the meter is checked for each.
@@ -41,7 +41,7 @@ pub(in crate::lua) fn compile(
         function.set_environment(call.state.internals.raw_get("environment")?)?;
         return Ok(Ok(function));
     }
-    let error = errors::resolve(call, &results.pop_front().unwrap_or_default())?;
+    let error = call.resolve(&results.pop_front().unwrap_or_default())?;
     call.to_string(&error)?.map(Err).ok_or(Failure::Value(error))
 }
 

@@ -7,7 +7,7 @@ pub(super) mod load;
 mod math;
 mod msgpack;
 mod pattern;
-pub(super) mod redis;
+mod redis;
 mod string;
 mod structs;
 mod table;
@@ -16,39 +16,12 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table};
 
-use super::native::{Native, State, register};
-use crate::protocol::Version;
+use super::native::{Native, State};
+use super::register::register;
 
 /// The native functions that only `prelude.lua` calls.
 pub(super) const FOR_PRELUDE: &[(&str, Native)] =
     &[("charge_coroutine", base::charge_coroutine), ("match_from", string::match_from)];
-
-/// The state of the libraries. Each run starts with a new one.
-#[derive(Clone, Copy)]
-pub(super) struct Settings {
-    pub(super) sha: [u8; 40],
-    /// Set by `redis.setresp`.
-    pub(super) version: Version,
-    /// `None` until the script seeds the generator or uses it.
-    random: Option<math::Rand48>,
-    json: json::JsonSettings,
-    logged_lines: usize,
-    /// The least heap size that `collectgarbage` has seen, in bytes.
-    heap_floor: usize,
-}
-
-impl Settings {
-    pub(super) fn new(sha: &str) -> Self {
-        Self {
-            sha: sha.as_bytes().try_into().unwrap_or([b'0'; 40]),
-            version: Version::Two,
-            random: None,
-            json: json::JsonSettings::DEFAULT,
-            logged_lines: 0,
-            heap_floor: usize::MAX,
-        }
-    }
-}
 
 /// Adds the libraries to `globals`.
 pub(super) fn install(lua: &Lua, state: &Rc<State>, globals: &Table) -> mlua::Result<()> {

@@ -3,9 +3,8 @@
 use mlua::{MultiValue, Table, Value};
 
 use super::table::indexes;
-use crate::lua::errors::Failure;
 use crate::lua::meter::{Buffer, VALUE_STEPS};
-use crate::lua::native::{Call, Native, Outcome, VALUES_MAX};
+use crate::lua::native::{Call, Failure, Native, Outcome, VALUES_MAX};
 use crate::lua::number;
 
 /// Deeper tables are packed as nil, which also ends cycles.

@@ -2,9 +2,8 @@
 
 use std::ops::Range;
 
-use crate::lua::errors::Failure;
 use crate::lua::meter::Meter;
-use crate::lua::native::{Outcome, until_nul};
+use crate::lua::native::{Failure, Outcome, until_nul};
 
 /// The limit of later versions of Lua. Depth grows with the pattern, not with the subject.
 const DEPTH_MAX: usize = 200;

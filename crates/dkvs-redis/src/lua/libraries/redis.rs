@@ -1,15 +1,13 @@
 //! The library `redis`.
 
-use std::cell::RefCell;
-
 use bytes::Bytes;
-use mlua::{Function, Lua, Table, Value};
+use mlua::{Table, Value};
 
 use crate::lua::convert::{coded_error_table, error_table, single_field, to_bytes, to_value};
-use crate::lua::errors::Failure;
-use crate::lua::native::{Call, Native, Outcome, until_nul};
+use crate::lua::host::Request;
+use crate::lua::native::{Call, Failure, Native, Outcome, until_nul};
+use crate::lua::number;
 use crate::lua::script::sha1_hex;
-use crate::lua::{Host, number};
 use crate::protocol::{Reply, Version};
 
 /// The cost of a command, without its arguments and its reply.
@@ -47,45 +45,6 @@ const CONSTANTS: [(&str, i32); 10] = [
     ("REDIS_VERSION_NUM", 0x07_02_00),
 ];
 
-/// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function
-/// can hold that borrow, so they call one, and pass their data beside Lua.
-#[derive(Default)]
-pub(in crate::lua) struct HostLink {
-    serve: RefCell<Option<Function>>,
-    request: RefCell<Option<Request>>,
-    answer: RefCell<Option<Result<Reply, String>>>,
-}
-
-enum Request {
-    Call(Vec<Bytes>),
-    /// Answered with a boolean, or null for an unknown command.
-    IsAllowed(Vec<Bytes>),
-}
-
-impl HostLink {
-    /// Serves requests with `host` while `run` lasts.
-    pub(in crate::lua) fn connect<T>(
-        &self,
-        lua: &Lua,
-        host: &mut dyn Host,
-        run: impl FnOnce() -> mlua::Result<T>,
-    ) -> mlua::Result<T> {
-        lua.scope(|scope| {
-            let serve = scope.create_function_mut(|_, ()| {
-                self.answer.replace(self.request.take().map(|request| match request {
-                    Request::Call(words) => host.call(&words),
-                    Request::IsAllowed(words) => {
-                        Ok(host.is_allowed(&words).map_or(Reply::Null, Reply::Boolean))
-                    }
-                }));
-                Ok(())
-            })?;
-            self.serve.replace(Some(serve));
-            run()
-        })
-    }
-}
-
 pub(super) fn set_constants(library: &Table) -> mlua::Result<()> {
     CONSTANTS.into_iter().try_for_each(|(name, value)| library.raw_set(name, value))?;
     library.raw_set("REDIS_VERSION", "7.2.0")
@@ -93,11 +52,7 @@ pub(super) fn set_constants(library: &Table) -> mlua::Result<()> {
 
 fn ask(call: &Call<'_>, request: Request) -> Outcome<Reply> {
     call.meter.charge(COMMAND_STEPS)?;
-    let link = &call.state.host;
-    link.request.replace(Some(request));
-    link.serve.borrow().as_ref().expect("scripts run only while a host is connected").call::<()>(())?;
-    let answer = link.answer.take().expect("the host answers each request");
-    Ok(answer.map_err(|reason| call.meter.stop(reason))?)
+    Ok(call.state.host.ask(request)?.map_err(|reason| call.meter.stop(reason))?)
 }
 
 fn words(call: &Call<'_>) -> Outcome<Vec<Bytes>> {

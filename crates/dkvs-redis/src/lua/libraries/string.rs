@@ -5,9 +5,8 @@ use std::ops::Range;
 use mlua::{MultiValue, Value};
 
 use super::pattern::{Capture, Matcher};
-use crate::lua::errors::Failure;
 use crate::lua::meter::{Buffer, VALUE_STEPS};
-use crate::lua::native::{Call, Native, Outcome, type_name, until_nul};
+use crate::lua::native::{Call, Failure, Native, Outcome, type_name, until_nul};
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("find", find),

@@ -2,9 +2,8 @@
 
 use mlua::{MultiValue, Value};
 
-use crate::lua::errors::Failure;
 use crate::lua::meter::{Buffer, Meter, VALUE_STEPS};
-use crate::lua::native::{Call, Native, Outcome, VALUES_MAX, until_nul};
+use crate::lua::native::{Call, Failure, Native, Outcome, VALUES_MAX, until_nul};
 use crate::lua::number;
 
 const INTEGER_SIZE_MAX: usize = 32;

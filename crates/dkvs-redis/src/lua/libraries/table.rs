@@ -4,10 +4,9 @@
 
 use mlua::{Table, Value};
 
-use crate::lua::environment::writable;
-use crate::lua::errors::Failure;
 use crate::lua::meter::{Buffer, VALUE_STEPS};
-use crate::lua::native::{Call, Native, Outcome, type_name};
+use crate::lua::native::{Call, Failure, Native, Outcome, type_name};
+use crate::lua::proxy::writable;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("concat", concat),

@@ -2,10 +2,10 @@
 
 use mlua::Value;
 
-use super::{DEPTH_MAX, JsonSettings, check_one_argument};
-use crate::lua::errors::Failure;
+use super::check_one_argument;
 use crate::lua::meter::VALUE_STEPS;
-use crate::lua::native::{Call, Outcome, until_nul};
+use crate::lua::native::{Call, Failure, Outcome, until_nul};
+use crate::lua::settings::{JSON_DEPTH_MAX, JsonSettings};
 
 struct Decoder<'a> {
     call: &'a Call<'a>,
@@ -51,7 +51,7 @@ impl Decoder<'_> {
             Token::Mark(b'{') => (b'}', "comma or object end"),
             Token::Mark(_) | Token::End | Token::Invalid(_) => return Err(self.expected("value", &first)),
         };
-        if depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
+        if depth > self.settings.decode_depth_max.min(JSON_DEPTH_MAX) {
             let at = self.at;
             return Err(Failure::Message(format!(
                 "Found too many nested data structures ({depth}) at character {at}"

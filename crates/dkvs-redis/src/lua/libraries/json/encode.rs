@@ -2,12 +2,12 @@
 
 use mlua::{Table, Value};
 
-use super::{DEPTH_MAX, InvalidNumbers, JsonSettings, check_one_argument};
-use crate::lua::errors::Failure;
+use super::check_one_argument;
 use crate::lua::libraries::table::indexes;
 use crate::lua::meter::{Buffer, VALUE_STEPS};
-use crate::lua::native::{Call, Outcome, type_name};
+use crate::lua::native::{Call, Failure, Outcome, type_name};
 use crate::lua::number;
+use crate::lua::settings::{InvalidNumbers, JSON_DEPTH_MAX, JsonSettings};
 
 struct Encoder<'a> {
     call: &'a Call<'a>,
@@ -42,7 +42,7 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> Outcome<()> {
-        if depth > self.settings.encode_depth_max.min(DEPTH_MAX) {
+        if depth > self.settings.encode_depth_max.min(JSON_DEPTH_MAX) {
             return Err(Failure::Message(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         self.call.meter.charge(4 * VALUE_STEPS)?;

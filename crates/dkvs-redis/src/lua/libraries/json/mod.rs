@@ -8,11 +8,9 @@ mod encode;
 
 use mlua::{IntoLua, Table, Value};
 
-use crate::lua::errors::Failure;
-use crate::lua::native::{Call, Native, Outcome, excerpt};
+use crate::lua::native::{Call, Failure, Native, Outcome, excerpt};
+use crate::lua::settings::{InvalidNumbers, JsonSettings};
 
-/// The default of both depth settings. Higher settings have no effect, because the recursion must fit the stack.
-const DEPTH_MAX: i64 = 1000;
 const INT_MAX: i64 = i32::MAX as i64;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -30,44 +28,6 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("encode_number_precision", |call| call.returns(integer(call, 1, 1, 14, |json| &mut json.precision)?)),
     ("encode_sparse_array", encode_sparse_array),
 ];
-
-#[derive(Clone, Copy)]
-pub(super) struct JsonSettings {
-    decode_depth_max: i64,
-    decodes_invalid_numbers: bool,
-    encode_depth_max: i64,
-    invalid_numbers: InvalidNumbers,
-    /// Only read back: no buffer outlives a call.
-    keeps_buffer: bool,
-    precision: i64,
-    /// Whether an array that is too sparse becomes an object, instead of an error.
-    converts_sparse: bool,
-    /// An array is too sparse if it is longer than this many times its elements, and longer than `sparse_safe_len`.
-    sparse_ratio: i64,
-    sparse_safe_len: i64,
-}
-
-/// How to encode NaN and the infinities.
-#[derive(Clone, Copy)]
-enum InvalidNumbers {
-    Refuse,
-    Print,
-    Null,
-}
-
-impl JsonSettings {
-    pub(super) const DEFAULT: Self = Self {
-        decode_depth_max: DEPTH_MAX,
-        decodes_invalid_numbers: true,
-        encode_depth_max: DEPTH_MAX,
-        invalid_numbers: InvalidNumbers::Refuse,
-        keeps_buffer: true,
-        precision: 14,
-        converts_sparse: false,
-        sparse_ratio: 2,
-        sparse_safe_len: 10,
-    };
-}
 
 pub(super) fn set_constants(library: &Table) -> mlua::Result<()> {
     library.raw_set("null", Value::NULL)?;

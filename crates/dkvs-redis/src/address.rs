@@ -1,0 +1,20 @@
+//! The address that Sentinel clients and other front ends are told.
+
+use std::net::SocketAddr;
+
+/// Where clients reach a front end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// A name or an IP address, without brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
+
+impl Address {
+    /// The host is empty for a wildcard address.
+    pub(crate) fn of(address: SocketAddr) -> Self {
+        let ip = address.ip().to_canonical();
+        Self { host: if ip.is_unspecified() { String::new() } else { ip.to_string() }, port: address.port() }
+    }
+}
