@@ -2,8 +2,8 @@
 //!
 //! Endpoints read it with the code they always run, on streams in memory and with a clock that jumps to whatever is
 //! waited for. The other end holds a credential, so it is understood. Answers are also played with the ids that are
-//! waited for. Some connections bring all at once and are closed, some bring it bit by bit and then fall silent; a server
-//! gets both kinds side by side.
+//! waited for. Some connections bring all at once and are closed, some bring it bit by bit and then fall silent; a
+//! server gets both kinds side by side.
 //!
 //! Besides not panicking, an endpoint has to come to an end with each of them, answer what was asked, no put with two
 //! answers, and then serve a well-formed request.
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_net::scripted::{Heard, Scripted};
-use dkvs_net::{Arrived, Endpoint, EndpointConfig, Keys, CallOptions, Responder, Server, Service, Socket};
+use dkvs_net::{Arrived, CallOptions, Endpoint, EndpointConfig, Keys, Responder, Server, Service, Socket};
 use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, PutDone, Token};
@@ -204,9 +204,7 @@ impl Counting {
                 | ClientRequest::Read(_)
                 | ClientRequest::List(_)
                 | ClientRequest::ReadMany(_),
-            ) => {
-                Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::NotOwner)))
-            }
+            ) => Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::NotOwner))),
             Request::Replica(_) => Answer::Replica(ReplicaAnswer::Same),
             Request::Admin(_) => Answer::Admin(AdminAnswer::Refused(Refusal::Stopping)),
         }
@@ -261,7 +259,8 @@ fn read_frames(mut bytes: &[u8]) -> (Vec<Frame<'_>>, &[u8]) {
     (frames, bytes)
 }
 
-/// Checks that a server has answered the requests that it read, in order. `puts` are the answers that puts have had so far.
+/// Checks that a server has answered the requests that it read, in order. `puts` are the answers that puts have had so
+/// far.
 fn check_answers(asked: &[u8], written: &[u8], puts: &mut BTreeMap<u64, Vec<u8>>) {
     let (answers, rest) = read_frames(written);
     assert!(rest.is_empty(), "a server wrote something else than frames");
@@ -285,7 +284,8 @@ fn check_answers(asked: &[u8], written: &[u8], puts: &mut BTreeMap<u64, Vec<u8>>
 /// A server accepts streams.
 async fn serve(asked: &Bytes) {
     let playing = Playing::start(true, Serving::start);
-    let streams = [Manner::AtOnceThenClosed, Manner::BitByBitThenSilent].map(|manner| playing.play(asked, manner));
+    let streams =
+        [Manner::AtOnceThenClosed, Manner::BitByBitThenSilent].map(|manner| playing.play(asked, manner));
     let mut puts = BTreeMap::new();
     for written in streams {
         let written = timeout(TOO_LONG, written).await.expect("a stream comes to its end");

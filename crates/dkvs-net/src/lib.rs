@@ -22,9 +22,9 @@
 //!   *overloaded*, waits until its deadline, or is dropped;
 //! - sending a datagram never blocks.
 //!
-//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `link`, `tcp` and
-//! `seal` (encryption). [`port`] has the real sockets, and [`addresses`] resolves names. [`faults`] and [`scripted`]
-//! give tests bad networks and byzantine peers.
+//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `link`,
+//! `tcp` and `seal` (encryption). [`port`] has the real sockets, and [`addresses`] resolves names. [`faults`] and
+//! [`scripted`] give tests bad networks and byzantine peers.
 //!
 //! There is no congestion control for UDP. A busy server applies backpressure, but a congested path shows only as loss,
 //! to which callers respond by backing off their retransmissions.

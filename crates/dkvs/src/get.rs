@@ -51,8 +51,8 @@ impl<S: Socket> Client<S> {
     }
 
     /// Reads those keys that one batch can settle: their owners agree, and have values of up to 256 KiB in their
-    /// caches. The results are in the order of the keys, and `None` stands for a key that has to be read alone. The numbers are the
-    /// copies and the read quorum; `None` for the defaults. Most programs want [`Client::get_many`].
+    /// caches. The results are in the order of the keys, and `None` stands for a key that has to be read alone. The
+    /// numbers are the copies and the read quorum; `None` for the defaults. Most programs want [`Client::get_many`].
     pub async fn try_get_many(
         &self,
         keys: Vec<Bytes>,

@@ -186,9 +186,9 @@ impl<S: Socket> Put<S> {
         self
     }
 
-    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the key's
-    /// first owner does, and so orders most concurrent writes without a context. With several coordinators, such writes
-    /// become siblings more often.
+    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the
+    /// key's first owner does, and so orders most concurrent writes without a context. With several coordinators, such
+    /// writes become siblings more often.
     pub fn prefer_local(mut self) -> Self {
         self.prefers_local = true;
         self.client.puts_locally().store(true, Ordering::Relaxed);

@@ -31,7 +31,8 @@ With --json, all latencies are in microseconds. \"get\" or \"put\" is null if th
    \"all\":{\"ops\":100000,\"ops_per_s\":10000.0,\"mean_us\":90.1,\"p50_us\":85.0,\"p95_us\":120.0,\"p99_us\":150.0,
           \"p999_us\":400.0,\"max_us\":900.0},
    \"get\":{...},\"put\":{...},
-   \"errors\":1,\"error_kinds\":[{\"kind\":\"unavailable\",\"count\":1,\"p50_us\":900.0,\"first\":\"no server answered\"}]}
+   \"errors\":1,\"error_kinds\":[{\"kind\":\"unavailable\",\"count\":1,\"p50_us\":900.0,\
+   \"first\":\"no server answered\"}]}
 
 Errors have the same kinds as in other operations with --json, and three more:
   not_found    a get did not find a key that was written before

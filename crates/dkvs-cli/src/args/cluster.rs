@@ -26,14 +26,14 @@ Examples:
 docs/operations.md has an example for each.";
 
 const LOST_HELP: &str = "\
-The disk of the server is lost, or the server will never return. The change does not wait for it then. Writes that only \
-this server had are lost. If half or more of the copies of a register are lost, it may go back to an \
+The disk of the server is lost, or the server will never return. The change does not wait for it then. Writes that \
+only this server had are lost. If half or more of the copies of a register are lost, it may go back to an \
 older value";
 
 const RECOVER_HELP: &str = "\
 Use it only if half of the servers or more will never return. Other commands need the votes of more than half of the \
-servers, and this one needs none. So if a lost server still runs, there will be two clusters, and each takes writes that \
-the other never sees. Writes that only lost servers had are lost, and registers may go back to older values.
+servers, and this one needs none. So if a lost server still runs, there will be two clusters, and each takes writes \
+that the other never sees. Writes that only lost servers had are lost, and registers may go back to older values.
 
 Use --registers if the servers run, but half of them or more no longer vote on registers, because their disks were \
 put back or are damaged. All then vote with what they hold, so registers may go back to older values.

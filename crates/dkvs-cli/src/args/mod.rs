@@ -77,8 +77,10 @@ Examples:
 
 /// The command line client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]
-#[command(name = "dkvs-client", version, after_help = AFTER_HELP, subcommand_value_name = "OP", subcommand_help_heading = "Operations")]
+#[command(name = "dkvs-client", version, after_help = AFTER_HELP)]
 #[command(
+    subcommand_value_name = "OP",
+    subcommand_help_heading = "Operations",
     override_usage = "dkvs-client [OPTIONS] OP [--] [ARGS]",
     arg_required_else_help = true,
     args_override_self = true

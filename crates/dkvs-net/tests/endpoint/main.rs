@@ -85,8 +85,8 @@ fn scan(len_max: u32) -> Request {
     Request::Admin(AdminRequest::Scan { after: None, len_max })
 }
 
-/// Counts the requests that it executes. Answers a put with its value, and a scan or a get with as many bytes as it asks for.
-/// Each answer waits for a permit.
+/// Counts the requests that it executes. Answers a put with its value, and a scan or a get with as many bytes as it
+/// asks for. Each answer waits for a permit.
 struct Counting {
     executed: Mutex<Vec<u64>>,
     /// The lease expiries of replica requests; `None` for never.

@@ -90,9 +90,17 @@ fn after(all: &[Operation], start: Micros) -> Option<Vec<Operation>> {
         if is_known(operation) || operation == first {
             let names_forgotten = matches!(
                 (operation.request, operation.outcome),
-                (Request::Set { when: Condition::Version(version), .. } | Request::Delete(Condition::Version(version)), Outcome::Changed(_)) if is_forgotten(version)
+                (
+                    Request::Set { when: Condition::Version(version), .. }
+                        | Request::Delete(Condition::Version(version)),
+                    Outcome::Changed(_),
+                ) if is_forgotten(version)
             );
-            Some(if names_forgotten { Operation { request: unanswered(operation).request, ..*operation } } else { *operation })
+            Some(if names_forgotten {
+                Operation { request: unanswered(operation).request, ..*operation }
+            } else {
+                *operation
+            })
         } else {
             (!is_over).then(|| unanswered(operation))
         }

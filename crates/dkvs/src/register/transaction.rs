@@ -54,8 +54,8 @@ impl<S: Socket> Register<S> {
         Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
     }
 
-    /// Runs `work` on the value and its version, and stores the slot that it returns if that is changed: all in one step. `work` runs
-    /// again if another client came between.
+    /// Runs `work` on the value and its version, and stores the slot that it returns if that is changed: all in one
+    /// step. `work` runs again if another client came between.
     ///
     /// # Errors
     /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.

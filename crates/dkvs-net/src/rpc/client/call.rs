@@ -163,8 +163,8 @@ impl Call {
         self.end(End::Heard(heard), woken);
     }
 
-    /// The link has ended. A put that was sent on it stays until the server shows a sign of life. Sending it again would
-    /// give it a lease until the deadline, and so rule out a failover from a silent server.
+    /// The link has ended. A put that was sent on it stays until the server shows a sign of life. Sending it again
+    /// would give it a lease until the deadline, and so rule out a failover from a silent server.
     pub(super) fn link_ended(&mut self, woken: &mut Woken) {
         self.has_lost_link = true;
         if self.is_idempotent || self.times_sent == 0 || self.sign_of_life {

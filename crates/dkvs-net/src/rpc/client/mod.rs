@@ -1,14 +1,14 @@
 //! The calling side: sends a request by UDP or TCP, and retries until the call ends.
 //!
 //! A request that does not fit a datagram goes on the *link* to its server, a connection that many calls share. Without
-//! a link, or if it is too long for one, it is first announced by a frame without a body, and then takes a connection of
-//! its own. The reply to the announcement shows that the server is up and has capacity.
+//! a link, or if it is too long for one, it is first announced by a frame without a body, and then takes a connection
+//! of its own. The reply to the announcement shows that the server is up and has capacity.
 //!
 //! After a sign of life, a call waits until its deadline. A call [with failover](Calling::with_failover) also ends if
 //! the server falls silent later, where that is safe.
 //!
-//! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each link and each exchange by TCP
-//! is a task on the same runtime.
+//! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each link and each exchange by
+//! TCP is a task on the same runtime.
 
 mod call;
 mod error;
@@ -154,11 +154,6 @@ impl<S: Socket> Endpoint<S> {
         self.begin(to, self.question(to, Cow::Owned(request), options))
     }
 
-    /// As [`Endpoint::ask`], for an encoded request, so that several servers can share one encoding.
-    pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, options: CallOptions) -> Calling<S> {
-        self.begin(to, Question::new(kind, Body::Encoded(body), options))
-    }
-
     fn question(&self, to: SocketAddr, request: Cow<'_, Request>, options: CallOptions) -> Question {
         let (kind, is_idempotent) = (request.kind(), request.is_idempotent());
         let is_local = self.shared.local.get().is_some_and(|local| local.contains(&to));
@@ -168,7 +163,7 @@ impl<S: Socket> Endpoint<S> {
         } else {
             Body::Message { len: request.encoded_len(), request: Arc::new(request.into_owned()) }
         };
-        Question { is_idempotent, ..Question::new(kind, body, options) }
+        Question { kind, body, options, wants_stream: false, is_idempotent, failover_after: None }
     }
 
     /// Calls `to` by TCP, for a request whose answer is known to be long.
@@ -203,12 +198,6 @@ struct Question {
     is_idempotent: bool,
     /// The silence that ends the call even after a sign of life.
     failover_after: Option<Duration>,
-}
-
-impl Question {
-    fn new(kind: Kind, body: Body, options: CallOptions) -> Self {
-        Self { kind, body, options, wants_stream: false, is_idempotent: false, failover_after: None }
-    }
 }
 
 /// The body of a request.
@@ -414,7 +403,8 @@ impl<S: Socket> InFlight<S> {
     }
 
     /// Moves a request that was already sent to a connection of its own. It keeps its id, so it is executed once. The
-    /// first copy may still arrive, so no error can promise that it will not start, unless the server's process has ended.
+    /// first copy may still arrive, so no error can promise that it will not start, unless the server's process has
+    /// ended.
     async fn change_lanes(&self, question: Question, mut copies: Copies) -> Result<Answered, CallError> {
         let reason = match self.ask_by_stream(question, &mut copies).await {
             Ok(OnStream::Answered(answered)) => return Ok(answered),
