@@ -17,6 +17,7 @@ use dkvs::{
     Client, ClientConfig, Context, Credential, Durability, Get, KeyPage, Keys, OwnerReport, Partition, Put,
     Quorum, QuorumKind, ServerList, servers,
 };
+use dkvs_core::limits::RECORD_LEN_MAX;
 
 use crate::args::Common;
 use crate::failure::Failure;
@@ -121,7 +122,8 @@ const CREDENTIAL: &str = "DKVS_CREDENTIAL";
 /// The library's configuration, with the credential from the environment. There is no option for it, because other
 /// users can see a process's arguments.
 fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
-    let mut config = config(common);
+    // A backup has values as long as its servers allowed, so the limit is theirs to check.
+    let mut config = ClientConfig { value_len_max: RECORD_LEN_MAX, ..config(common) };
     if let Some(line) = std::env::var_os(CREDENTIAL).filter(|line| !line.is_empty()) {
         let credential: Result<Credential, _> = line.to_string_lossy().parse();
         let credential = credential.map_err(|error| Failure::Usage(format!("{CREDENTIAL}: {error}")))?;

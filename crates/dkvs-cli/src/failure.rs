@@ -140,7 +140,7 @@ pub(crate) enum Failure {
     BadBackup { file: String, reason: String },
     /// A restore has ended before the last key, or some keys were refused.
     #[error(
-        "{cause}. The restore is incomplete, after changing at least {}: run it again with --yes",
+        "{cause}. The restore is incomplete, after changing at least {}: remove the cause, and run it again with --yes",
         counted(*changed, "key")
     )]
     PartlyRestored { cause: Box<Failure>, changed: u64 },

@@ -30,6 +30,8 @@ mod prompt;
 
 mod manual;
 
+mod interrupt;
+
 mod failure;
 
 mod output;
@@ -95,10 +97,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
         if !is_at_prompt || args.op.ends_itself() {
             return operation.await;
         }
-        tokio::select! {
-            ended = operation => ended,
-            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on: false }),
-        }
+        interrupt::until_ctrl_c(operation).await
     });
     // A DNS lookup may still be running. It cannot be interrupted, so do not wait for it.
     runtime.shutdown_background();

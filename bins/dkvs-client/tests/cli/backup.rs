@@ -1,10 +1,12 @@
 //! Making and verifying backups.
 
-use std::process::Stdio;
+use std::hash::{BuildHasher, RandomState};
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use serde_json::json;
 
-use crate::bulk::{fill, pairs};
+use crate::bulk::{DEADLINE, fill, pairs};
 use crate::cluster::{Cluster, Ran, client, ran};
 use crate::registers::{FORMAT_2, until};
 
@@ -34,8 +36,10 @@ fn a_backup_has_both_kinds_of_keys_and_tells_its_time() {
         let metadata = cluster.directory.path().join("all.gz").metadata().unwrap();
         assert_eq!(std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o777, 0o600);
     }
-    let piped = cluster.run("backup -").stdout;
-    assert_eq!(cluster.run_with_stdin("verify --json -", &piped).json()["keys"], 14);
+    for stdout in ["-", "/dev/stdout"] {
+        let piped = cluster.run_args(["backup", stdout]).stdout;
+        assert_eq!(cluster.run_with_stdin("verify --json -", &piped).json()["keys"], 14);
+    }
     assert_eq!(cluster.run("import --json all.gz").json()["keys"], 14, "a backup is an export too");
     cluster.run("backup all.zst").is_usage_error("a backup is gzip");
 }
@@ -59,9 +63,11 @@ fn a_backup_has_all_keys_or_fails_and_keeps_the_older_one() {
     weak.says(0, "-r 1 may miss keys");
     weak.says(0, "leaves out all registers");
     let other = Cluster::start_with(1, 1, Vec::new());
-    other.run_all(&["register set lock you"]);
+    other.run_all(&["register set lock you", "put unseen v"]);
+    verify(&cluster.read("weak.gz"), &[]).says(0, "may lack keys");
     other.run_with_stdin("restore --yes -", &cluster.read("weak.gz")).says(0, "those of the cluster stay");
     other.run("register get lock").is(0, "OK you\n", "");
+    other.run("get unseen").is(0, "OK v\n", "");
 }
 
 #[test]
@@ -83,6 +89,24 @@ fn a_backup_into_a_closed_pipe_fails() {
     let mut command = client(cluster.directory.path());
     ran(command.args(["--timeout", "30s", "backup", "-"]).stdout(Stdio::from(writer)))
         .says(4, "cannot write stdout");
+}
+
+#[cfg(unix)]
+#[test]
+fn a_second_ctrl_c_ends_a_backup_whose_reader_has_stalled() {
+    let noise = (0..40_000_u64).flat_map(|number| RandomState::new().hash_one(number).to_le_bytes());
+    let cluster = Cluster::start_with(1, 1, vec![("noise".into(), noise.collect())]);
+    let mut command = client(cluster.directory.path());
+    command.args(["--timeout", "30s", "backup", "-"]).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut backup = command.spawn().expect("the client to start");
+    // More than the first line, so it is writing the value, which no pipe holds.
+    std::io::Read::read_exact(backup.stdout.as_mut().unwrap(), &mut [0; 1_000]).unwrap();
+    let begun = Instant::now();
+    while backup.try_wait().unwrap().is_none() {
+        assert!(begun.elapsed() < DEADLINE, "Ctrl-C has no effect");
+        Command::new("kill").args(["-INT", &backup.id().to_string()]).status().unwrap();
+    }
+    assert_eq!(backup.wait().unwrap().code(), Some(130));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use dkvs::Bytes;
 
 use crate::cluster::{Cluster, Ran, client};
 
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Pairs that the servers hold from their start.
 pub(crate) fn pairs(count: usize) -> Vec<(Bytes, Bytes)> {

@@ -107,6 +107,17 @@ impl Cluster {
         Ran::of(child.wait_with_output().expect("the client to end"))
     }
 
+    /// Sends Redis commands that must succeed.
+    pub(crate) fn redis(&self, commands: &[&str]) {
+        runtime().block_on(async {
+            let front_end = dkvs_tests::redis::RedisFrontEnd::open(&self.servers).await;
+            let mut client = front_end.connect().await;
+            for command in commands {
+                assert!(matches!(&*client.ask(command).await, "OK" | "1"), "{command}");
+            }
+        });
+    }
+
     /// Writes a file next to `servers.txt`.
     pub(crate) fn file(&self, name: &str, content: &[u8]) {
         std::fs::write(self.directory.path().join(name), content).expect("a file");

@@ -102,7 +102,28 @@ fn a_prefix_or_a_database_leaves_other_keys_alone() {
     assert_eq!(read(), ["new", "new", "new", "old", "new"]);
     assert_eq!(changes(&cluster.run("restore --json --yes --prefix a: all.gz")), [0, 3, 1]);
     assert_eq!(read(), ["old", "new", "old", "old", "old"]);
+    cluster.run_args(["restore", "--yes", "--prefix", "", "all.gz"]).is_usage_error("--prefix is empty");
+    cluster.run("restore --yes --prefix c: all.gz").says(4, "no key of the file or the cluster matches");
     cluster.run("keys b:2").is(0, "b:2\n", "");
+}
+
+#[test]
+fn a_value_above_the_default_limit_comes_back() {
+    let start = |initial| Cluster::start_configured(1, 1, initial, |config| config.value_len_max = 9 << 20);
+    let from = start(vec![("long".into(), vec![b'v'; 9 << 20].into())]);
+    from.run_all(&["backup all.gz"]);
+    let to = start(Vec::new());
+    assert_eq!(changes(&to.run_with_stdin("restore --json -", &from.read("all.gz"))), [1, 0, 0]);
+    assert_eq!(to.run("get --raw long").stdout.len(), 9 << 20);
+}
+
+#[test]
+fn a_register_that_expires_after_the_year_10889_does_not_spoil_a_backup() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.run_all(&["register set far v"]);
+    cluster.redis(&["SELECT 1", "PEXPIREAT far 9223372036854775807"]);
+    cluster.run_all(&["backup all.gz"]);
+    assert_eq!(changes(&cluster.run("restore --json all.gz")), [0, 0, 0]);
 }
 
 #[test]

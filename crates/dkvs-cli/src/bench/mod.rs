@@ -36,6 +36,7 @@ use self::sample::Sample;
 use crate::args::Common;
 use crate::args::bench::BenchOp;
 use crate::failure::Failure;
+use crate::interrupt::ctrl_c;
 use crate::output::Output;
 
 /// The threads wait for each other, and Tokio runs at most 512 blocking tasks at a time.
@@ -83,7 +84,6 @@ pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Wri
 }
 
 async fn stop_on_ctrl_c(shared: Arc<Shared>) {
-    if tokio::signal::ctrl_c().await.is_ok() {
-        shared.stop.send_replace(true);
-    }
+    ctrl_c().await;
+    shared.stop.send_replace(true);
 }

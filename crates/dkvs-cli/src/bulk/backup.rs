@@ -10,9 +10,10 @@ use super::line::Origin;
 use super::partial::Cursor;
 use super::seal::Packer;
 use super::target::Target;
-use super::{is_dash, now_ms, open_strict};
+use super::{is_stdout, now_ms, open_strict};
 use crate::args::Common;
 use crate::failure::Failure;
+use crate::interrupt::until_ctrl_c;
 use crate::output::{Format, Output, note};
 use crate::progress::grouped;
 
@@ -23,14 +24,14 @@ struct Saved {
 }
 
 pub(super) async fn run(common: &Common, path: &Path, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    if is_dash(path) {
+    if is_stdout(path) {
         if out.is_terminal() {
             return Err(Failure::Usage("a backup is binary: name a file, or redirect stdout".into()));
         }
         out.begin_list();
     }
     let (export, origin) = until_ctrl_c(open(common)).await?;
-    if is_dash(path) {
+    if is_stdout(path) {
         let saved = to_stdout(&export, &origin, out).await?;
         note(&saved.in_words());
         return Ok(());
@@ -47,14 +48,6 @@ pub(super) async fn run(common: &Common, path: &Path, out: &mut Output<impl Writ
             "started": origin.started,
             "seconds": saved.exported.time.as_secs_f64(),
         })),
-    }
-}
-
-pub(super) async fn until_ctrl_c<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    tokio::select! {
-        biased;
-        Ok(()) = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on: false }),
-        ended = work => ended,
     }
 }
 

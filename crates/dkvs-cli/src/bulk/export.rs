@@ -21,6 +21,7 @@ use super::{PARTITIONS, line, may_pass, now_ms, pages, persist, plain};
 use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
+use crate::interrupt::ctrl_c;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped};
 
@@ -92,7 +93,7 @@ pub(super) async fn to_file(
     let can_go_on = target.can_go_on();
     let exported = tokio::select! {
         exported = export.run(&origin, place.from, false, |line| target.write(line)) => exported,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { can_go_on }),
+        () = ctrl_c() => Err(Failure::Interrupted { can_go_on }),
     };
     // Keep the lines of a failed export too: the next run resumes after them.
     target.flush()?;
@@ -155,7 +156,9 @@ impl Export {
     pub(super) fn origin(&self, started: u64) -> Origin {
         let has_registers = self.databases.as_ref().is_some_and(|databases| !databases.is_empty());
         let origin = Origin::of(&self.cluster.client.ring(), started, has_registers);
-        Origin { registers_left_out: self.databases.is_none(), ..origin }
+        let quorum = self.cluster.client.quorum(None, None, None);
+        let may_lack_keys = quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
+        Origin { registers_left_out: self.databases.is_none(), may_lack_keys, ..origin }
     }
 
     /// Passes the lines of the export to `write`, from this cursor on.

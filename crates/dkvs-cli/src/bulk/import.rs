@@ -17,6 +17,7 @@ use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
 use crate::failure::Failure;
+use crate::interrupt::ctrl_c;
 use crate::output::{Format, Output};
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
@@ -57,7 +58,7 @@ pub(super) async fn run(
     let blocks = read_blocks(reader);
     let imported = tokio::select! {
         imported = import(&cluster, &name, size, blocks) => imported?,
-        _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
+        () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
     match out.format() {
         Format::Text | Format::Raw => out.text(format_args!("OK {}\n", imported.in_words()))?,

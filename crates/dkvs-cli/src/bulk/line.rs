@@ -88,6 +88,9 @@ pub(super) struct Origin {
     /// Whether the cluster had no majority. The file then says nothing about registers, and a restore keeps them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) registers_left_out: bool,
+    /// Whether it read from too few owners to find every write. A restore then keeps quorum keys that it lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_lack_keys: bool,
     /// The mode of Redis database 0, in a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) redis_db0: Option<String>,
@@ -218,9 +221,14 @@ pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>
         value_base64,
         elements,
         version: Some(got.version),
-        expires: got.expires,
+        expires: expiry_in_file(got),
         ..FieldsJson::default()
     }))
+}
+
+/// Redis commands can give a register any expiry. A file has none after [`EXPIRES_MAX`], in the year 10889.
+pub(super) fn expiry_in_file(got: &Versioned) -> Option<WallMs> {
+    got.expires.map(|time| time.min(EXPIRES_MAX))
 }
 
 fn sibling(version: &Version) -> FieldsJson<'_> {

@@ -86,7 +86,7 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
             let cluster = Cluster::open_for(common, *db).await?;
             keys::run(&cluster, *db, prefix.as_deref().unwrap_or_default(), *count, out).await
         }
-        BulkOp::Export { file } if is_dash(file) => {
+        BulkOp::Export { file } if is_stdout(file) => {
             out.begin_list();
             export::to_stdout(&Export::open(common).await?, out).await
         }
@@ -131,6 +131,11 @@ async fn open_strict(common: &Common) -> Result<Cluster, Failure> {
 /// Whether the name of a file stands for stdin or stdout.
 fn is_dash(path: &Path) -> bool {
     path == Path::new("-")
+}
+
+/// Whether a file to write is stdout, where no summary may follow the data.
+fn is_stdout(path: &Path) -> bool {
+    is_dash(path) || ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path)
 }
 
 /// The keys of some partitions.

@@ -1,4 +1,4 @@
-//! The output file of an export or a backup. It is written under a temporary name, and renamed once complete and durable.
+//! The output file of an export or a backup. It has a temporary name until it is complete and durable.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};

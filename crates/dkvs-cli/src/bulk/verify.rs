@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 
-use dkvs::WallMs;
+use dkvs_core::utc;
 use serde_json::json;
 
 use super::blocks::open;
@@ -16,6 +16,9 @@ use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::printable::{counted, one_line};
 use crate::progress::{Progress, grouped};
+
+pub(super) const MAY_LACK_KEYS: &str =
+    "the file was read from too few owners, and may lack keys or their latest values";
 
 /// What a whole file holds.
 #[derive(Default)]
@@ -49,6 +52,9 @@ pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(),
     out.finish()?;
     if !summary.is_sealed {
         note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");
+    }
+    if summary.origin.may_lack_keys {
+        note(MAY_LACK_KEYS);
     }
     if let Some(number) = summary.out_of_order {
         note(&out_of_order(number));
@@ -96,7 +102,8 @@ impl Summary {
             return format!("{what} that does not record its time");
         };
         let age = now_ms().checked_sub(started).map(|age| format!(", {}", ago(age)));
-        format!("{what} from {}{}", utc(started), age.unwrap_or_default())
+        let time = utc::format(started).replace('T', " ").replace('Z', " UTC");
+        format!("{what} from {time}{}", age.unwrap_or_default())
     }
 
     fn add(&mut self, key: &[u8], holds: &Holds) {
@@ -145,6 +152,7 @@ impl Summary {
             "ok": true,
             "is_backup": self.is_sealed,
             "is_in_order": self.out_of_order.is_none(),
+            "may_lack_keys": self.origin.may_lack_keys,
             "started": self.origin.started,
             "keys": self.keys,
             "with_siblings": self.with_siblings,
@@ -155,35 +163,5 @@ impl Summary {
             "servers": self.origin.servers,
             "redis_db0": self.origin.redis_db0,
         })
-    }
-}
-
-/// `2025-12-18 16:52:59 UTC`, by Howard Hinnant's `civil_from_days`. Its years begin in March, so leap days come last.
-fn utc(time: WallMs) -> String {
-    let (days, seconds) = (time / 86_400_000 + 719_468, time / 1_000 % 86_400);
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = (era * 400 + year + month / 10, (month + 2) % 12 + 1);
-    format!(
-        "{year}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC",
-        seconds / 3_600,
-        seconds / 60 % 60,
-        seconds % 60
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_dates_in_utc() {
-        assert_eq!(utc(0), "1970-01-01 00:00:00 UTC");
-        assert_eq!(utc(1_709_251_199_999), "2024-02-29 23:59:59 UTC");
-        assert_eq!(utc(1_766_076_779_000), "2025-12-18 16:52:59 UTC");
-        assert_eq!(utc(4_107_542_400_000), "2100-03-01 00:00:00 UTC");
     }
 }

@@ -15,6 +15,7 @@ use super::read::read;
 use super::topology::{Topology, databases_in};
 use crate::bulk::replace::{Destination, Entry, Keyspace};
 use crate::failure::Failure;
+use crate::interrupt::ctrl_c;
 use crate::output::{Format, Output, note};
 use crate::printable::counted;
 use crate::progress::{Progress, grouped};
@@ -45,7 +46,7 @@ pub(in crate::bulk) async fn run(
     let mut imported = Imported::default();
     let ended = tokio::select! {
         ended = import(into, seed, &mut imported) => ended,
-        _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
+        () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
     match (ended, imported.written + imported.known) {
         (Err(Failure::Redis { url, reason }), keys @ 1..) => {

@@ -5,7 +5,7 @@
 use dkvs::register::Versioned;
 use dkvs::{Version, WallMs};
 
-use crate::bulk::line::{Content, RegisterLine, Value};
+use crate::bulk::line::{Content, RegisterLine, Value, expiry_in_file};
 
 /// What a restore does to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) fn of_key(saved: &[Value], found: &[Version], now: WallMs) -> Effect 
 /// An equal value with a lower version is written again, because the backup's version may be in use as a fencing token.
 pub(super) fn of_register(saved: Option<&RegisterLine>, found: Option<&Versioned>, now: WallMs) -> Effect {
     let is_equal = saved.zip(found).is_some_and(|(saved, found)| {
-        (saved.kind, &saved.value, saved.expires) == (found.kind, &found.value, found.expires)
+        (saved.kind, &saved.value, saved.expires) == (found.kind, &found.value, expiry_in_file(found))
             && found.version >= saved.version
     });
     effect(saved.is_some_and(|saved| !has_expired(saved.expires, now)), found.is_some(), is_equal)

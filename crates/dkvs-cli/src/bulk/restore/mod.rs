@@ -18,7 +18,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
 use dkvs::register::Db0;
-use dkvs::{Partition, Role};
+use dkvs::{Bytes, Partition, Role};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rustyline::error::ReadlineError;
@@ -26,17 +26,17 @@ use rustyline::{Behavior, Config, DefaultEditor};
 
 use self::archive::Archive;
 use self::key::Pass;
-use self::merge::Merge;
+use self::merge::{Merge, Pair};
 use self::tally::Tally;
-use super::backup::until_ctrl_c;
 use super::export::databases_in_use;
-use super::verify::{Summary, value_len};
+use super::verify::{MAY_LACK_KEYS, Summary, value_len};
 use super::window::Window;
 use super::{open_strict, persist};
 use crate::args::Common;
 use crate::args::backup::RestoreOp;
 use crate::connect::{Cluster, key_page, role};
 use crate::failure::Failure;
+use crate::interrupt::until_ctrl_c;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped};
 
@@ -57,6 +57,11 @@ pub(super) async fn run(
     let restore = until_ctrl_c(Restore::open(op, common)).await?;
     until_ctrl_c(restore.walk(Pass::Plan, &mut plan)).await?;
     plan.check_none_refused()?;
+    if plan.keys() == 0 && (op.prefix.is_some() || op.db.is_some()) {
+        return Err(Failure::NotChanged(
+            "no key of the file or the cluster matches: check --prefix and --db".into(),
+        ));
+    }
     let is_json = out.format() == Format::Json;
     if op.dry_run || plan.changes() == 0 {
         return match (is_json, op.dry_run) {
@@ -101,6 +106,10 @@ fn ask() -> Result<(), Failure> {
 
 impl<'a> Restore<'a> {
     async fn open(op: &'a RestoreOp, common: &Common) -> Result<Self, Failure> {
+        // An unset variable of a script must not roll back the whole cluster.
+        if op.prefix.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(Failure::Usage("--prefix is empty: to restore all keys, leave it out".into()));
+        }
         if !op.dry_run && role(common)? < Role::Write {
             return Err(Failure::NotChanged(
                 "a restore needs a credential with the role write: make one with 'dkvs-server keygen --client NAME \
@@ -134,6 +143,9 @@ impl<'a> Restore<'a> {
         if origin.registers_left_out {
             note("the file was made without registers, so those of the cluster stay as they are");
         }
+        if origin.may_lack_keys {
+            note(&format!("{MAY_LACK_KEYS}, so quorum keys that it lacks stay as they are"));
+        }
         let other = if mode == Db0::Quorum { Db0::Atomic } else { Db0::Quorum }.name();
         if origin.redis_db0.as_deref() == Some(other) {
             note(&format!(
@@ -150,6 +162,13 @@ impl<'a> Restore<'a> {
     fn has_db(&self, db: Option<u8>) -> bool {
         (self.op.db.is_none() || self.op.db == db)
             && !(db.is_some() && self.summary.origin.registers_left_out)
+    }
+
+    fn covers(&self, Pair { name, saved, .. }: &Pair) -> bool {
+        let may_be_missed = self.summary.origin.may_lack_keys && name.db().is_none() && saved.is_none();
+        self.has_db(name.db())
+            && name.key.starts_with(self.op.prefix.as_deref().unwrap_or_default())
+            && !may_be_missed
     }
 
     /// The databases that have keys in the cluster and that the restore covers, in the order of the file.
@@ -183,7 +202,6 @@ impl<'a> Restore<'a> {
         let mut merge = Merge::new(self.archive.contents()?, &self.cluster, databases);
         let mut progress = Progress::new(Some(self.archive.len()));
         let (mut window, mut under_way, mut is_merged) = (Window::new(), FuturesUnordered::new(), false);
-        let prefix = self.op.prefix.as_deref().unwrap_or_default();
         let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
         loop {
             tokio::select! {
@@ -194,7 +212,7 @@ impl<'a> Restore<'a> {
                     tally.add(name, outcome, &progress)?;
                 }
                 pair = merge.next(), if !is_merged && window.has_capacity(under_way.len()) => match pair? {
-                    Some(pair) if self.has_db(pair.name.db()) && pair.name.key.starts_with(prefix) => {
+                    Some(pair) if self.covers(&pair) => {
                         window.saw_unanswered(pair.saved.as_ref().map_or(0, value_len));
                         under_way.push(key::visit(&self.cluster, pass, pair));
                     }

@@ -24,6 +24,7 @@ use crate::args::bulk::TlsFiles;
 use crate::bulk::replace::Keyspace;
 use crate::connect::config;
 use crate::failure::Failure;
+use crate::interrupt::ctrl_c;
 use crate::output::Output;
 use crate::progress::{Progress, grouped};
 
@@ -65,7 +66,7 @@ pub(in crate::bulk) async fn run(
     let quorum = Keyspace::Quorum { value_len_max: config(common).value_len_max };
     let survey = tokio::select! {
         survey = Survey::take(seed, quorum) => survey?,
-        _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted { can_go_on: false }),
+        () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: false }),
     };
     let verdict = Verdict::of(&survey, &seed.url, files);
     let shown = report::show(&survey, &verdict, out).and_then(|()| out.finish());
