@@ -409,6 +409,7 @@ impl Args {
             return Ok((self.flags, Plan::Single(SinglePlan { name, pairs, join: self.join })));
         }
         let needs_a_server = [
+            ("DKVS_CONFIG", environment::config_file().is_some()),
             ("--ring", self.flags.ring.is_some()),
             ("--listen", self.flags.listen.is_some()),
             ("--insecure", self.flags.insecure),

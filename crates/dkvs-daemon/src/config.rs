@@ -21,8 +21,6 @@ use dkvs_storage::{DiskConfig, Durability};
 use serde::Deserialize;
 use toml::Table;
 
-use crate::{environment, load_credential};
-
 /// Every setting with its default and an explanation. In the repository, the file is a link to `configs/dkvs.toml`.
 pub(crate) const ANNOTATED: &str = include_str!("../dkvs.toml");
 
@@ -232,17 +230,6 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Combines the defaults, the file if there is one, and the environment.
-    pub(crate) fn load(file: Option<&Path>) -> anyhow::Result<Self> {
-        let variables = environment::settings(environment::variable)?;
-        let mut config = match file {
-            Some(path) => Self::read_under(path, &variables)?,
-            None => variables.try_into()?,
-        };
-        load_credential::substitute(&mut config);
-        Ok(config)
-    }
-
     /// Reads a file alone, without the environment.
     #[cfg(test)]
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
@@ -250,7 +237,7 @@ impl Config {
     }
 
     /// Reads a file, and applies `overrides`. Relative paths from the file are resolved against its directory.
-    fn read_under(path: &Path, overrides: &Table) -> anyhow::Result<Self> {
+    pub(crate) fn read_under(path: &Path, overrides: &Table) -> anyhow::Result<Self> {
         let unreadable = || format!("cannot read the configuration file {}", path.display());
         check_path("--config", path, Path::new(""))?;
         let bytes = fs::read(path).with_context(unreadable)?;

@@ -4,16 +4,29 @@
 //! name no setting are ignored, because the client and Kubernetes use the same prefix.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
+use dkvs_auth::Secrets;
 use serde::de::{self, Deserialize, Deserializer, Visitor};
 use toml::{Table, Value};
 
 use crate::config::{Config, in_plain_words};
+use crate::load_credential;
 
 /// The settings that make sense only for one server, and not for a local cluster.
 const OF_ONE_SERVER: [&str; 5] = ["config", "listen", "advertise", "ring_file", "join"];
+
+/// Combines the defaults, the file if there is one, and the environment.
+pub(crate) fn load_config(file: Option<&Path>) -> anyhow::Result<Config> {
+    let variables = settings(variable)?;
+    let mut config = match file {
+        Some(path) => Config::read_under(path, &variables)?,
+        None => variables.try_into()?,
+    };
+    load_credential::substitute(&mut config);
+    Ok(config)
+}
 
 /// Returns the variable for `key`, unless it is unset or empty.
 pub(crate) fn variable(key: &str) -> Option<OsString> {
@@ -30,19 +43,27 @@ pub(crate) fn describes_one_server() -> bool {
 }
 
 /// The settings that `variable` has values for, as a file would have them.
-pub(crate) fn settings(variable: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Table> {
+fn settings(variable: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Table> {
     let mut table = Table::new();
     for &key in keys() {
         let Some(value) = variable(key) else { continue };
         let Some(text) = value.to_str() else { bail!("{} is {value:?}, which is not UTF-8", name(key)) };
+        // Errors show the name of a file, so a secret in its place would end up in the log.
+        if matches!(key, "cluster_key" | "tls_key") && looks_like_a_secret(text) {
+            bail!("{} must be the name of a file, and not its content", name(key));
+        }
         let value = typed(key, text).map_err(|reason| anyhow!("{} is {text:?}: {reason}", name(key)))?;
         table.insert(key.into(), value);
     }
     // Like --data-dir, the variable overrides `memory = true` in the file.
-    if table.contains_key("data_dir") {
-        table.entry("memory").or_insert(false.into());
+    if table.contains_key("data_dir") && *table.entry("memory").or_insert(false.into()) == true.into() {
+        bail!("DKVS_MEMORY and DKVS_DATA_DIR cannot be used together: unset one");
     }
     Ok(table)
+}
+
+fn looks_like_a_secret(text: &str) -> bool {
+    text.contains('\n') || text.starts_with("-----") || Secrets::parse(text, "").is_ok()
 }
 
 fn name(key: &str) -> String {
@@ -143,6 +164,16 @@ mod tests {
         ] {
             assert_eq!(config(&[(variable, value)]), Err(format!("{variable} is {value:?}: {expected}")));
         }
+    }
+
+    #[test]
+    fn a_secret_in_place_of_a_file_and_data_in_memory_are_refused() {
+        let file = Secrets::new([7; 32]).text();
+        for secret in [&file, file.lines().last().unwrap(), "-----BEGIN PRIVATE KEY----- MIG"] {
+            let expected = "DKVS_CLUSTER_KEY must be the name of a file, and not its content";
+            assert_eq!(config(&[("DKVS_CLUSTER_KEY", secret)]), Err(expected.into()));
+        }
+        assert!(config(&[("DKVS_MEMORY", "true"), ("DKVS_DATA_DIR", "d")]).unwrap_err().contains("together"));
     }
 
     #[test]

@@ -82,7 +82,7 @@ struct Setup {
 }
 
 impl Setup {
-    /// Connects to the servers of this process. On a busy machine, their first answer can take longer than a request may.
+    /// Connects to the servers of this process. On a busy machine, their first answer can outlast a request.
     async fn connect(&self) -> Result<Client, dkvs::Error> {
         let start = Instant::now();
         loop {

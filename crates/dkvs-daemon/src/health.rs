@@ -17,7 +17,6 @@ use dkvs_proto::message::{Answer, Request};
 use tokio::time::Instant;
 
 use crate::args::{BASE_PORT_DEFAULT, HealthCheck};
-use crate::config::Config;
 use crate::front_ends::reachable;
 use crate::settings::accepted;
 use crate::{environment, listen};
@@ -26,7 +25,7 @@ use crate::{environment, listen};
 const TIME_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(plan: HealthCheck) -> anyhow::Result<()> {
-    let mut config = Config::load(plan.config.or_else(environment::config_file).as_deref())?;
+    let mut config = environment::load_config(plan.config.or_else(environment::config_file).as_deref())?;
     config.cluster_key = plan.cluster_key.or(config.cluster_key);
     let keys =
         accepted(&config)?.map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked));

@@ -22,8 +22,8 @@ pub(crate) fn seeds(known: &str) -> anyhow::Result<Vec<ServerName>> {
     seeds.with_context(|| format!("cannot join the cluster of {known}"))
 }
 
-/// Adds one server, and tries again for `join_wait_ms`. Where all servers start at once, the cluster may not have formed
-/// yet, and names may not resolve.
+/// Adds one server, and tries again for `join_wait_ms`. Where all servers start at once, the cluster may not have
+/// formed yet, and names may not resolve.
 pub(crate) async fn join_when_ready(
     known: &str,
     name: &ServerName,

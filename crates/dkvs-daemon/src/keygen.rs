@@ -70,13 +70,16 @@ pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a credential to `path`, but never over the key that it is derived from.
+/// Writes a credential to `path`, but never over a key.
 fn write_credential(path: &Path, line: &str, key: &Path) -> anyhow::Result<()> {
     let shown = path.display();
     check_path("--output", path, Path::new(""))?;
+    // Reading a pipe or a terminal would wait.
+    let present = path.is_file().then(|| fs::read_to_string(path).ok()).flatten();
     ensure!(
-        fs::canonicalize(path).ok() != fs::canonicalize(key).ok(),
-        "{shown} has the cluster's key, and was left as it is: choose another name for --output"
+        present.is_none_or(|text| Secrets::parse(text.trim_start_matches('\u{feff}'), "").is_err())
+            && fs::canonicalize(path).ok() != fs::canonicalize(key).ok(),
+        "{shown} has a cluster's key, and was left as it is: choose another name for --output"
     );
     let written = create_private(path).and_then(|mut file| file.write_all(line.as_bytes()));
     written.with_context(|| format!("cannot write {shown}"))

@@ -78,7 +78,6 @@ use clap::Parser;
 use dkvs_core::limits::KEY_LEN_MAX;
 
 use crate::args::{Args, Flags, LocalPlan, Plan, SinglePlan};
-use crate::config::Config;
 use crate::descriptors::Process;
 use crate::front_ends::{Ports, Protocol};
 use crate::reload::Reload;
@@ -123,7 +122,7 @@ enum Servers {
 }
 
 fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
-    let mut config = Config::load(flags.config.as_deref())?;
+    let mut config = environment::load_config(flags.config.as_deref())?;
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
     config.deprecations().for_each(|warning| tracing::warn!("{warning}"));

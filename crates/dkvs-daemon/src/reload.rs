@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use dkvs_core::utc;
 
-use crate::config::Config;
+use crate::environment;
 use crate::load_credential;
 use crate::settings::{Settings, accepted};
 
@@ -60,7 +60,7 @@ impl Reload {
     fn replace_keys(&self) -> anyhow::Result<bool> {
         let mut config = self.settings.config.clone();
         if let Some(path) = &self.config {
-            config.revoked = Config::load(Some(path))?.revoked;
+            config.revoked = environment::load_config(Some(path))?.revoked;
         }
         let (Some((secrets, revoked)), Some(path)) = (accepted(&config)?, &config.cluster_key) else {
             return Ok(false);

@@ -44,7 +44,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         (Some(known), file) => match read_ring(&name, file)? {
             (ring, _) if ring.position(&name).is_none() => (alone(&name)?, Source::Joining),
             listed => {
-                // A seed that the file lists founds the cluster. So founders and later servers can share their settings.
+                // A seed that the file lists founds the cluster. So all servers can share their settings.
                 if join::seeds(known)?.contains(&name) {
                     seeds = None;
                 }

@@ -39,13 +39,16 @@ fn health_fails_for_a_full_disk() {
 fn keygen_can_be_repeated_without_a_shell_and_never_loses_the_key() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let keygen = |arguments| ran(&mut command(path, &format!("keygen cluster.key {arguments}")));
+    let keygen = |arguments: &str| ran(&mut command(path, &format!("keygen cluster.key {arguments}")));
     let read = |name| fs::read_to_string(path.join(name)).unwrap();
     assert_eq!(keygen("--if-missing").status, Some(0));
     let key = read("cluster.key");
     assert_eq!(keygen("--if-missing").status, Some(0));
-    assert_eq!(keygen("--client shop --role read --output ./cluster.key").status, Some(1));
-    assert_eq!(read("cluster.key"), key);
+    fs::write(path.join("copy.key"), &key).unwrap();
+    for name in ["./cluster.key", "copy.key"] {
+        assert_eq!(keygen(&format!("--client shop --role read --output {name}")).status, Some(1));
+        assert_eq!(read(name), key);
+    }
     assert_eq!(keygen("--client shop --role read --output shop").status, Some(0));
     assert_eq!(read("shop"), keygen("--client shop --role read").stdout);
 }

@@ -6,11 +6,9 @@ use std::path::{Path, PathBuf};
 use dkvs_auth::{Role, Secrets};
 use dkvs_core::ring::servers::{Host, ServerList};
 
-use super::machines::Network;
+use super::machines::{NATIVE_PORT, Network};
 use super::{HOSTS, KEY_FILE};
 
-/// The default of `dkvs-client`, which therefore needs no address on a server's machine.
-pub(super) const NATIVE_PORT: u16 = 1234;
 pub(super) const REDIS_PORT: u16 = 6379;
 pub(super) const HTTP_PORT: u16 = 8080;
 

@@ -9,8 +9,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use dkvs_core::ring::servers::{NameError, SERVERS_MAX, ServerEntry, ServerList, ServerName, Zone};
 use dkvs_core::text;
 
-use super::files::NATIVE_PORT;
 use crate::config::check_path;
+
+/// The default of `dkvs-client`, which therefore needs no address on a server's machine.
+pub(super) const NATIVE_PORT: u16 = 1234;
 
 /// Virtual nodes of each server.
 const NODES: u32 = 64;
@@ -82,7 +84,10 @@ fn machine(text: &str) -> anyhow::Result<ServerEntry> {
     })?;
     let zone = zone.map(|zone| {
         Zone::new(zone).with_context(|| {
-            format!("the zone of {host} is {zone:?}; allowed are 1 to 32 letters, digits, dots, hyphens and underscores")
+            format!(
+                "the zone of {host} is {zone:?}; allowed are 1 to 32 letters, digits, dots, hyphens and \
+                 underscores"
+            )
         })
     });
     Ok(ServerEntry { name, nodes: NODES, zone: zone.transpose()? })

@@ -131,7 +131,7 @@ fn next_steps(directory: &Path, has_firewall: bool) -> String {
     let firewall = if has_firewall {
         "Load the firewall rules on each machine: nft -f /etc/dkvs/firewall.nft".into()
     } else {
-        let (native, redis, http) = (files::NATIVE_PORT, files::REDIS_PORT, files::HTTP_PORT);
+        let (native, redis, http) = (machines::NATIVE_PORT, files::REDIS_PORT, files::HTTP_PORT);
         format!(
             "Open the ports {native} (UDP and TCP), {redis} and {http}, or get nftables rules with --allow."
         )
