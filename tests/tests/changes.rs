@@ -68,6 +68,8 @@ async fn work(client: Client, number: usize, is_over: Arc<AtomicBool>, done: Arc
                 assert_eq!(got.value().expect("one writer"), Some(&value), "{}", key(place));
             }
             done.fetch_add(1, Ordering::Relaxed);
+            // The change yields to clients, so a saturating load would only make the test long.
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }

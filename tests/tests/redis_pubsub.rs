@@ -175,11 +175,13 @@ async fn a_sentinel_names_itself_unless_it_is_cut_off_and_tells_of_a_failover() 
 }
 
 /// Each line begins with the connection that sends it: a subscriber or a publisher.
-const DIALOGUE: &str = "s UNSUBSCRIBE|s PUNSUBSCRIBE x|s SUBSCRIBE a b a|s PSUBSCRIBE [ab]*|s SSUBSCRIBE a|s GET k|s PING|\
-    s PING x|s PING x y|s SUBSCRIBE|s MULTI|s DISCARD|p PUBLISH a 1|p PUBLISH bc 2|p PUBLISH c 3|p SPUBLISH a 4|p PUBLISH a|\
-    p PUBSUB NUMSUB a c|p PUBSUB NUMSUB|p PUBSUB SHARDNUMSUB a b|p PUBSUB NUMPAT|p PUBSUB CHANNELS b*|p PUBSUB CHANNELS a b|\
-    p PUBSUB SHARDCHANNELS|p PUBSUB WHAT|p PUBSUB|s UNSUBSCRIBE a c|s UNSUBSCRIBE|s SUNSUBSCRIBE|s PUNSUBSCRIBE|s GET k|\
-    s MULTI|s SUBSCRIBE m|s EXEC|p MULTI|p PUBLISH m 5|p PING|p EXEC|s RESET|p PUBLISH m 6|s QUIT|p QUIT";
+const DIALOGUE: &str = "\
+    s UNSUBSCRIBE|s PUNSUBSCRIBE x|s SUBSCRIBE a b a|s PSUBSCRIBE [ab]*|s SSUBSCRIBE a|s GET k|s PING|s PING x|\
+    s PING x y|s SUBSCRIBE|s MULTI|s DISCARD|p PUBLISH a 1|p PUBLISH bc 2|p PUBLISH c 3|p SPUBLISH a 4|\
+    p PUBLISH a|p PUBSUB NUMSUB a c|p PUBSUB NUMSUB|p PUBSUB SHARDNUMSUB a b|p PUBSUB NUMPAT|\
+    p PUBSUB CHANNELS b*|p PUBSUB CHANNELS a b|p PUBSUB SHARDCHANNELS|p PUBSUB WHAT|p PUBSUB|s UNSUBSCRIBE a c|\
+    s UNSUBSCRIBE|s SUNSUBSCRIBE|s PUNSUBSCRIBE|s GET k|s MULTI|s SUBSCRIBE m|s EXEC|p MULTI|p PUBLISH m 5|\
+    p PING|p EXEC|s RESET|p PUBLISH m 6|s QUIT|p QUIT";
 
 #[tokio::test]
 async fn subscribers_get_the_bytes_that_redis_sends() {

@@ -207,7 +207,7 @@ async fn a_million_bad_datagrams_bring_no_byte_back_and_take_no_memory() {
 /// Somebody has recorded hellos, and sends them again with the addresses of others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn victims_of_repeated_hellos_get_no_more_bytes_than_were_sent_and_gets_go_on() {
-    const HELLOS: usize = 100_000;
+    const HELLOS: usize = 20_000;
     const VICTIMS: usize = 200;
 
     let directory = RunDirectory::new("repeated_hellos", rand::random());

@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(100);
 /// Rounds are rare, so a round that leaves keys for the next one falls behind the deletes.
 #[test]
 fn one_round_collects_all_tombstones_though_few_fit_in_memory() {
-    const KEYS: usize = 40_000;
+    // More than the 16,384 keys that a server watches at least.
+    const KEYS: usize = 20_000;
     let settings = |config: &mut ServerConfig| {
         (config.reap_interval, config.table_bytes_max) = (INTERVAL, 64 << 10);
         // The pause of a round is then 45 s.

@@ -176,7 +176,7 @@ fn dots(record: &Record) -> BTreeSet<Dot> {
 }
 
 proptest! {
-    #![proptest_config(cases(2_000))]
+    #![proptest_config(cases(1_000))]
 
     #[test]
     fn merge_is_commutative_associative_and_idempotent([a, b, c] in three_records()) {

@@ -727,8 +727,8 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 8),
-        ("client_answer", Kind::ClientAnswer, "", 8),
+        ("client_request", Kind::ClientRequest, "", 9),
+        ("client_answer", Kind::ClientAnswer, "", 9),
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 17),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
         ("replica_answer", Kind::ReplicaAnswer, "", 13),

@@ -14,12 +14,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 /// Small and large numbers, so that every length of a variable-length integer is met.
+///
+/// Like [`bytes`] it is boxed: a message has dozens of them, and their unboxed trees overflow the stack.
 pub(crate) fn number() -> impl Strategy<Value = u64> {
-    prop_oneof![0..300_u64, 65_000..66_000_u64, 0xffff_ff00..0x1_0000_0100_u64, any::<u64>()]
+    prop_oneof![0..300_u64, 65_000..66_000_u64, 0xffff_ff00..0x1_0000_0100_u64, any::<u64>()].boxed()
 }
 
 pub(crate) fn bytes() -> impl Strategy<Value = Bytes> {
-    prop_oneof![9 => vec(any::<u8>(), 0..40), 1 => vec(any::<u8>(), 240..300)].prop_map(Bytes::from)
+    prop_oneof![9 => vec(any::<u8>(), 0..40), 1 => vec(any::<u8>(), 240..300)].prop_map(Bytes::from).boxed()
 }
 
 pub(crate) fn text() -> impl Strategy<Value = String> {

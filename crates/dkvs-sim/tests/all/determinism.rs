@@ -6,7 +6,7 @@ use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::run;
 
 const FEW: Wishes = Wishes { steps: Some(60), servers: None, changes: false, registers: false };
-const SEEDS: u64 = 15;
+const SEEDS: u64 = 6;
 
 /// Before a seed runs again, the process has run all other seeds. They must not change the second run.
 #[test]

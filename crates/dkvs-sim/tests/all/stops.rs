@@ -21,7 +21,7 @@ const OVER_AT: Duration = Duration::from_millis(3_100);
 
 /// Time between the moments at which servers stop. It is several times as long as a message takes, and no
 /// multiple of it.
-const STEP: Duration = Duration::from_millis(23);
+const STEP: Duration = Duration::from_millis(47);
 const STOPPED_FOR: Duration = Duration::from_millis(150);
 
 /// The budget for hints has room for a few or for all.

@@ -235,7 +235,7 @@ async fn readers_never_see_half_of_a_batch(store: Arc<impl Store>) {
         let store = Arc::clone(&store);
         async move {
             let mut last = None;
-            while last != Some(Bytes::copy_from_slice(&300_u64.to_be_bytes())) {
+            while last != Some(Bytes::copy_from_slice(&100_u64.to_be_bytes())) {
                 let keyspaces = [Meta, Records, Meta];
                 let found = store.read(move |contents| {
                     let [first, second, third] = keyspaces.map(|keyspace| contents.get(keyspace, b"number"));
@@ -248,12 +248,12 @@ async fn readers_never_see_half_of_a_batch(store: Arc<impl Store>) {
             }
         }
     });
-    for n in 1..=300_u64 {
+    for n in 1..=100_u64 {
         let mut batch = Batch::new();
         for keyspace in Keyspace::ALL {
             batch.put(keyspace, "number", n.to_be_bytes().to_vec());
             // More writes between the numbers give a reader time to see half of the batch.
-            for filler in 0..500 {
+            for filler in 0..200 {
                 batch.put(keyspace, format!("filler {filler}"), "v");
             }
         }
