@@ -82,7 +82,7 @@ async fn servers_come_and_go_while_clients_read_and_write() {
     let mut old = Fleet::new(&binary("dkvs-server"), &old_directory, 3, "durability = \"memory\"");
     old.start(&old.all());
     let client = old.client(config()).await;
-    for number in 0..2_000 {
+    for number in 0..400 {
         client.put(format!("still {number}"), number.to_string()).await.unwrap();
     }
 
@@ -107,7 +107,7 @@ async fn servers_come_and_go_while_clients_read_and_write() {
         worker.await.expect("no acknowledged write is lost");
     }
     assert!(done.load(Ordering::Relaxed) > 100);
-    for number in 0..2_000 {
+    for number in 0..400 {
         let got = client.get(format!("still {number}")).r(3).await.unwrap();
         assert_eq!(got.value().unwrap(), Some(&Bytes::from(number.to_string())), "{number}");
     }

@@ -723,7 +723,10 @@ fn every_message_has_a_vector() {
     let vectors = vectors();
     // Bytes before the variant's number: servers tell the ring and themselves first.
     let variants = |prefix: &str, start: usize| {
-        let messages = vectors.iter().filter(|(name, _)| name.starts_with(prefix));
+        // The messages between front ends are variants of the clients' messages.
+        let name_of =
+            |name: &str| name.replace("front_end_ask", "client_request").replace("front_end", "client");
+        let messages = vectors.iter().filter(|(name, _)| name_of(name).starts_with(prefix));
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
