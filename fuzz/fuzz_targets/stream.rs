@@ -199,12 +199,7 @@ impl Counting {
                 let (acked, stand_ins) = (Vec::new(), Vec::new());
                 Answer::Client(ClientAnswer::Put(PutDone { acked, context, stand_ins }))
             }
-            Request::Client(
-                ClientRequest::Get(_)
-                | ClientRequest::Read(_)
-                | ClientRequest::List(_)
-                | ClientRequest::ReadMany(_),
-            ) => Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::NotOwner))),
+            Request::Client(_) => Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::NotOwner))),
             Request::Replica(_) => Answer::Replica(ReplicaAnswer::Same),
             Request::Admin(_) => Answer::Admin(AdminAnswer::Refused(Refusal::Stopping)),
         }
