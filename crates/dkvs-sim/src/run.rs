@@ -13,7 +13,7 @@
 
 mod registers;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -89,6 +89,7 @@ pub fn run_plan(plan: Plan, shown: bool) -> Report {
     watch_panics();
     PANICS.take();
     let (seed, is_scarce) = (plan.seed, plan.scarcity.is_some());
+    SEED.set(seed);
     let trace = Arc::new(Trace::new(shown));
     let recorder = Arc::new(Recorder::default());
     let ran = catch_unwind(AssertUnwindSafe(|| Run::new(plan, trace.clone(), recorder.clone()).finish()));
@@ -559,6 +560,7 @@ pub fn tally(history: &History) -> [usize; 5] {
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Notes every panic, even in a task whose result is never read.
@@ -569,6 +571,10 @@ fn watch_panics() {
         std::panic::set_hook(Box::new(move |info| {
             PANICS.with_borrow_mut(|panics| panics.push(info.to_string()));
             before(info);
+            // Then no report follows.
+            if cfg!(panic = "abort") {
+                eprintln!("seed {} has panicked, which ends the sweep", SEED.get());
+            }
         }));
     });
 }
