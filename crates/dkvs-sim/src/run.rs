@@ -572,6 +572,7 @@ fn watch_panics() {
             PANICS.with_borrow_mut(|panics| panics.push(info.to_string()));
             before(info);
             // Then no report follows.
+            #[expect(clippy::print_stderr)]
             if cfg!(panic = "abort") {
                 eprintln!("seed {} has panicked, which ends the sweep", SEED.get());
             }

@@ -41,6 +41,7 @@ pub(super) fn build(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
     let unknown = Value::Function(native_function(lua, state, unknown_global)?);
     globals.set_metatable(Some(lua.create_table_from([("__index", &unknown)])?))?;
     let proxy = protector.proxy(&globals)?;
+    #[expect(clippy::disallowed_methods, reason = "no script has run yet")]
     if let Some(metatable) = proxy.metatable() {
         metatable.raw_set("__metatable", protector.shown_metatable(unknown)?)?;
     }

@@ -141,6 +141,17 @@ impl Call<'_> {
         Failure::argument(index, format!("{expected} expected, got {actual}"))
     }
 
+    /// mlua panics if it has no slot for the result, which a script can cause with 8,000 arguments. So this first takes
+    /// a slot in a way that fails, and frees it.
+    #[expect(clippy::disallowed_methods)]
+    pub(super) fn metatable(&self, table: &Table) -> Outcome<Option<Table>> {
+        if !table.has_metatable() {
+            return Ok(None);
+        }
+        drop(self.lua.create_table()?);
+        Ok(table.metatable())
+    }
+
     /// Makes a Lua string.
     pub(super) fn text(&self, bytes: &[u8]) -> Outcome<Value> {
         self.meter.charge_bytes(bytes.len())?;

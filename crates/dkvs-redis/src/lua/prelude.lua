@@ -3,7 +3,7 @@
 
 local internals, globals = ...
 local caught, charge_coroutine, match_from = internals.caught, internals.charge_coroutine, internals.match_from
-local error, rawget, type = error, rawget, type
+local error, rawget, select, type = error, rawget, select, type
 local pcall, xpcall, sort = pcall, xpcall, table.sort
 local create, resume = coroutine.create, coroutine.resume
 
@@ -28,7 +28,9 @@ end
 
 -- Lua runs the handler of an error from the hook with the hook disabled. `caught` fails in that case, so the
 -- script's handler never starts.
-function globals.xpcall(body, handler)
+function globals.xpcall(...)
+  if select("#", ...) < 2 then error("bad argument #2 to 'xpcall' (value expected)", 2) end
+  local body, handler = ...
   return checked(xpcall(body, function(failure) return handler(caught(failure)) end))
 end
 

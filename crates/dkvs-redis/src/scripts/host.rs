@@ -48,6 +48,7 @@ impl<'a> Host<'a> {
             ("wait", _) => Ok(Reply::Integer(0)),
             ("ping", [_]) => Ok(Reply::Status("PONG".into())),
             ("ping" | "echo", [_, text]) => Ok(Reply::Bulk(text.clone())),
+            ("ping", _) => Err(Failure::arity("ping")),
             ("publish" | "spublish", _) => self.publish(commands::message(words)?),
             ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),
             _ if matches!(spec.run, Run::Keys(..)) && !spec.flags.contains(&"noscript")

@@ -80,7 +80,7 @@ fn setmetatable(call: &Call<'_>) -> Outcome {
         Some(Value::Table(metatable)) => Some(metatable.clone()),
         _ => return Err(Failure::argument(2, "nil or table expected")),
     };
-    if let Some(old) = table.metatable()
+    if let Some(old) = call.metatable(table)?
         && !old.raw_get::<Value>("__metatable")?.is_nil()
     {
         return Err(Failure::message("cannot change a protected metatable"));

@@ -106,7 +106,7 @@ fn remove(call: &Call<'_>) -> Outcome {
 /// Moves elements by one place. The loop is in the prelude, where it is several times faster than through mlua.
 fn shift(call: &Call<'_>, table: &Table, indexes: std::ops::Range<i64>, by: i64) -> Outcome<()> {
     let (from, to) = if by > 0 { (indexes.end - 1, indexes.start) } else { (indexes.start, indexes.end - 1) };
-    let metatable = table.metatable();
+    let metatable = call.metatable(table)?;
     table.set_metatable(None)?;
     let moved = call.invoke_internal("shift", (table, from, to, by));
     table.set_metatable(metatable)?;
