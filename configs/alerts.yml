@@ -77,7 +77,7 @@ groups:
           summary: "{{ $labels.server }} has an empty disk, and serves nobody"
           description: >-
             It takes its place when all other servers are up and no other disk is being replaced.
-            Start the others. If one will not return, use dkvs-client cluster replace --lost.
+            Start the others. If it stays so, dkvs-client cluster status names the command.
 
       - alert: DkvsNoVote
         expr: dkvs_health{state="no_vote"} == 1

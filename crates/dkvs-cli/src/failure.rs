@@ -182,6 +182,11 @@ fn with_advice(error: &dkvs::Error) -> String {
         && report.kind == QuorumKind::Read
         && report.acked() > 0
     {
+        if report.acked() >= report.needed {
+            return format!(
+                "{error}. A server that is being filled does not count yet: start the others, or wait"
+            );
+        }
         return format!("{error}. Start the others, or read from fewer servers: -r {}", report.acked());
     }
     error.to_string()

@@ -1,5 +1,5 @@
-//! Ctrl-C. The first one lets an operation clean up. If the operation is stuck, as in a write to a full pipe, the second
-//! ends the process.
+//! Ctrl-C. The first one lets an operation clean up. If the operation is stuck, as in a write to a full pipe, the
+//! second ends the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};

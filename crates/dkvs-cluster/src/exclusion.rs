@@ -32,7 +32,8 @@ impl Exclusion {
         match self {
             Self::EmptyDisk => tracing::warn!(
                 "this server serves nobody: {reason}. It does so by itself while all other servers are up and no other \
-                 disk is being replaced. Otherwise: dkvs-client cluster replace --lost {name} {name}"
+                 disk is being replaced. Otherwise: dkvs-client cluster replace --lost {name} {name}. If most disks \
+                 are empty, 'dkvs-client cluster status' names the command"
             ),
             Self::OtherDisk | Self::OlderCopy => tracing::error!(
                 "this server serves nobody: {reason}. Is the data directory the right one? If not, and the right one \

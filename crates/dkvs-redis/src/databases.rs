@@ -98,6 +98,8 @@ impl Databases {
             }
             let is_decided = self.has_asked.load(Ordering::Relaxed) && self.store.has_registers();
             if is_decided && self.started.elapsed() >= VOTE_MAX {
+                // The view may be about to change.
+                self.is_awaited.notify_one();
                 return Err(self.contradiction());
             }
             if asked.elapsed() >= MEETING_MAX {

@@ -323,7 +323,7 @@ pub(crate) fn in_words(refusal: &Refusal) -> String {
         Refusal::AnotherServer => "another server has taken over its address".into(),
         Refusal::WrongRing { ring } => format!("it is on another ring ({ring}): its servers.txt differs"),
         Refusal::NoVote => {
-            "it does not vote on registers: it has just started, or its disk has lost votes".into()
+            "it does not vote on registers: its disk is not confirmed yet, or has lost votes".into()
         }
         Refusal::NotOwner => "it does not own the key".into(),
         Refusal::BadContext => "the context is damaged, too old, or of another key: get the key again".into(),

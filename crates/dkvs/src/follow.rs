@@ -62,7 +62,7 @@ impl<S: Socket> Client<S> {
             };
             let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
             snapshot.suspects_last(&mut servers);
-            match first_answer(servers, SILENCE, deadline, ask).await {
+            match hedged(servers, deadline, ask).await {
                 // The answer may come from a server that has left. Ask again on the ring that it sent.
                 Ok(Outcome::Newer) => {}
                 Ok(_) => return Ok(()),
@@ -174,7 +174,7 @@ impl<S: Socket> Client<S> {
             snapshot.ring.servers().indices().filter(|server| *server != stranger).collect();
         snapshot.suspects_last(&mut others);
         let deadline = deadline.min(Instant::now() + self.config().silence_max);
-        first_answer(others, SILENCE, deadline, ask).await.unwrap_or(Outcome::Foreign)
+        hedged(others, deadline, ask).await.unwrap_or(Outcome::Foreign)
     }
 
     async fn ask_one_for_ring(
@@ -199,7 +199,7 @@ impl<S: Socket> Client<S> {
         let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
         snapshot.suspects_last(&mut servers);
         servers.sort_by_key(|server| Some(*server) != first);
-        first_answer(servers, SILENCE, deadline, ask).await
+        hedged(servers, deadline, ask).await
     }
 
     /// Adopts the view in `report` if it is newer.
@@ -276,4 +276,15 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
             None => return Err(in_vain),
         }
     }
+}
+
+/// [`first_answer`] with a delay that leaves the last server half of the time.
+async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
+    servers: Vec<ServerIndex>,
+    deadline: Instant,
+    ask: impl Fn(ServerIndex) -> F,
+) -> Result<A, Vec<(ServerIndex, OwnerReport)>> {
+    let shares = u32::try_from(2 * servers.len().max(1)).unwrap_or(u32::MAX);
+    let silence = SILENCE.min(deadline.saturating_duration_since(Instant::now()) / shares);
+    first_answer(servers, silence, deadline, ask).await
 }

@@ -206,17 +206,25 @@ impl<S: Socket> Client<S> {
             |owner, has_alternative| self.list(snapshot, owner, request(owner), deadline, has_alternative);
         let mut under_way: FuturesUnordered<_> =
             owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
-        let (mut merged, mut in_vain) = (Merged { keys: BTreeMap::new(), reached: None }, Vec::new());
+        let (mut merged, mut reports) = (Merged { keys: BTreeMap::new(), reached: None }, Vec::new());
         while let Some((owner, answer)) = under_way.next().await {
             match answer? {
-                Ok(listed) => merged.add(listed, listing),
+                Ok(listed) => {
+                    reports.push((owner, OwnerReport::Ok));
+                    merged.add(listed, listing);
+                }
                 Err(report) => {
-                    in_vain.push((snapshot.name(owner), report));
+                    reports.push((owner, report));
                     let Some(next) = owners.next().filter(|_| Instant::now() < deadline) else {
+                        // The report must not miss an owner that is about to answer.
+                        while let Some((owner, answer)) = under_way.next().await {
+                            reports.push((owner, answer?.err().unwrap_or(OwnerReport::Ok)));
+                        }
+                        let named = reports.into_iter().map(|(owner, report)| (snapshot.name(owner), report));
                         return Err(Error::Unavailable(QuorumReport {
                             kind: QuorumKind::Read,
                             needed: r,
-                            owners: in_vain,
+                            owners: named.collect(),
                             stand_ins: Vec::new(),
                             waited: start.elapsed(),
                         }));

@@ -71,6 +71,13 @@ fn a_backup_has_all_keys_or_fails_and_keeps_the_older_one() {
 }
 
 #[test]
+fn the_last_of_many_servers_is_asked_for_the_ring_in_time() {
+    let mut cluster = Cluster::start_with(10, 10, Vec::new());
+    (0..9).for_each(|place| cluster.stop(place));
+    until(&cluster, "cluster status --timeout 400ms", |ran| ran.text().contains("10 servers"));
+}
+
+#[test]
 fn a_backup_that_fails_halfway_leaves_no_file() {
     // These servers have never met, so the backup needs no registers, and fails only when it lists the keys.
     let cluster = Cluster::start_with(3, 1, pairs(10));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dkvs::Bytes;
 
 use crate::cluster::{Cluster, Ran, client};
+use crate::registers::until;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -72,6 +73,7 @@ fn a_list_that_cannot_be_whole_fails_and_says_so_on_stderr() {
         assert!(!ran.text().contains("FAIL") && !ran.text().contains("\"ok\""), "{ran:?}");
         assert!(ran.stderr.starts_with("the read needs 2 servers, and "), "{ran:?}");
     }
+    until(&cluster, "--timeout 300ms keys", |ran| ran.stderr.contains("and 1 answered"));
 }
 
 #[test]

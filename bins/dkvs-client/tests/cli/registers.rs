@@ -168,6 +168,25 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
     let down =
         json["acceptors"].as_array().into_iter().flatten().filter(|acceptor| acceptor["state"] == "down");
     assert_eq!(down.count(), 1, "{json}");
+    until(&cluster, "cluster recover --registers --dry-run", |ran| ran.stderr.contains("waits for"));
+}
+
+#[test]
+fn a_server_that_waits_for_others_to_vote_is_named() {
+    let mut cluster = Cluster::start();
+    cluster.run_all(&["register set lock me"]);
+    (0..3).for_each(|place| cluster.stop(place));
+    cluster.restart(0);
+    let waits = format!("{} cannot vote on registers", cluster.names[0]);
+    until(&cluster, "status --timeout 500ms", |ran| ran.stderr.contains(&waits));
+}
+
+#[test]
+fn the_size_of_a_change_includes_registers() {
+    let cluster = Cluster::start();
+    cluster.run_all(&[&format!("register set long {}", "v".repeat(90_000))]);
+    let add = "cluster add 127.0.0.1 9 --dry-run --json";
+    until(&cluster, add, |ran| ran.json()["bytes_moving"].as_u64() > Some(10_000));
 }
 
 #[test]

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
-use dkvs::cluster::{self, ChangeError, Layout, Moving, View};
-use dkvs::{Client, ServerName};
+use dkvs::cluster::{self, ChangeError, ClusterStatus, Layout, MemberState, Moving, ServerEntry, View};
+use dkvs::{Client, ServerName, Status};
+use futures::future::join_all;
 use serde::Serialize;
 
 use super::sizes;
@@ -141,13 +142,20 @@ pub(super) async fn recover_registers(
             "this lets servers vote that may have forgotten changes, so {GO_BACK}. Add --yes if you are sure"
         )));
     }
-    let view = client.cluster().await?.view;
+    let ClusterStatus { view, members, .. } = client.cluster().await?;
     let epoch = if is_dry_run { None } else { Some(begun(client.recover_registers(view.epoch).await)?) };
     match out.format() {
         Format::Text | Format::Raw => {
             out.text(format_args!("OK {}: all servers vote with what they hold\n", epoch_or_dry_run(epoch)))?;
             out.finish()?;
             note(GO_BACK);
+            for member in members.iter().filter(|member| matches!(member.state, MemberState::Silent { .. })) {
+                note(&format!(
+                    "a server that had no vote waits for {}: start it, or give it up as 'dkvs-client cluster \
+                     status' says",
+                    member.server
+                ));
+            }
             Ok(())
         }
         Format::Json => {
@@ -265,7 +273,12 @@ async fn bytes_moving(client: &Client, view: &View, moving: Moving) -> Option<u6
     let (ring, statuses) = client.statuses(STATUS_TIME_MAX).await;
     let servers = ring.servers().iter().zip(statuses);
     let old = servers.filter(|(entry, _)| view.old.servers.position(&entry.name).is_some());
-    let stored: Option<u64> = old.map(|(_, status)| Some(status.ok()?.bytes)).sum();
+    let of_one = async |(entry, status): (&ServerEntry, Result<Status, _>)| {
+        let bytes = status.ok()?.bytes;
+        let registers = client.register_status(ring.servers().position(&entry.name)?).await.ok()?;
+        Some(bytes + registers.map_or(0, |registers| registers.bytes))
+    };
+    let stored: Option<u64> = join_all(old.map(of_one)).await.into_iter().sum();
     let each = stored? as f64 / view.old.copies as f64;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is an estimate")]
     Some((each * moving.copies) as u64)

@@ -72,7 +72,8 @@ pub(super) async fn run(
     let errors = || acceptors.iter().filter_map(|(_, report)| report.as_ref().err());
     let has_answer = errors().count() < acceptors.len();
     // A cluster without registers refuses, and is not down.
-    let is_refusal = |error: &&dkvs::Error| error.kind() == dkvs::ErrorKind::Invalid;
+    let is_refusal =
+        |error: &&dkvs::Error| error.kind() == dkvs::ErrorKind::Invalid || !client.has_registers();
     if let Some(refusal) = errors().find(is_refusal).filter(|_| !has_answer) {
         return Err(refusal.clone().into());
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use dkvs::register::{Db0, RegisterStatus};
+use dkvs::register::{Db0, RegisterStatus, Voting};
 use dkvs::{Client, HealthState, Ring, ServerHealth};
 use futures::future::join_all;
 use serde::Serialize;
@@ -125,6 +125,23 @@ pub(super) fn write_table(
     out.bytes(b"\n")?;
     out.table(&table, &Vec::from_iter(2..HEADING.len()))?;
     out.text(format_args!("Redis database 0: {}\n", db0.name()))
+}
+
+/// Names the servers whose votes wait for a server that does not answer.
+pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> Option<String> {
+    let names = |is_wanted: fn(Option<Voting>) -> bool| {
+        let servers = ring.servers().iter().zip(statuses);
+        let wanted = servers.filter(|(_, status)| is_wanted(status.as_ref().map(|status| status.voting)));
+        wanted.map(|(entry, _)| entry.name.to_string()).collect::<Vec<_>>().join(", ")
+    };
+    let (checking, away) =
+        (names(|voting| voting == Some(Voting::Checking)), names(|voting| voting.is_none()));
+    (!checking.is_empty() && !away.is_empty()).then(|| {
+        format!(
+            "{checking} cannot vote on registers before the others have confirmed its disk: start {away}, or give it \
+             up as 'dkvs-client cluster status' says"
+        )
+    })
 }
 
 /// Names the commands that Redis database 0 has refused. Many libraries swallow those errors, so nobody else may tell.

@@ -1,7 +1,7 @@
 //! Keeps a disk that has lost votes from casting more.
 //!
-//! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but a
-//! backup has the right id. So each disk counts its commits with votes, and the other servers store that counter:
+//! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
+//! older copy has the right id. So each disk counts its commits with votes, and the other servers store that counter:
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server tells it to the others once a second if it has risen
@@ -10,6 +10,7 @@
 //! A majority of the servers must answer. If the directory may be a copy, all must. Not detected: a copy that lacks
 //! only votes of which no answering server has heard.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
@@ -20,18 +21,30 @@ use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Registers;
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
+
+/// Servers that start together have met by then.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 impl<S: Socket, T: Store> Registers<S, T> {
     /// Returns once this server is an acceptor, which may be never.
     pub(super) async fn confirm_disk(&self) {
         let replica = &self.owners.replica;
         if replica.voting() == Voting::Checking {
-            replica.confirm_counter(self.heard_by_others().await);
+            let mut heard = pin!(self.heard_by_others());
+            let count = if let Ok(count) = timeout(WARN_AFTER, &mut heard).await {
+                count
+            } else {
+                tracing::warn!(
+                    "this server does not vote on registers before the others have confirmed its disk: start them"
+                );
+                heard.await
+            };
+            replica.confirm_counter(count);
         }
         if replica.voting() != Voting::Yes {
             std::future::pending::<()>().await;

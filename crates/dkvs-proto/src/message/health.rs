@@ -165,8 +165,8 @@ impl HealthState {
             Self::DiskFull => "Make space on the disk",
             Self::OlderCopy | Self::OtherDisk => "Start it on the right data directory, or on an empty one",
             Self::EmptyDisk => {
-                "It takes its place when all other servers are up and no other disk is being replaced. If one will \
-                 not return, use 'dkvs-client cluster replace --lost'"
+                "It takes its place when all other servers are up and no other disk is being replaced. If it \
+                 stays so, 'dkvs-client cluster status' names the command"
             }
             Self::DiskHangs | Self::StoreFailed => "Check the disk, then restart the server",
             Self::Left => "It can be stopped",

@@ -197,7 +197,9 @@ impl<S: Socket> Client<S> {
                         .map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
                     return Err(Error::Unavailable(no_server(silent.collect(), start)));
                 }
-                (true, false) => "a new cluster has them once all its servers have met: start the others",
+                (true, false) => {
+                    "they need all servers to have met once: start the others, or upgrade older ones"
+                }
                 (true, true) => {
                     "a server is of an older release, or was: upgrade all, and let any membership change end"
                 }
