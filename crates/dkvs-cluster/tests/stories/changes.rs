@@ -352,3 +352,15 @@ fn an_old_copy_of_a_disk_stays_closed_in_the_next_view() {
         assert_eq!(stage.holders("ABD", &key).await, "");
     });
 }
+
+// ------------------------------------------------------------------------------------------------- protocols
+
+#[test]
+fn a_lone_server_and_a_new_cluster_speak_the_newest_protocol_at_once() {
+    play(layout(3, "ABC"), async |stage| {
+        for (server, epoch) in [('A', 1), ('D', 0)] {
+            let view = stage.view(server).await;
+            assert_eq!((view.epoch, view.features().protocol()), (epoch, dkvs_proto::PROTOCOL));
+        }
+    });
+}

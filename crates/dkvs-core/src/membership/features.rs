@@ -19,6 +19,9 @@ pub const FIRST_PROTOCOL: u16 = 1;
 /// The first protocol with registers.
 pub const REGISTERS_PROTOCOL: u16 = 2;
 
+/// The protocol with the second set of messages about registers.
+pub const THIRD_PROTOCOL: u16 = 3;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;
@@ -58,10 +61,16 @@ impl Features {
         self.0 & PROTOCOL
     }
 
+    /// Whether all servers know the messages of `protocol`.
+    #[must_use]
+    pub fn speaks(self, protocol: u16) -> bool {
+        self.protocol() >= protocol
+    }
+
     /// Whether the protocol has registers.
     #[must_use]
     pub fn has_registers(self) -> bool {
-        self.protocol() >= REGISTERS_PROTOCOL
+        self.speaks(REGISTERS_PROTOCOL)
     }
 
     /// The mode of Redis database 0.
