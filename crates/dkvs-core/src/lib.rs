@@ -19,6 +19,7 @@
 //!   RPC outcomes ──FailureDetector──> up, suspect, down
 //!   tombstones ──Watches──> which are safe to remove
 //!   commands ──Proposal──> the next state of a register
+//!   votes ──Proposer──> prepare, apply, accept, answer
 //! ```
 //!
 //! Read in this order: [`ring`], [`causal`], [`quorum`], [`membership`], [`merkle`], [`tombstone_gc`], [`register`].

@@ -17,7 +17,7 @@ use dkvs_replica::ReplicaError;
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
 
-use super::proposer::read;
+use super::apply::read;
 use super::queue::decode;
 use super::votes::VOTES_MAX;
 use super::{Registers, check_name};

@@ -5,7 +5,7 @@
 //!   ReadRegisters ─────────────────────────────> acceptor
 //! ```
 //! - [`queue`] admits orders, and lines them up by key. Those that wait together share a proposal.
-//! - [`proposer`] runs the two phases, and [`votes`] sends them to the other owners in batches.
+//! - [`proposer`] drives the two phases, [`apply`] runs the orders, and [`votes`] sends the phases in batches.
 //! - [`acceptor`] answers proposers and direct reads.
 //! - [`settle`] has a state accepted again. That is the only repair: [`crate::anti_entropy`] and [`sweep`] use it.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption.
@@ -16,6 +16,8 @@
 mod queue;
 
 mod proposer;
+
+mod apply;
 
 mod votes;
 

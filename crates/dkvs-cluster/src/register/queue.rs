@@ -55,10 +55,16 @@ struct Reservation {
 /// A decoded [`Action`].
 pub(super) enum Job {
     Read(Command),
-    Change(Command, Condition, Stamp),
+    Change(Change),
     Reserve(OpId, Duration),
     Release(OpId),
     Settle,
+}
+
+pub(super) struct Change {
+    pub(super) command: Command,
+    pub(super) condition: Condition,
+    pub(super) stamp: Stamp,
 }
 
 /// An order that has no outcome yet.
@@ -100,14 +106,19 @@ impl Waiting {
 
     /// Whether it is the first copy of a change whose client may have gone elsewhere.
     pub(super) fn is_late(&self) -> bool {
-        matches!(self.job, Job::Change(_, _, stamp) if !stamp.is_repeated) && !self.request.lease.holds()
+        matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated) && !self.request.lease.holds()
+    }
+
+    pub(super) fn is_settle(&self) -> bool {
+        matches!(self.job, Job::Settle)
     }
 }
 
 impl Job {
     fn transaction(&self) -> Option<OpId> {
         match self {
-            Self::Change(_, _, Stamp { op, .. }) | Self::Reserve(op, _) | Self::Release(op) => Some(*op),
+            Self::Change(change) => Some(change.stamp.op),
+            Self::Reserve(op, _) | Self::Release(op) => Some(*op),
             Self::Read(_) | Self::Settle => None,
         }
     }
@@ -171,7 +182,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 )));
             }
             Action::Change { command, condition, stamp } => {
-                Job::Change(decode(&command, Class::Short).map_err(Outcome::Refused)?, condition, stamp)
+                let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
+                Job::Change(Change { command, condition, stamp })
             }
             Action::Reserve { op, hold_ms } => {
                 Job::Reserve(op, Duration::from_millis(hold_ms.into()).min(HOLD_MAX))

@@ -12,7 +12,7 @@
 //! for a key, and skips the first phase. A client reads from a quorum itself, and is done if all have one ballot.
 //!
 //! - [`state`] applies commands to a state, each of them once.
-//! - [`acceptor`] keeps promises, and [`proposer`] counts votes.
+//! - [`acceptor`] keeps promises, and [`proposer`] runs the two phases.
 //! - [`crate::ring::groups`] has the quorums.
 //!
 //! # Invariants
@@ -32,6 +32,10 @@ pub mod state;
 pub mod acceptor;
 
 pub mod proposer;
+
+mod rounds;
+
+mod tally;
 
 use std::fmt;
 

@@ -1,128 +1,291 @@
-//! The proposer's rules: which round it uses, and when votes are enough.
+//! The proposer's state machine: one attempt to decide some commands for one register, in one round.
 //!
-//! A proposer keeps its round in a group until an acceptor names a higher one. Then it pauses for a random time, which
-//! doubles with each refusal in a row. So of two proposers, one soon gets its turn. Times are durations since an origin
-//! that the caller chooses.
+//! [`Proposer`] decides each step. The caller carries out the steps and reports the results:
+//!
+//! ```text
+//!   caller                      Proposer on A
+//!   next()            ──────>   Prepare, Wait          ask A, B and C for their promises
+//!   promised(A)       ──────>   Wait
+//!   promised(C)       ──────>   Apply(newest state)    run the commands on it
+//!   applied(true)     ──────>   Accept(8.1), Wait      store the result on A, then send it to B and C
+//!   accepted(B)       ──────>   Wait
+//!   accepted(A)       ──────>   Answer                 tell the clients
+//! ```
+//! After each report, the caller asks for steps until it gets [`ProposerStep::Wait`] or a step that ends the attempt.
+//!
+//! # Two shortcuts
+//! - The proposer is an acceptor too, and accepts each proposal before it sends it. So if its own state has a ballot of
+//!   its present round, that is its last proposal. It builds on it without a first phase.
+//! - Commands that change nothing need no second phase, if a quorum has told one ballot in the first.
+//!
+//! An attempt takes at most one of them, so it always hears from a quorum.
+//!
+//! # Invariants
+//! - An answer follows a quorum of votes that were asked for in this attempt, all for the ballot of the answer's state.
+//! - A proposal builds on the newest state that a quorum has told in this round, or on the round's last proposal.
+//! - An owner counts once in a phase, and only in the phase that it has answered.
+//! - An attempt proposes at most once.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use smallvec::SmallVec;
-
+pub use super::rounds::Rounds;
+pub use super::tally::Tally;
 use super::{Ballot, Round};
-use crate::ring::groups::{Group, GroupId};
+use crate::ring::groups::Group;
 use crate::ring::servers::ServerIndex;
 
-const PAUSE_US_MIN: u64 = 2_000;
-const PAUSE_US_MAX: u64 = 100_000;
-
-/// One server's rounds in one view.
-#[derive(Clone, Debug, Default)]
-pub struct Rounds {
-    groups: BTreeMap<GroupId, Lead>,
-    step: u64,
+/// The proposer's next step. `S` is a state as the caller keeps it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProposerStep<S> {
+    /// Ask all owners for their promises. This server's own counts once it is synced.
+    Prepare {
+        /// Only states with higher ballots have to be sent.
+        known: Option<Ballot>,
+    },
+    /// Run the commands on this state, and report with [`Proposer::applied`]. It replaces any earlier run.
+    Apply(Base<S>),
+    /// Have this server accept the result under this ballot. If it does, send it to the other owners.
+    Accept(Ballot),
+    /// Wait for the next vote, or for the deadline.
+    Wait,
+    /// The end: the results of the last run are decided.
+    Answer,
+    /// The end: a higher round or a later proposal is in the way. The next attempt may succeed.
+    Outbid,
+    /// The end: too few owners have voted.
+    NoQuorum {
+        /// Whether another attempt would end the same way. Otherwise only the time was too short.
+        is_final: bool,
+    },
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Lead {
-    round: Option<Round>,
-    /// The highest round that an acceptor has named.
-    seen: Round,
-    pause_us: u64,
-    not_before: Duration,
+/// The state on which commands run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Base<S> {
+    /// One that an acceptor holds.
+    Held(S),
+    /// No acceptor holds one: see [`State::absent`](super::state::State::absent).
+    Absent {
+        /// The highest floor that an acceptor has told.
+        floor: u64,
+    },
 }
 
-impl Rounds {
-    /// The round for a proposal. `promised` is the promise of this server's own acceptor, which must get the round
-    /// before any other does.
+/// An acceptor's answer in the first phase.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Promise<S> {
+    /// The ballot of its state; `None` without one.
+    pub ballot: Option<Ballot>,
+    /// That state, unless the proposer has said that it knows one that is as new.
+    pub state: Option<S>,
+    /// Its floor.
+    pub floor: u64,
+}
+
+/// An attempt under way.
+#[derive(Clone, Debug)]
+pub struct Proposer<'a, S> {
+    group: &'a Group,
+    round: Round,
+    is_cut_off: bool,
+    stage: Stage,
+    /// The state with the highest ballot that was told.
+    newest: Option<(Ballot, S)>,
+    floor: u64,
+    /// The votes of the present phase.
+    tally: Tally,
+    is_outbid: bool,
+    is_time_up: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Begun,
+    MustPrepare,
+    Preparing,
+    /// The caller runs the commands on a state of this standing.
+    Applying(Standing),
+    MustAccept,
+    Accepting(Ballot),
+    /// A quorum holds the state with this ballot, and the commands' results rest on it.
+    Decided(Option<Ballot>),
+}
+
+/// What is known about the state on which the commands run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// It is this round's last proposal. A higher round may have replaced it since.
+    LastProposal,
+    /// It is the newest one of a quorum, but no quorum is known to hold it.
+    Newest,
+    /// A quorum holds it.
+    Decided,
+}
+
+impl<'a, S: Clone> Proposer<'a, S> {
+    /// An attempt in a round that this server has promised. `own` is that promise, with its state; `None` if the state
+    /// is corrupt. `is_cut_off` says that too few owners seem to be up.
     ///
-    /// # Errors
-    /// The end of the pause after a refusal.
-    pub fn round(
-        &mut self,
-        group: GroupId,
-        promised: Round,
-        now: Duration,
-        random: impl FnOnce() -> u64,
-    ) -> Result<Round, Duration> {
-        let lead = self.groups.entry(group).or_default();
-        match lead.round {
-            Some(round) => Ok(round),
-            None if now < lead.not_before => Err(lead.not_before),
-            None => Ok(*lead.round.insert(lead.seen.max(promised).next(random()))),
+    /// # Panics
+    /// If `own` has a ballot without a state, or one of a higher round.
+    #[must_use]
+    pub fn new(group: &'a Group, round: Round, own: Option<Promise<S>>, is_cut_off: bool) -> Self {
+        let floor = own.as_ref().map_or(0, |own| own.floor);
+        let newest = own.and_then(|own| Some((own.ballot?, own.state.expect("a server has its own state"))));
+        assert!(newest.as_ref().is_none_or(|(held, _)| held.round <= round), "the own acceptor has promised");
+        Self {
+            group,
+            round,
+            is_cut_off,
+            stage: Stage::Begun,
+            newest,
+            floor,
+            tally: Tally::default(),
+            is_outbid: false,
+            is_time_up: false,
         }
     }
 
-    /// The ballot of the next proposal.
-    pub fn ballot(&mut self, round: Round) -> Ballot {
-        self.step += 1;
-        Ballot { round, step: self.step }
-    }
+    // ----------------------------------------------------------------------------------------------- reports
 
-    /// An acceptor has promised `later`. Returns whether that ends the present round.
-    pub fn refused(&mut self, group: GroupId, later: Round, now: Duration, random: u64) -> bool {
-        let lead = self.groups.entry(group).or_default();
-        lead.seen = lead.seen.max(later);
-        if lead.round.take_if(|round| *round < later).is_none() {
-            return false;
+    /// `owner` has its promise on disk. One that withholds a state which the proposer needs counts as a failure.
+    pub fn promised(&mut self, owner: ServerIndex, Promise { ballot, state, floor }: Promise<S>) {
+        if self.stage != Stage::Preparing || !self.awaits(owner) {
+            return;
         }
-        lead.pause_us = (2 * lead.pause_us).clamp(PAUSE_US_MIN, PAUSE_US_MAX);
-        lead.not_before = now + Duration::from_micros(random % lead.pause_us);
-        true
+        if ballot > self.newest_ballot() {
+            let Some(newer) = ballot.zip(state) else { return self.tally.fail(owner) };
+            self.newest = Some(newer);
+        }
+        self.floor = self.floor.max(floor);
+        self.tally.add(owner, ballot);
     }
 
-    /// A quorum has voted for this server.
-    pub fn won(&mut self, group: GroupId) {
-        self.groups.entry(group).or_default().pause_us = 0;
-    }
-}
-
-/// The answers to one question: a phase of Paxos, or a client's read.
-#[derive(Clone, Debug, Default)]
-pub struct Tally {
-    /// The acceptors that have voted, each with the ballot of its state.
-    votes: SmallVec<[(ServerIndex, Option<Ballot>); 3]>,
-    failed: SmallVec<[ServerIndex; 3]>,
-}
-
-impl Tally {
-    /// Counts a vote.
-    pub fn add(&mut self, server: ServerIndex, held: Option<Ballot>) {
-        self.votes.push((server, held));
+    /// The commands have run. `must_write` says that they have changed the state, or want it written again.
+    ///
+    /// # Panics
+    /// Unless the last step was [`ProposerStep::Apply`].
+    pub fn applied(&mut self, must_write: bool) {
+        let Stage::Applying(standing) = self.stage else { panic!("commands ran without a state to run on") };
+        self.stage = match (standing, must_write) {
+            (_, true) | (Standing::Newest, false) => Stage::MustAccept,
+            (Standing::LastProposal, false) => Stage::MustPrepare,
+            (Standing::Decided, false) => Stage::Decided(self.newest_ballot()),
+        };
     }
 
-    /// Notes that an acceptor will not vote.
-    pub fn fail(&mut self, server: ServerIndex) {
-        self.failed.push(server);
+    /// `owner` has the proposal on disk.
+    pub fn accepted(&mut self, owner: ServerIndex) {
+        if let Stage::Accepting(ballot) = self.stage
+            && self.awaits(owner)
+        {
+            self.tally.add(owner, Some(ballot));
+        }
     }
 
-    /// The acceptors that have voted.
-    pub fn voters(&self) -> impl Iterator<Item = ServerIndex> {
-        self.votes.iter().map(|(server, _)| *server)
+    /// `owner` will not vote in this phase.
+    pub fn failed(&mut self, owner: ServerIndex) {
+        if self.awaits(owner) {
+            self.tally.fail(owner);
+        }
     }
 
-    /// Whether an acceptor has voted or failed.
+    /// An owner has answered "too late".
+    pub fn outbid(&mut self) {
+        self.is_outbid = true;
+    }
+
+    /// The deadline has passed.
+    pub fn time_is_up(&mut self) {
+        self.is_time_up = true;
+    }
+
+    // ------------------------------------------------------------------------------------------------- steps
+
+    /// The next step. `rounds` are those that the attempt's round came from.
+    ///
+    /// # Panics
+    /// If the caller has not reported its run of the commands.
+    pub fn next(&mut self, rounds: &mut Rounds) -> ProposerStep<S> {
+        match self.stage {
+            Stage::Begun if self.may_skip_first_phase() => self.apply(Standing::LastProposal),
+            Stage::Begun | Stage::MustPrepare => {
+                self.begin_phase(Stage::Preparing);
+                ProposerStep::Prepare { known: self.newest_ballot() }
+            }
+            Stage::Preparing | Stage::Accepting(_) if !self.tally.is_won(self.group) => self.without_quorum(),
+            Stage::Preparing => {
+                rounds.won(self.group.id);
+                let is_decided = self.tally.has_decided(self.group, self.newest_ballot());
+                self.apply(if is_decided { Standing::Decided } else { Standing::Newest })
+            }
+            Stage::Applying(_) => panic!("the caller reports its run before the next step"),
+            Stage::MustAccept => {
+                let is_prepared = self.tally.is_won(self.group);
+                assert!(is_prepared || self.has_proposed_before(), "a proposal needs a quorum's promises");
+                let ballot = rounds.ballot(self.round);
+                self.begin_phase(Stage::Accepting(ballot));
+                ProposerStep::Accept(ballot)
+            }
+            Stage::Accepting(ballot) => {
+                rounds.won(self.group.id);
+                self.answer(Some(ballot))
+            }
+            Stage::Decided(ballot) => self.answer(ballot),
+        }
+    }
+
+    /// The votes of the last phase.
     #[must_use]
-    pub fn has_heard(&self, server: ServerIndex) -> bool {
-        self.failed.contains(&server) || self.voters().any(|voter| voter == server)
+    pub fn tally(&self) -> &Tally {
+        &self.tally
     }
 
-    /// Whether a quorum has voted.
-    #[must_use]
-    pub fn is_won(&self, group: &Group) -> bool {
-        group.is_quorum(|server| self.voters().any(|voter| voter == server))
+    /// Without a quorum, a first phase ends as "nothing done", but a second one as "unknown". So a proposer that seems
+    /// cut off begins with the first.
+    fn may_skip_first_phase(&self) -> bool {
+        self.has_proposed_before() && !self.is_cut_off
     }
 
-    /// Whether too few acceptors are left for a quorum.
-    #[must_use]
-    pub fn is_lost(&self, group: &Group) -> bool {
-        !group.is_quorum(|server| !self.failed.contains(&server))
+    fn has_proposed_before(&self) -> bool {
+        self.newest_ballot().is_some_and(|ballot| ballot.round == self.round)
     }
 
-    /// Whether a quorum holds the state with this ballot, or none if it is `None`. Only then may a command that
-    /// changes nothing be answered from it. Otherwise the state must be accepted again.
-    #[must_use]
-    pub fn has_decided(&self, group: &Group, ballot: Option<Ballot>) -> bool {
-        group.is_quorum(|server| self.votes.contains(&(server, ballot)))
+    fn begin_phase(&mut self, phase: Stage) {
+        self.stage = phase;
+        self.tally = Tally::default();
+    }
+
+    fn apply(&mut self, standing: Standing) -> ProposerStep<S> {
+        self.stage = Stage::Applying(standing);
+        ProposerStep::Apply(match &self.newest {
+            Some((_, state)) => Base::Held(state.clone()),
+            None => Base::Absent { floor: self.floor },
+        })
+    }
+
+    fn answer(&mut self, ballot: Option<Ballot>) -> ProposerStep<S> {
+        assert!(self.tally.has_decided(self.group, ballot), "an answer needs a quorum with one ballot");
+        self.stage = Stage::Decided(ballot);
+        ProposerStep::Answer
+    }
+
+    fn without_quorum(&self) -> ProposerStep<S> {
+        if self.is_outbid {
+            ProposerStep::Outbid
+        } else if self.tally.is_lost(self.group) {
+            ProposerStep::NoQuorum { is_final: true }
+        } else if self.is_time_up {
+            ProposerStep::NoQuorum { is_final: self.is_cut_off && self.stage == Stage::Preparing }
+        } else {
+            ProposerStep::Wait
+        }
+    }
+
+    fn awaits(&self, owner: ServerIndex) -> bool {
+        assert!(self.group.owners.contains(&owner), "only owners are asked");
+        !self.tally.has_heard(owner)
+    }
+
+    fn newest_ballot(&self) -> Option<Ballot> {
+        self.newest.as_ref().map(|(ballot, _)| *ballot)
     }
 }

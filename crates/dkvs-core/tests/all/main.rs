@@ -5,6 +5,7 @@ mod entry_stories;
 mod failure_detector_stories;
 mod paxos;
 mod placement;
+mod proposer_stories;
 mod quorum_tables;
 mod read_stories;
 mod record_laws;

@@ -1,0 +1,81 @@
+//! Runs a batch of orders on a register's state, and notes the outcome that each gets if the result is decided.
+
+use bytes::Bytes;
+use dkvs_commands::{Command, Slot};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Value;
+use dkvs_core::register::state::{Answer, Applied, Proposal, Ran, State};
+use dkvs_proto::message::register::Outcome;
+
+use super::queue::{Job, Waiting};
+
+/// The result of a batch. It has an entry for each order.
+#[derive(Default)]
+pub(super) struct Run {
+    pub(super) state: State,
+    pub(super) must_write: bool,
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    outcome: Outcome,
+    /// Whether the state lists the order.
+    is_listed: bool,
+}
+
+impl Run {
+    pub(super) fn of(orders: &[Waiting], mut proposal: Proposal, now: WallMs) -> Self {
+        let entries = orders.iter().map(|order| apply(&mut proposal, order, now)).collect();
+        let must_write = proposal.is_changed || orders.iter().any(Waiting::is_settle);
+        Self { state: proposal.state, must_write, entries }
+    }
+
+    /// Marks the orders that are in the state, once that was proposed. They may take effect from now on, so another
+    /// attempt treats them as repeated.
+    pub(super) fn mark_proposed(&self, orders: &mut [Waiting]) {
+        for (order, entry) in orders.iter_mut().zip(&self.entries) {
+            if let Job::Change(change) = &mut order.job
+                && entry.is_listed
+            {
+                change.stamp.is_repeated = true;
+                order.was_proposed = true;
+            }
+        }
+    }
+
+    pub(super) fn into_outcomes(self) -> impl Iterator<Item = Outcome> {
+        self.entries.into_iter().map(|entry| entry.outcome)
+    }
+}
+
+fn apply(proposal: &mut Proposal, order: &Waiting, now: WallMs) -> Entry {
+    let State { value, version, .. } = &proposal.state;
+    let done = |Answer { version, reply }| Outcome::Done { version, reply: Bytes::copy_from_slice(&reply) };
+    let outcome = match &order.job {
+        _ if order.is_late() => Outcome::Late,
+        Job::Read(command) => Outcome::Done { version: *version, reply: read(command, value.clone(), now) },
+        Job::Reserve(..) => {
+            Outcome::Reserved { version: *version, reply: read(&Command::Fetch, value.clone(), now), now }
+        }
+        Job::Change(change) => {
+            match proposal.apply(change.stamp, change.condition, |value| run(&change.command, value, now)) {
+                Applied::Listed(answer) => return Entry { outcome: done(answer), is_listed: true },
+                Applied::Answered(answer) => done(answer),
+                Applied::Forgotten => Outcome::Forgotten,
+            }
+        }
+        Job::Release(_) | Job::Settle => Outcome::Interrupted,
+    };
+    Entry { outcome, is_listed: false }
+}
+
+/// The encoded reply of a command that changes nothing.
+pub(super) fn read(command: &Command, value: Option<Value>, now: WallMs) -> Bytes {
+    command.run(&mut Slot::new(value, now)).encode()
+}
+
+fn run(command: &Command, value: Option<Value>, now: WallMs) -> Ran {
+    let mut slot = Slot::new(value, now);
+    let reply = command.run(&mut slot).encode()[..].into();
+    Ran { value: slot.value, is_changed: slot.is_changed, reply }
+}

@@ -1,0 +1,75 @@
+//! Which round a proposer uses.
+//!
+//! A proposer keeps its round in a group until an acceptor names a higher one. Then it pauses for a random time, which
+//! doubles with each refusal in a row. So of two proposers, one soon gets its turn. Times are durations since an origin
+//! that the caller chooses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Ballot, Round};
+use crate::ring::groups::GroupId;
+
+const PAUSE_US_MIN: u64 = 2_000;
+const PAUSE_US_MAX: u64 = 100_000;
+
+/// One server's rounds in one view.
+#[derive(Clone, Debug, Default)]
+pub struct Rounds {
+    groups: BTreeMap<GroupId, Lead>,
+    step: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Lead {
+    round: Option<Round>,
+    /// The highest round that an acceptor has named.
+    seen: Round,
+    pause_us: u64,
+    not_before: Duration,
+}
+
+impl Rounds {
+    /// The round for a proposal. `promised` is the promise of this server's own acceptor, which must get the round
+    /// before any other does.
+    ///
+    /// # Errors
+    /// The end of the pause after a refusal.
+    pub fn round(
+        &mut self,
+        group: GroupId,
+        promised: Round,
+        now: Duration,
+        random: impl FnOnce() -> u64,
+    ) -> Result<Round, Duration> {
+        let lead = self.groups.entry(group).or_default();
+        match lead.round {
+            Some(round) => Ok(round),
+            None if now < lead.not_before => Err(lead.not_before),
+            None => Ok(*lead.round.insert(lead.seen.max(promised).next(random()))),
+        }
+    }
+
+    /// The ballot of the next proposal.
+    pub fn ballot(&mut self, round: Round) -> Ballot {
+        self.step += 1;
+        Ballot { round, step: self.step }
+    }
+
+    /// An acceptor has promised `later`. Returns whether that ends the present round.
+    pub fn refused(&mut self, group: GroupId, later: Round, now: Duration, random: u64) -> bool {
+        let lead = self.groups.entry(group).or_default();
+        lead.seen = lead.seen.max(later);
+        if lead.round.take_if(|round| *round < later).is_none() {
+            return false;
+        }
+        lead.pause_us = (2 * lead.pause_us).clamp(PAUSE_US_MIN, PAUSE_US_MAX);
+        lead.not_before = now + Duration::from_micros(random % lead.pause_us);
+        true
+    }
+
+    /// A quorum has voted for this server.
+    pub fn won(&mut self, group: GroupId) {
+        self.groups.entry(group).or_default().pause_us = 0;
+    }
+}
