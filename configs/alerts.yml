@@ -130,6 +130,16 @@ groups:
           summary: "The certificate of {{ $labels.server }} expires within 14 days"
           description: Renew the certificate, and send the server SIGHUP.
 
+      - alert: DkvsClockOff
+        expr: dkvs_health{state="clock_off"} == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The clock of {{ $labels.server }} is off"
+          description: >-
+            It differs from those of the other servers by more than 500 ms. Registers use their time meanwhile, but a
+            second wrong clock could end locks early. Synchronize it, as by NTP.
+
       - alert: DkvsHintsGrow
         expr: min_over_time(dkvs_hint_bytes[1h]) > 0 and delta(dkvs_hint_bytes[1h]) > 0
         for: 10m

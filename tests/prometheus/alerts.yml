@@ -86,6 +86,8 @@ tests:
       - { series: 'dkvs_takes_writes{instance="a", server="a"}', values: '1x120' }
       - { series: 'dkvs_health{instance="b", server="b", state="cert_expiring"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="b", server="b"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="t", server="t", state="clock_off"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="t", server="t"}', values: '1x120' }
       - { series: 'dkvs_health{instance="c", server="c", state="tcp_blocked"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="c", server="c"}', values: '1x120' }
       - { series: 'dkvs_health{instance="d", server="d", state="cert_expired"}', values: '1x120' }
@@ -117,6 +119,7 @@ tests:
         eval_time: 100m
         exp_samples:
           - { labels: '{alertname="DkvsCertificateExpiring", server="b"}', value: 1 }
+          - { labels: '{alertname="DkvsClockOff", server="t"}', value: 1 }
           - { labels: '{alertname="DkvsTcpBlocked", server="c"}', value: 1 }
           - { labels: '{alertname="DkvsCertificateExpired", server="d"}', value: 1 }
           - { labels: '{alertname="DkvsWrongDisk", server="e"}', value: 1 }

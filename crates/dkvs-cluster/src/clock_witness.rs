@@ -29,7 +29,7 @@ pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
 }
 
 /// Uses `Explain`, because its reply carries the clock in every release.
-async fn time_of<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> Option<WallMs> {
+pub(crate) async fn time_of<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> Option<WallMs> {
     let address = peers.addresses.current(server).ok()?;
     let request = AdminRequest::Explain { ring: peers.ring.id(), key: Bytes::from_static(b"time") };
     let options = CallOptions::until(Instant::now() + ANSWER_MAX);

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::view::Db0;
+use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
 use dkvs_net::Socket;
@@ -29,6 +30,7 @@ use dkvs_proto::message::replica::Ask;
 use dkvs_storage::Store;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::exclusion::Exclusion;
 use crate::owners::Owners;
@@ -76,6 +78,7 @@ pub(crate) struct Monitor<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) published: Arc<Published>,
+    pub(crate) cluster_clock: Arc<ClusterClock>,
 }
 
 #[derive(Default)]
@@ -89,6 +92,8 @@ struct Facts<'a> {
     tcp_blocked: Vec<&'a ServerName>,
     certificate_expires: Option<WallMs>,
     now: WallMs,
+    /// How far this server's clock is ahead of the others'.
+    clock_error_ms: i64,
     is_filling: bool,
     has_lost_votes: bool,
     /// The cluster's mode of Redis database 0, if this server is set to the other one.
@@ -133,6 +138,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
             tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
             certificate_expires: (self.config.certificate_expires)(),
             now: clock.now(),
+            clock_error_ms: self.cluster_clock.time().error_ms,
             has_lost_votes: replica.voting() == Voting::No,
             other_db0: Some(features.db0()).filter(|db0| {
                 features.has_registers()
@@ -240,6 +246,10 @@ impl Facts<'_> {
             let reason =
                 format!("the cluster's mode is {}, until all servers are set to the other one", db0.name());
             Health::new(HealthState::Db0Differs, reason)
+        } else if self.clock_error_ms.unsigned_abs() > EXPIRY_GRACE_MS {
+            let error_s = Duration::from_millis(self.clock_error_ms.unsigned_abs()).as_secs_f64();
+            let direction = if self.clock_error_ms > 0 { "ahead of" } else { "behind" };
+            Health::new(HealthState::ClockOff, format!("it is {error_s:.1} s {direction} the other servers"))
         } else if certificate_left_ms.is_some_and(|left| left < CERTIFICATE_LEFT_MS_MIN) {
             Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
         } else if self.is_filling {
@@ -288,6 +298,7 @@ mod tests {
         };
         then(&|facts, _| facts.is_filling = true);
         then(&|facts, _| facts.now += 1);
+        then(&|facts, _| facts.clock_error_ms = -501);
         then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
         then(&|facts, other| facts.tcp_blocked.push(other));
         then(&|facts, _| facts.has_lost_votes = true);

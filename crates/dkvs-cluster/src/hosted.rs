@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_net::{LocalServer, Socket};
-use dkvs_replica::ReplicaError;
+use dkvs_replica::{ReplicaError, WallClock};
 use dkvs_storage::{Start, Store, StoreError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
@@ -106,6 +106,12 @@ impl<S: Socket, T: Store> Hosted<S, T> {
     #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
+    }
+
+    /// See [`Server::cluster_clock`].
+    #[must_use]
+    pub fn cluster_clock(&self) -> WallClock {
+        self.metrics.clock.as_wall_clock()
     }
 
     /// Runs `work` with the server, on its thread. `None` when that thread has ended.

@@ -52,6 +52,7 @@ mod corruption_repair;
 mod rollback_detection;
 
 mod clock_witness;
+mod cluster_clock;
 
 mod owners;
 

@@ -15,6 +15,7 @@ use dkvs_replica::{CommitTimes, Replica};
 use dkvs_storage::{Store, Usage};
 use tokio::time::Instant;
 
+use crate::cluster_clock::ClusterClock;
 use crate::health::Published;
 use crate::register::metrics::RegisterMetrics;
 
@@ -27,6 +28,7 @@ pub struct Metrics {
     pub(crate) requests: Requests,
     pub(crate) health: Arc<Published>,
     pub(crate) registers: Arc<RegisterMetrics>,
+    pub(crate) clock: Arc<ClusterClock>,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
@@ -39,11 +41,16 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new<T: Store>(replica: &Replica<T>, network: Arc<Counters>) -> Self {
+    pub(crate) fn new<T: Store>(
+        replica: &Replica<T>,
+        network: Arc<Counters>,
+        clock: Arc<ClusterClock>,
+    ) -> Self {
         Self {
             requests: Requests::new(FRONT_END, &Operation::ALL),
             health: Arc::default(),
             registers: Arc::new(RegisterMetrics::new()),
+            clock,
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
             network,
@@ -108,6 +115,13 @@ impl Source for Metrics {
                 self.to_compare.load(Ordering::Relaxed),
             ),
         ]);
+        let error_ms = self.clock.time().error_ms;
+        let error_s = to_f64(error_ms.unsigned_abs()) / 1_000.0;
+        metrics.push(Metric::new(
+            "clock_error_seconds",
+            "How far this server's clock is ahead of the median of its own and its peers'. Negative if it is behind.",
+            Value::Gauge(if error_ms < 0 { -error_s } else { error_s }),
+        ));
         metrics.extend(self.health.lock().certificate_expires.map(|time| {
             let help = "When the certificate of the process expires, in seconds since 1970.";
             gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)

@@ -21,8 +21,8 @@ use dkvs_proto::message::Refusal;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Notes, Seat, Views};
 use dkvs_replica::{
-    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals, cleanup, expiry, merkle_rebuild,
-    scrub,
+    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals, WallClock, cleanup, expiry,
+    merkle_rebuild, scrub,
 };
 use dkvs_storage::{Keyspace, Start, Store, StoreError};
 use rand::rngs::StdRng;
@@ -31,6 +31,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
+use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::coordinator::Coordinator;
 use crate::dispatch::Dispatcher;
@@ -90,8 +91,10 @@ impl<T: Store> Parts<T> {
         let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
             .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
         replica.enter_view(&views.view());
-        let metrics =
-            self.metrics.get_or_init(|| Arc::new(Metrics::new(replica, peers.endpoint.counters().clone())));
+        let metrics = self.metrics.get_or_init(|| {
+            let cluster_clock = ClusterClock::new(config.wall_clock.clone());
+            Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
+        });
         let peers = Rc::new(peers);
         let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
         let membership = Rc::new(Membership {
@@ -115,6 +118,7 @@ impl<T: Store> Parts<T> {
             views.clone(),
             config.clone(),
             metrics.registers.clone(),
+            metrics.clock.clone(),
             tasks,
         ));
         let status = Status {
@@ -143,6 +147,8 @@ impl<T: Store> Parts<T> {
             // A rolled-back disk must send nothing, on any ring.
             return background;
         }
+        background
+            .spawn_local(dispatcher.metrics.clock.clone().follow(owners.peers.clone(), config.ping_interval));
         background.spawn_local(corruption_repair::run(owners.clone()));
         background.spawn_local(merkle_rebuild::run(replica.clone()));
         let peers = owners.peers.clone();
@@ -422,6 +428,12 @@ impl<S: Socket, T: Store> Server<S, T> {
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {
         self.net.service().dispatcher().metrics.clone()
+    }
+
+    /// The time that this server uses for registers, for the clients of its front ends. Any thread may read it.
+    #[must_use]
+    pub fn cluster_clock(&self) -> WallClock {
+        self.metrics().clock.as_wall_clock()
     }
 
     /// The newest view that this server knows, and whether it serves in it.

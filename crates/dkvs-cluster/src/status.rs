@@ -89,7 +89,12 @@ impl<S: Socket, T: Store> Status<S, T> {
 
     pub(crate) fn monitor(&self) -> Monitor<S, T> {
         let (owners, config) = (self.owners.clone(), self.config.clone());
-        Monitor { owners, config, published: self.metrics.health.clone() }
+        Monitor {
+            owners,
+            config,
+            published: self.metrics.health.clone(),
+            cluster_clock: self.metrics.clock.clone(),
+        }
     }
 
     fn ring(&self) -> RingReport {

@@ -14,6 +14,7 @@ use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
 use dkvs_net::LocalServer;
+use dkvs_replica::WallClock;
 use dkvs_tls::Tls;
 use tokio_util::sync::CancellationToken;
 
@@ -61,6 +62,8 @@ pub(crate) struct OwnServer {
     pub(crate) address: SocketAddr,
     pub(crate) local: LocalServer,
     pub(crate) metrics: Arc<dyn Source>,
+    /// The cluster's time, as this server knows it.
+    pub(crate) clock: WallClock,
 }
 
 /// What a front end needs to start.
@@ -73,6 +76,8 @@ struct Setup {
     credentials: Keys,
     tls: Option<Tls>,
     local: Vec<(ServerName, LocalServer)>,
+    /// Dates the changes of registers. The others would refuse those from a machine whose clock is far ahead.
+    clock: Option<WallClock>,
     metrics: Vec<(ServerName, Arc<dyn Source>)>,
     /// Metrics of the Redis front end and of the log queue.
     other_metrics: Vec<Arc<dyn Source>>,
@@ -150,6 +155,7 @@ impl Ports {
         let Self { listeners, is_local } = self;
         let local = servers.iter().map(|server| (server.name.clone(), server.local.clone())).collect();
         let metrics = servers.iter().map(|server| (server.name.clone(), server.metrics.clone())).collect();
+        let clock = servers.first().map(|server| server.clock.clone());
         let servers: Vec<_> = servers.iter().map(|server| reachable(server.address).to_string()).collect();
         let endpoint = EndpointConfig {
             keys: settings.front_end_keys(),
@@ -168,6 +174,7 @@ impl Ports {
             credentials: settings.keys().clone(),
             tls: settings.tls.clone(),
             local,
+            clock,
             metrics,
             other_metrics,
             redis,
@@ -208,6 +215,9 @@ impl FrontEnd {
                     let listener = tokio::net::TcpListener::from_std(listener)?;
                     let client = setup.connect().await?;
                     client.link_locally(setup.local.clone()).await;
+                    if let Some(clock) = setup.clock.clone() {
+                        client.set_wall_clock(clock);
+                    }
                     anyhow::Ok((listener, client))
                 };
                 match opened.await {

@@ -165,7 +165,7 @@ impl Running {
 
     pub(crate) fn for_front_ends(&self, name: ServerName) -> OwnServer {
         let (local, metrics) = (self.server.local().clone(), self.server.metrics().clone());
-        OwnServer { name, address: self.local_addr(), local, metrics }
+        OwnServer { name, address: self.local_addr(), local, metrics, clock: self.server.cluster_clock() }
     }
 
     /// Stops the server. After `Ok`, all acknowledged writes are on disk, and the directory is marked clean.

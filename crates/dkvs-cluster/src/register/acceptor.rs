@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command};
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_net::{Reach, Socket};
 use dkvs_proto::limits::{COPIES_LEN_MAX, LONG_COPY_LEN_MAX};
 use dkvs_proto::message::Refusal;
@@ -127,25 +128,27 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Reach::Process => STATES_LEN_MAX,
         };
         let (registers, len) = (self.clone(), Cell::new(0));
+        let now = self.confirmed_time().map(|time| time.now);
         if names.iter().all(|name| replica.is_register_at_hand(name)) {
-            let held = names.iter().map(|name| self.show(name, command.as_ref()));
+            let held = names.iter().map(|name| self.show(name, command.as_ref(), now));
             return answer(Ok(held.take_while(|held| fits(held.as_ref(), &len, len_max)).collect()));
         }
         self.spawn(async move {
-            let show = |name: &Bytes| Ok(registers.show(name, command.as_ref()));
+            let show = |name: &Bytes| Ok(registers.show(name, command.as_ref(), now));
             let held = registers.loaded(&names, |name| name, show).map(|held| held.ok().flatten());
             let held = held.take_while(|held| std::future::ready(fits(held.as_ref(), &len, len_max)));
             answer(Ok(held.collect().await));
         });
     }
 
-    /// The synced state of a cached register. `None` if only the proposer can tell: it is damaged, or may have expired.
-    fn show(&self, name: &[u8], command: Option<&Command>) -> Option<Held> {
+    /// The synced state of a cached register. `None` if only the proposer can tell: it is damaged or may have expired,
+    /// or this server does not know the time yet.
+    fn show(&self, name: &[u8], command: Option<&Command>, now: Option<WallMs>) -> Option<Held> {
         let held = self.owners.replica.synced_register(name)?.ok()?;
         let head = held.as_ref().map(Accepted::head);
         let reply = match command {
             Some(command) => {
-                let now = self.owners.clock.now();
+                let now = now?;
                 if head.and_then(|head| head.expires).is_some_and(|expires| now > expires) {
                     return None;
                 }

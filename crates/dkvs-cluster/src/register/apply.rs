@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dkvs_commands::{Command, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
-use dkvs_core::register::state::{Answer, Applied, Proposal, Ran, State};
+use dkvs_core::register::state::{Answer, Applied, NO_TIMEKEEPER, Now, Proposal, Ran, State};
 use dkvs_proto::message::register::Outcome;
 
 use super::queue::{Job, Waiting};
@@ -24,7 +24,7 @@ struct Entry {
 }
 
 impl Run {
-    pub(super) fn of(orders: &[Waiting], mut proposal: Proposal, now: WallMs) -> Self {
+    pub(super) fn of(orders: &[Waiting], mut proposal: Proposal, now: Now) -> Self {
         let entries = orders.iter().map(|order| apply(&mut proposal, order, now)).collect();
         let must_write = proposal.is_changed || orders.iter().any(Waiting::is_settle);
         Self { state: proposal.state, must_write, entries }
@@ -48,7 +48,7 @@ impl Run {
     }
 }
 
-fn apply(proposal: &mut Proposal, order: &Waiting, now: WallMs) -> Entry {
+fn apply(proposal: &mut Proposal, order: &Waiting, Now { wall_ms: now, timekeeper, .. }: Now) -> Entry {
     let State { value, version, .. } = &proposal.state;
     let done = |Answer { version, reply }| Outcome::Done { version, reply: Bytes::copy_from_slice(&reply) };
     let outcome = match &order.job {
@@ -58,7 +58,9 @@ fn apply(proposal: &mut Proposal, order: &Waiting, now: WallMs) -> Entry {
             Outcome::Reserved { version: *version, reply: read(&Command::Fetch, value.clone(), now), now }
         }
         Job::Change(change) => {
-            match proposal.apply(change.stamp, change.condition, |value| run(&change.command, value, now)) {
+            let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
+            let run = |value| run(&change.command, value, now);
+            match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
                 Applied::Listed(answer) => return Entry { outcome: done(answer), is_listed: true },
                 Applied::Answered(answer) => done(answer),
                 Applied::Forgotten => Outcome::Forgotten,

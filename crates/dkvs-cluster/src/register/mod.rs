@@ -40,6 +40,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::membership::view::DiskId;
+use dkvs_core::register::clocks::Time;
 use dkvs_core::register::proposer::Rounds;
 use dkvs_core::register::{DATABASES, partition_of};
 use dkvs_core::ring::groups::Group;
@@ -56,6 +57,7 @@ use tokio_util::task::TaskTracker;
 use self::metrics::RegisterMetrics;
 use self::queue::Queue;
 use self::votes::Outbox;
+use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::owners::Owners;
 
@@ -68,6 +70,7 @@ pub(crate) struct Registers<S: Socket, T> {
     views: Rc<Views<T>>,
     config: Rc<ServerConfig>,
     metrics: Arc<RegisterMetrics>,
+    clock: Arc<ClusterClock>,
     /// As in the coordinator: shutdown cancels the tasks, and waits for them.
     tasks: (TaskTracker, CancellationToken),
     rounds: RefCell<Rounds>,
@@ -84,11 +87,12 @@ impl<S: Socket, T: Store> Registers<S, T> {
         views: Rc<Views<T>>,
         config: Rc<ServerConfig>,
         metrics: Arc<RegisterMetrics>,
+        clock: Arc<ClusterClock>,
         tasks: (TaskTracker, CancellationToken),
     ) -> Self {
         let outboxes = owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect();
         let (rounds, queues, start) = (RefCell::default(), RefCell::default(), Instant::now());
-        Self { owners, views, config, metrics, tasks, rounds, queues, outboxes, start }
+        Self { owners, views, config, metrics, clock, tasks, rounds, queues, outboxes, start }
     }
 
     /// The background work, until dropped.
@@ -106,6 +110,11 @@ impl<S: Socket, T: Store> Registers<S, T> {
         peers.check()?;
         let refusal = || Refusal::Invalid("registers need all servers to have met, with protocol 2".into());
         if peers.ring.features().has_registers() { Ok(()) } else { Err(refusal()) }
+    }
+
+    /// The cluster's time. `None` until another server has told its clock.
+    fn confirmed_time(&self) -> Option<Time> {
+        self.clock.is_confirmed(&self.owners.peers).then(|| self.clock.time())
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> &Group {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep, Tally};
-use dkvs_core::register::state::{Now, Proposal, State};
+use dkvs_core::register::state::{NO_TIMEKEEPER, Now, Proposal, State};
 use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
@@ -169,8 +169,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Base::Absent { floor } => State::absent(floor),
         };
         let listed_ms_max = u64::try_from(self.config.timeout_max.as_millis()).unwrap_or(u64::MAX);
-        let now = Now { wall_ms: self.owners.clock.now(), timekeeper: self.disk().bits(), listed_ms_max };
-        Run::of(orders, Proposal::new(state, now), now.wall_ms)
+        let time = self.clock.time();
+        let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
+        let now = Now { wall_ms: time.now, timekeeper, listed_ms_max };
+        Run::of(orders, Proposal::expiring_by(state, now, time.earliest), now)
     }
 
     // ------------------------------------------------------------------------------------------------- votes

@@ -65,6 +65,8 @@ pub(super) struct Change {
     pub(super) command: Command,
     pub(super) condition: Condition,
     pub(super) stamp: Stamp,
+    /// Whether an expiry that it sets counts from this server's time.
+    pub(super) has_own_time: bool,
 }
 
 /// An order that has no outcome yet.
@@ -170,21 +172,20 @@ impl<S: Socket, T: Store> Registers<S, T> {
         if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
             return Err(Outcome::Elsewhere(other));
         }
-        let invalid = |reason: String| Outcome::Refused(Refusal::Invalid(reason));
+        let now = self.confirmed_time().ok_or(Outcome::Refused(Refusal::NoVote))?.now;
+        let change = |command: Bytes, condition, stamp: Stamp, has_own_time| {
+            let ahead_ms = stamp.sent_ms.saturating_sub(now);
+            if ahead_ms > self.config.clock_skew_ms_max {
+                let ahead_s = ahead_ms / 1_000;
+                let reason = format!("the client's clock is {ahead_s} s ahead of the servers': set it right");
+                return Err(Outcome::Refused(Refusal::Invalid(reason)));
+            }
+            let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
+            Ok(Job::Change(Change { command, condition, stamp, has_own_time }))
+        };
         Ok(match action {
             Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
-            Action::Change { stamp, .. }
-                if stamp.sent_ms > self.owners.clock.now() + self.config.clock_skew_ms_max =>
-            {
-                let ahead_s = stamp.sent_ms.saturating_sub(self.owners.clock.now()) / 1_000;
-                return Err(invalid(format!(
-                    "the client's clock is {ahead_s} s ahead of the server's: set both right"
-                )));
-            }
-            Action::Change { command, condition, stamp } => {
-                let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
-                Job::Change(Change { command, condition, stamp })
-            }
+            Action::Change { command, condition, stamp } => change(command, condition, stamp, true)?,
             Action::Reserve { op, hold_ms } => {
                 Job::Reserve(op, Duration::from_millis(hold_ms.into()).min(HOLD_MAX))
             }

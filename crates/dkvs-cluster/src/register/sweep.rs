@@ -29,7 +29,6 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
-use crate::clock_witness;
 
 /// Time between two sweeps while tombstone GC is off.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
@@ -68,9 +67,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             if self.owners.replica.register_totals() == Totals::default() {
                 continue;
             }
-            // One fast clock must not end all values.
-            let Some(witnessed) = clock_witness::time(peers.clone()).await else { continue };
-            let now = self.owners.clock.now().min(witnessed);
+            let Some(now) = self.confirmed_time().map(|time| time.earliest) else { continue };
             let is_proposer = |name: &Bytes| self.proposer(self.group(name)) == Some(peers.me);
             let expire = async |names: Vec<Bytes>| self.settle(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, now.saturating_sub(EXPIRY_GRACE_MS), is_proposer, expire).await;

@@ -8,6 +8,7 @@
 mod changes;
 
 mod health;
+mod register_clocks;
 mod register_disks;
 mod register_stage;
 mod registers;

@@ -1,6 +1,7 @@
 //! What the stories about registers share: clocks that run, and messages that a proposer could have sent.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use dkvs_core::membership::view::{DiskId, Layout};
 use dkvs_core::register::state::{Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Round, Value, name_of};
 use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::register::{Action, Order, Phase, Propose, RegisterAsk, Vote, VoteCount, Voted};
@@ -22,10 +24,11 @@ use dkvs_storage::{Contents, Durability, Keyspace};
 use tokio::time::Instant;
 
 use crate::network::Port;
-use crate::stage::{Stage, index, play_with};
+use crate::stage::{Stage, index, name, play_with};
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
+    static CLOCK_ERRORS_MS: RefCell<BTreeMap<ServerName, i64>> = RefCell::default();
     /// Whether servers that start from now on cannot prove that their disks have stayed in place.
     pub(crate) static ARE_COPIES: Cell<bool> = const { Cell::new(false) };
     /// The cache size of servers that start from now on.
@@ -35,15 +38,28 @@ thread_local! {
 pub(crate) fn wall_ms() -> u64 {
     let start = START.get().unwrap_or_else(Instant::now);
     START.set(Some(start));
-    1_000_000 + u64::try_from(start.elapsed().as_millis()).unwrap()
+    1_000_000_000 + u64::try_from(start.elapsed().as_millis()).unwrap()
+}
+
+/// Sets how far a server's clock is ahead.
+pub(crate) fn set_clock_error(server: char, error_ms: i64) {
+    CLOCK_ERRORS_MS.with_borrow_mut(|errors| errors.insert(name(server), error_ms));
+}
+
+fn wall_ms_of(server: &ServerName) -> u64 {
+    wall_ms()
+        .saturating_add_signed(CLOCK_ERRORS_MS.with_borrow(|errors| errors.get(server).copied().unwrap_or(0)))
 }
 
 /// Plays a story in which only votes are synced.
 pub(crate) fn play(first: Layout, story: impl AsyncFnOnce(&Stage, Client<Port>)) {
     let settings = |config: &mut ServerConfig| {
-        (config.wall_clock, config.durability) = (Arc::new(wall_ms), Durability::Memory);
+        let server = config.ring.servers()[config.me].name.clone();
+        config.wall_clock = Arc::new(move || wall_ms_of(&server));
+        config.durability = Durability::Memory;
         (config.is_original, config.table_bytes_max) = (!ARE_COPIES.get(), CACHE_BYTES.get());
     };
+    CLOCK_ERRORS_MS.take();
     play_with(first, settings, async |stage| story(stage, stage.register_client()).await);
 }
 

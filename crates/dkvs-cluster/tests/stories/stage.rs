@@ -29,6 +29,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use crate::network::{Link, Network, Port};
+use crate::register_stage::wall_ms;
 
 /// Enough time for a few messages, and too little for anti-entropy to copy anything.
 pub(crate) const A_MOMENT: Duration = Duration::from_millis(100);
@@ -82,7 +83,7 @@ impl Stage {
             Ring::of_layout(if is_listed { self.first.clone() } else { layout(1, &server.to_string()) });
         let (me, addresses, quorum) = (index(&ring, server), addresses(&ring), quorum(&ring));
         let mut config =
-            ServerConfig::new(ring.into(), me, addresses, Arc::new(|| 1_000), self.number()).unwrap();
+            ServerConfig::new(ring.into(), me, addresses, Arc::new(wall_ms), self.number()).unwrap();
         (config.quorum, config.endpoint) = (quorum, endpoint());
         (config.timeout_max, config.reap_interval) = (Duration::from_secs(2), Duration::from_secs(2));
         (self.settings)(&mut config);

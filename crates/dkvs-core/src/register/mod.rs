@@ -13,6 +13,7 @@
 //!
 //! - [`state`] applies commands to a state, each of them once.
 //! - [`acceptor`] keeps promises, and [`proposer`] runs the two phases.
+//! - [`clocks`] outvotes a wrong clock.
 //! - [`crate::ring::groups`] has the quorums.
 //!
 //! # Invariants
@@ -32,6 +33,8 @@ pub mod state;
 pub mod acceptor;
 
 pub mod proposer;
+
+pub mod clocks;
 
 mod rounds;
 

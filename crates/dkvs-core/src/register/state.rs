@@ -34,6 +34,9 @@ pub const COMMANDS_MAX: usize = CHANGES_MAX / 2;
 /// A proposer waits this much longer for an expiry that another server's clock has set. So a lock ends late, not early.
 pub const EXPIRY_GRACE_MS: u64 = 500;
 
+/// The timekeeper of an expiry that no server's own clock has set. Every proposer gives it the grace.
+pub const NO_TIMEKEEPER: u64 = 0;
+
 /// The hybrid time at the start of a millisecond.
 #[must_use]
 pub fn time_at(wall_ms: WallMs) -> u64 {
@@ -49,7 +52,7 @@ pub struct State {
     pub version: u64,
     /// The last time that was used, also for entries that changed nothing.
     pub time: u64,
-    /// The server whose clock has set the value's expiry.
+    /// The server whose clock has set the value's expiry, or [`NO_TIMEKEEPER`].
     pub timekeeper: u64,
     /// The last changes, oldest first.
     pub changes: VecDeque<Change>,
@@ -152,9 +155,9 @@ pub enum Applied {
 /// A proposer's time.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Its wall clock.
+    /// The time that commands see.
     pub wall_ms: WallMs,
-    /// Names its server.
+    /// Names its server, if the time is that of its own clock. Otherwise [`NO_TIMEKEEPER`].
     pub timekeeper: u64,
     /// Changes stay listed for this long: the longest timeout of a command.
     pub listed_ms_max: u64,
@@ -174,10 +177,17 @@ impl Proposal {
     /// Begins with `state`. Expiry is a change like any other, so it happens here.
     #[must_use]
     pub fn new(state: State, now: Now) -> Self {
-        let grace_ms = if state.timekeeper == now.timekeeper { 0 } else { EXPIRY_GRACE_MS };
+        Self::expiring_by(state, now, now.wall_ms)
+    }
+
+    /// The same for a proposer that is only sure that it is `earliest` or later: see [`clocks`](super::clocks).
+    #[must_use]
+    pub fn expiring_by(state: State, now: Now, earliest: WallMs) -> Self {
+        let is_timekeeper = state.timekeeper == now.timekeeper && now.timekeeper != NO_TIMEKEEPER;
+        let grace_ms = if is_timekeeper { 0 } else { EXPIRY_GRACE_MS };
         let expires = state.value.as_ref().and_then(|value| value.expires);
         let mut proposal = Self { state, is_changed: false, now };
-        if expires.is_some_and(|expires| now.wall_ms > expires.saturating_add(grace_ms)) {
+        if expires.is_some_and(|expires| earliest > expires.saturating_add(grace_ms)) {
             proposal.state.version = proposal.tick(0);
             proposal.state.value = None;
         }
@@ -187,6 +197,17 @@ impl Proposal {
     /// Applies a command, unless another copy of it was applied. Its answer counts once the proposal is decided.
     pub fn apply(
         &mut self,
+        stamp: Stamp,
+        condition: Condition,
+        run: impl FnOnce(Option<Value>) -> Ran,
+    ) -> Applied {
+        self.apply_timed_by(self.now.timekeeper, stamp, condition, run)
+    }
+
+    /// Like [`Self::apply`] for a command whose expiry was computed from the clock of `timekeeper`.
+    pub fn apply_timed_by(
+        &mut self,
+        timekeeper: u64,
         stamp: Stamp,
         condition: Condition,
         run: impl FnOnce(Option<Value>) -> Ran,
@@ -209,7 +230,7 @@ impl Proposal {
         }
         let expiry = |value: &Option<Value>| value.as_ref().and_then(|value| value.expires);
         if expiry(&value) != expiry(&state.value) {
-            self.state.timekeeper = self.now.timekeeper;
+            self.state.timekeeper = timekeeper;
         }
         let version = self.tick(sent_ms);
         (self.state.value, self.state.version) = (value, version);

@@ -1,6 +1,7 @@
 //! Laws of rings, records and quorums, checked against simple reference models, and stories for each state machine.
 
 mod all_schedules;
+mod clock_tables;
 mod entry_stories;
 mod failure_detector_stories;
 mod paxos;

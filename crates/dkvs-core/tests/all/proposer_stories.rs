@@ -101,14 +101,14 @@ fn an_absent_key_begins_at_the_highest_floor() {
 #[test]
 fn an_attempt_ends_without_a_quorum_and_says_whether_another_may_help() {
     let group = group();
-    let end = |events: fn(&mut Proposer<'_, &'static str>)| {
+    let end = |events: fn(&mut _)| {
         let mut proposer = preparing(&group, absent(0));
         events(&mut proposer);
         next(&mut proposer)
     };
-    assert_eq!(end(|proposer| proposer.failed(B)), Step::Wait);
-    assert_eq!(end(|proposer| proposer.outbid()), Step::Outbid);
-    assert_eq!(end(|proposer| proposer.time_is_up()), Step::NoQuorum { is_final: false });
+    assert_eq!(end(|proposer: &mut Proposer<'_, _>| proposer.failed(B)), Step::Wait);
+    assert_eq!(end(Proposer::outbid), Step::Outbid);
+    assert_eq!(end(Proposer::time_is_up), Step::NoQuorum { is_final: false });
     let withheld = end(|proposer| {
         proposer.failed(B);
         proposer.promised(C, Promise { state: None, ..holds(7, "new") });
@@ -210,7 +210,7 @@ impl<'a> World<'a> {
         let id = self.attempts;
         let server = &mut self.servers[at];
         let promised = server.promises.promised(0);
-        let round = server.rounds.round(0, promised, Duration::MAX, || id as u64).unwrap();
+        let round = server.rounds.round(0, promised, Duration::MAX, || id as u64).expect("the pause is over");
         server.attempt = None;
         match server.vote(Message::Prepare(round)) {
             Message::Promised(own) => {

@@ -83,6 +83,8 @@ pub enum HealthState {
     Db0Differs,
     /// Its disk has lost votes on registers. It serves only quorum keys.
     NoVote,
+    /// Its wall clock differs from those of most other servers. Registers use their time meanwhile.
+    ClockOff,
 }
 
 impl HealthState {
@@ -91,6 +93,7 @@ impl HealthState {
         Self::Ok,
         Self::Filling,
         Self::CertExpiring,
+        Self::ClockOff,
         Self::Db0Differs,
         Self::TcpBlocked,
         Self::NoVote,
@@ -111,6 +114,7 @@ impl HealthState {
             Self::Ok => "ok",
             Self::Filling => "filling",
             Self::CertExpiring => "cert_expiring",
+            Self::ClockOff => "clock_off",
             Self::Db0Differs => "db0_differs",
             Self::NoVote => "no_vote",
             Self::TcpBlocked => "tcp_blocked",
@@ -134,6 +138,7 @@ impl HealthState {
             Self::Ok => "is healthy",
             Self::Filling => "is being filled",
             Self::CertExpiring => "has a certificate that expires soon",
+            Self::ClockOff => "has a clock that is off",
             Self::Db0Differs => "refuses Redis database 0",
             Self::NoVote => "does not vote on registers",
             Self::TcpBlocked => "cannot reach all servers by TCP",
@@ -156,6 +161,7 @@ impl HealthState {
         Some(match self {
             Self::Ok | Self::Filling => return None,
             Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
+            Self::ClockOff => "Synchronize its clock, as by NTP",
             Self::Db0Differs => "Give all servers the same redis_db0, or leave it out on this one",
             Self::NoVote => {
                 "Start it on an empty data directory. If half or more of a key's owners are in this state, use \
@@ -178,7 +184,7 @@ impl HealthState {
     /// Whether something does not work now. A warning is no fault.
     #[must_use]
     pub fn is_fault(self) -> bool {
-        !matches!(self, Self::Ok | Self::Filling | Self::CertExpiring)
+        !matches!(self, Self::Ok | Self::Filling | Self::CertExpiring | Self::ClockOff)
     }
 
     /// Whether the server accepts puts.
@@ -189,6 +195,7 @@ impl HealthState {
             Self::Ok
                 | Self::Filling
                 | Self::CertExpiring
+                | Self::ClockOff
                 | Self::TcpBlocked
                 | Self::CertExpired
                 | Self::Db0Differs

@@ -1,0 +1,113 @@
+//! The time that registers use: this server's wall clock, unless most of its witnesses contradict it.
+//!
+//! [`dkvs_core::register::clocks`] has the rules. A server asks at most four others, so the cost does not grow with
+//! the cluster. Its front ends read the same time, from their own threads.
+
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs_core::register::clocks::{Clocks, Time, WITNESSES_MAX};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::Socket;
+use dkvs_replica::WallClock;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock_witness::time_of;
+use crate::peers::Peers;
+
+/// A slower answer says too little about a clock.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// Ping intervals between two rounds of questions, while all clocks agree. Otherwise it is one.
+const ROUND_PINGS: u32 = 10;
+
+/// The pause between two rounds until a witness has answered.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct ClusterClock {
+    wall: WallClock,
+    start: Instant,
+    heard: Mutex<Heard>,
+}
+
+#[derive(Default)]
+struct Heard {
+    clocks: Clocks<ServerName>,
+    /// Whether a witness has agreed with the own clock, or all have had their say.
+    is_enough: bool,
+}
+
+impl std::fmt::Debug for ClusterClock {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ClusterClock({:?})", self.time())
+    }
+}
+
+impl ClusterClock {
+    pub(crate) fn new(wall: WallClock) -> Arc<Self> {
+        Arc::new(Self { wall, start: Instant::now(), heard: Mutex::default() })
+    }
+
+    /// Until a witness has answered, this is the own clock.
+    pub(crate) fn time(&self) -> Time {
+        self.heard().clocks.time((self.wall)(), self.start.elapsed())
+    }
+
+    /// Whether the time may decide anything. A server without peers trusts its own clock.
+    pub(crate) fn is_confirmed<S: Socket>(&self, peers: &Peers<S>) -> bool {
+        self.heard().is_enough || peers.others().next().is_none()
+    }
+
+    pub(crate) fn as_wall_clock(self: &Arc<Self>) -> WallClock {
+        let clock = self.clone();
+        Arc::new(move || clock.time().now)
+    }
+
+    /// Keeps the witnesses' clocks current, until dropped.
+    pub(crate) async fn follow<S: Socket>(self: Arc<Self>, peers: Rc<Peers<S>>, ping_interval: Duration) {
+        self.forget_former_members(&peers);
+        while peers.others().next().is_some() {
+            join_all(witnesses(&peers).map(|witness| self.ask(&peers, witness))).await;
+            if self.heard().clocks.is_empty() {
+                sleep(FIRST_PAUSE).await;
+                continue;
+            }
+            self.heard().is_enough = true;
+            for _ in 0..ROUND_PINGS {
+                sleep(ping_interval).await;
+                if !self.heard().clocks.all_agree((self.wall)(), self.start.elapsed()) {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn forget_former_members<S: Socket>(&self, peers: &Peers<S>) {
+        let heard = &mut *self.heard();
+        heard.clocks.retain(|name| peers.others().any(|other| peers.name(other) == name));
+        heard.is_enough &= !heard.clocks.is_empty();
+    }
+
+    async fn ask<S: Socket>(&self, peers: &Peers<S>, witness: ServerIndex) {
+        let sent = self.start.elapsed();
+        if let Ok(Some(wall_ms)) = timeout(ANSWER_MAX, time_of(peers, witness)).await {
+            self.heard().clocks.hear(peers.name(witness).clone(), wall_ms, sent, self.start.elapsed());
+            let agrees = self.time().is_own();
+            self.heard().is_enough |= agrees;
+        }
+    }
+
+    fn heard(&self) -> MutexGuard<'_, Heard> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The servers that follow this one in the list, so that each has the same share of questions. Those that are up come
+/// first.
+fn witnesses<S: Socket>(peers: &Peers<S>) -> impl Iterator<Item = ServerIndex> {
+    let mut others: Vec<_> = peers.others().collect();
+    others.sort_by_key(|&other| other < peers.me);
+    peers.by_liveness(&others).into_iter().take(WITNESSES_MAX)
+}
