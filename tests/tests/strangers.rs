@@ -291,7 +291,8 @@ fn requests() -> Vec<(Role, Request)> {
     let op = OpId { client: 1, sequence: 1 };
     let stamp = Stamp { op, acknowledged: 0, sent_ms: 0, is_repeated: false };
     let change = Action::Change { command: "".into(), condition: Condition::Always, stamp };
-    let changes = [change, Action::Reserve { op, hold_ms: 1 }, Action::Release(op)];
+    let commit = Action::Commit { command: "".into(), version: 0, stamp, has_your_time: true };
+    let changes = [change, commit, Action::Reserve { op, hold_ms: 1 }, Action::Release(op)];
     let reads = [
         propose(Action::Read("".into())),
         Request::Client(ClientRequest::ReadRegisters(registers)),
@@ -364,6 +365,7 @@ fn place(request: &Request) -> usize {
                 Action::Reserve { .. } => 32,
                 Action::Release(_) => 33,
                 Action::Settle => 34,
+                Action::Commit { .. } => 41,
             },
         },
         Request::Admin(request) => match request {

@@ -51,6 +51,8 @@ pub enum Command {
     Collection(CollectionCommand),
     /// A Redis command for the bits of a string.
     Bits(BitCommand),
+    /// Replies with the whole value and the [time](Reply::Timed), for a transaction. Needs protocol 3.
+    FetchTimed,
 }
 
 impl Command {
@@ -107,12 +109,26 @@ impl Command {
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
-            Self::Fetch | Self::FetchShort(_) => Class::Read,
+            Self::Fetch | Self::FetchShort(_) | Self::FetchTimed => Class::Read,
             Self::Store { .. } | Self::Add { .. } | Self::Create(_) => Class::Short,
             Self::Key(command) => command.class(),
             Self::String(command) => command.class(),
             Self::Collection(command) => command.class(),
             Self::Bits(command) => command.class(),
+        }
+    }
+
+    /// Whether its result may depend on [`Slot::now`].
+    #[must_use]
+    pub fn needs_time(&self) -> bool {
+        match self {
+            Self::FetchTimed => true,
+            Self::Store { ttl_ms, .. } | Self::Add { ttl_ms, .. } => ttl_ms.is_some(),
+            Self::Key(command) => matches!(command, KeyCommand::Ttl(_) | KeyCommand::Expire(..)),
+            Self::String(command) => command.needs_time(),
+            Self::Fetch | Self::FetchShort(_) | Self::Create(_) | Self::Collection(_) | Self::Bits(_) => {
+                false
+            }
         }
     }
 
@@ -126,7 +142,7 @@ impl Command {
             Self::String(command) => command.carried_len(),
             Self::Collection(command) => command.carried_len(),
             Self::Bits(command) => command.carried_len(),
-            Self::Fetch | Self::FetchShort(_) | Self::Add { .. } | Self::Key(_) => 0,
+            Self::Fetch | Self::FetchShort(_) | Self::FetchTimed | Self::Add { .. } | Self::Key(_) => 0,
         }
     }
 
@@ -141,6 +157,7 @@ impl Command {
         let reply = match self {
             _ if self.is_too_long() => Err(CommandError::TooLong),
             Self::Fetch => Ok(Reply::Whole(slot.value.clone())),
+            Self::FetchTimed => Ok(Reply::Timed(slot.value.clone(), slot.now)),
             Self::FetchShort(len_max) => Ok(match &slot.value {
                 Some(value) if value.bytes.len() > *len_max as usize => Reply::length(value.bytes.len()),
                 value => Reply::Whole(value.clone()),

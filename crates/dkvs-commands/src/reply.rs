@@ -1,6 +1,7 @@
 //! What commands answer, and the classes of commands that follow from it.
 
 use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::{codec, wire};
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,8 @@ pub enum Reply {
     Double(Double),
     /// Several elements.
     Items(Shape, Items),
+    /// The whole value, and the time at which it was read.
+    Timed(#[serde(with = "optional_value")] Option<Value>, WallMs),
 }
 
 /// How the [`Items`] of a reply are grouped.
@@ -88,10 +91,11 @@ impl Reply {
     #[must_use]
     pub fn carried_len(&self) -> usize {
         match self {
-            Self::Bulk(bytes) | Self::Whole(Some(Value { bytes, .. })) => bytes.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Whole(value) | Self::Timed(value, _) => value.as_ref().map_or(0, |value| value.bytes.len()),
             Self::Items(_, items) => items.bytes().len(),
             Self::Ok | Self::Nil | Self::NilArray | Self::Integer(_) | Self::Double(_) => 0,
-            Self::Whole(None) | Self::Error(_) | Self::Kind(_) => 0,
+            Self::Error(_) | Self::Kind(_) => 0,
         }
     }
 

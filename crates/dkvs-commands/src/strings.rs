@@ -128,6 +128,10 @@ impl StringCommand {
         }
     }
 
+    pub(crate) fn needs_time(&self) -> bool {
+        matches!(self, Self::Set { lifetime: Lifetime::Until(_), .. } | Self::GetEx(Ok(Lifetime::Until(_))))
+    }
+
     /// The length of the bytes that the command carries.
     pub(crate) fn carried_len(&self) -> usize {
         match self {

@@ -35,6 +35,7 @@ pub(crate) fn shown(reply: Reply) -> String {
         Reply::Error(error) => error.to_string(),
         Reply::Kind(kind) => kind.map_or("none".to_owned(), |kind| kind.name().to_string()),
         Reply::Whole(value) => format!("{value:?}"),
+        Reply::Timed(value, now) => format!("{value:?} at {now}"),
         Reply::NilArray => "*nil".to_owned(),
         Reply::Double(number) => format!(",{}", double_text(number.into())),
         Reply::Items(shape, items) => {
@@ -239,6 +240,8 @@ fn encodings_stay_as_they_were_released() {
     assert_eq!(parse("INCR").unwrap().encode(), [2, 2, 0][..]);
     assert_eq!(parse("SET v NX PX 5").unwrap().encode(), [4, 1, 1, b'v', 1, 0, 2, 1, 10, 0, 0][..]);
     assert_eq!(Reply::Whole(value("v@7")).encode(), [4, 1, 1, 1, b'v', 1, 7][..]);
+    assert_eq!(Command::FetchTimed.encode(), [9][..]);
+    assert_eq!(Reply::Timed(None, 7).encode(), [10, 0, 7][..]);
     assert_eq!(Reply::Error(CommandError::TooLong).encode(), [5, 3][..]);
     assert_eq!(Reply::decode(&[4, 1, 0, 1, b'v', 0]), None, "0 is no kind");
 }
@@ -277,6 +280,10 @@ proptest! {
             prop_assert!(command.class() != Class::Short || reply.encode().len() <= ANSWER_LEN_MAX);
             prop_assert!(!slot.is_changed || (command.class() != Class::Read && !matches!(reply, Reply::Error(_))));
             prop_assert!(slot.is_changed || slot.value == value);
+            if !command.needs_time() {
+                let mut later = Slot::new(value.clone(), now ^ 0xffff);
+                prop_assert_eq!((&command.run(&mut later), &later.value), (&reply, &slot.value), "{:?}", command);
+            }
             prop_assert_eq!(Reply::decode(&reply.encode()), Some(reply));
             value = slot.value;
         }

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::lua::STACK_LEN;
 
 /// Each may take the memory of one script.
-const THREADS_MAX: usize = 16;
+pub(crate) const THREADS_MAX: usize = 16;
 
 /// The runtime serves only as a pool of blocking threads, whose number and stacks are ours to choose.
 #[derive(Default)]

@@ -108,7 +108,10 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
         Request::Client(ClientRequest::Propose(propose)) => {
             let needed = |order: &Order| match order.action {
                 Action::Read(_) => Role::Read,
-                Action::Change { .. } | Action::Reserve { .. } | Action::Release(_) => Role::Write,
+                Action::Change { .. }
+                | Action::Commit { .. }
+                | Action::Reserve { .. }
+                | Action::Release(_) => Role::Write,
                 Action::Settle => Role::Server,
             };
             propose.orders.iter().map(needed).max().unwrap_or(Role::Read)

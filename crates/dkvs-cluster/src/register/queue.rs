@@ -186,6 +186,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
         Ok(match action {
             Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
             Action::Change { command, condition, stamp } => change(command, condition, stamp, true)?,
+            Action::Commit { command, version, stamp, has_your_time } => {
+                change(command, Condition::Unchanged(version), stamp, has_your_time)?
+            }
             Action::Reserve { op, hold_ms } => {
                 Job::Reserve(op, Duration::from_millis(hold_ms.into()).min(HOLD_MAX))
             }

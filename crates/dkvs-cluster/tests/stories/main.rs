@@ -14,6 +14,7 @@ mod register_stage;
 mod registers;
 mod requests;
 mod tombstone_gc;
+mod transactions;
 
 mod stage;
 

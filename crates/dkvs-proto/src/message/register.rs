@@ -99,7 +99,7 @@ pub enum Action {
         /// Makes it count once.
         stamp: Stamp,
     },
-    /// Begin a transaction: read the value, and hold other orders back until the change or release with this id.
+    /// Begin a transaction on a contended register: read the value, and hold other orders back until the change or release with this id.
     Reserve {
         /// The transaction.
         op: OpId,
@@ -110,13 +110,35 @@ pub enum Action {
     Release(OpId),
     /// Have all owners accept the newest state again. Only servers ask for this.
     Settle,
+    /// End a transaction: a `Change` with the condition `Unchanged`, whose expiry the client has computed. Needs
+    /// protocol 3.
+    Commit {
+        /// The command that stores the result.
+        #[serde(with = "wire::bytes")]
+        command: Bytes,
+        /// The version that the transaction has run on.
+        version: u64,
+        /// Makes it count once.
+        stamp: Stamp,
+        /// Whether the transaction took its time from the receiver. Otherwise a new expiry gets the grace.
+        has_your_time: bool,
+    },
 }
 
 impl Action {
+    /// The stamp, if it is a change.
+    #[must_use]
+    pub fn stamp(&self) -> Option<Stamp> {
+        match self {
+            Self::Change { stamp, .. } | Self::Commit { stamp, .. } => Some(*stamp),
+            Self::Read(_) | Self::Reserve { .. } | Self::Release(_) | Self::Settle => None,
+        }
+    }
+
     /// Whether it is the first copy of a change, which must be begun at most once.
     #[must_use]
     pub fn is_first_copy(&self) -> bool {
-        matches!(self, Self::Change { stamp, .. } if !stamp.is_repeated)
+        self.stamp().is_some_and(|stamp| !stamp.is_repeated)
     }
 }
 

@@ -1,20 +1,38 @@
-//! What a transaction does to the copy of its key's value.
+//! What transactions do to the copy of their key's value.
+//!
+//! The copy was read at some moment, and has that moment's time. For a transaction that was waiting by then, both are
+//! current. For a *latecomer* both are from the past. It may still run, because a commit proves that the value has not
+//! changed since. So:
+//!
+//! - A latecomer counts only in a batch that changes the value.
+//! - A latecomer that needs the time waits for the next copy.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply, Slot};
+use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::reply_memory::VALUES_LEN_MAX;
-use crate::scripts::{Invocation, Returned};
+use crate::scripts::{Invocation, Returned, TimeUse};
 
 /// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
 /// time has passed.
 pub(super) const JOBS_MAX: usize = 4_096;
 const REPLIES_LEN_MAX: usize = 16 << 20;
 const TIME_MAX: Duration = Duration::from_millis(10);
+
+/// Transactions that may share a write.
+pub(super) struct Batch {
+    pub(super) key: Bytes,
+    /// The version of the copy.
+    pub(super) version: u64,
+    pub(super) transactions: Vec<Arc<Transaction>>,
+    /// How many of them are older than the copy. The others are latecomers.
+    pub(super) older_len: usize,
+}
 
 /// Jobs that run in one step.
 pub(super) struct Transaction {
@@ -29,6 +47,20 @@ pub(crate) enum Job {
     Script(Arc<Invocation>),
 }
 
+/// The result of a [`Batch`].
+pub(super) struct Ran {
+    pub(super) slot: Slot,
+    /// For a prefix of the transactions. It is empty only if all are latecomers.
+    pub(super) outcomes: Vec<Outcome>,
+    pub(super) has_used_time: bool,
+}
+
+/// The results of a transaction, with the bytes that the client will get.
+pub(super) type Outcome = Result<(Results, usize), Failure>;
+
+/// The results of a transaction's jobs. `None` if the watched key has changed, so that none ran.
+pub(super) type Results = Option<Vec<Done>>;
+
 /// The result of a [`Job`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Done {
@@ -38,48 +70,61 @@ pub(crate) enum Done {
     Refused(Failure),
 }
 
-/// The results of a transaction's jobs. `None` if the watched key has changed, so that none ran.
-pub(super) type Results = Option<Vec<Done>>;
-
-/// Runs a non-empty prefix of `transactions`. Each outcome comes with the bytes that the client will get.
-pub(super) fn run_prefix(
-    transactions: &[Arc<Transaction>],
-    key: &Bytes,
-    slot: &mut Slot,
-    version: u64,
-) -> Vec<Result<(Results, usize), Failure>> {
-    let (mut outcomes, mut jobs, mut replies_len, start) = (Vec::new(), 0, 0, Instant::now());
-    for transaction in transactions {
-        let outcome = transaction.run(key, slot, version);
-        jobs += transaction.jobs.len();
-        replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
-        outcomes.push(outcome);
-        if jobs >= JOBS_MAX || replies_len >= REPLIES_LEN_MAX || start.elapsed() >= TIME_MAX {
-            break;
+impl Batch {
+    pub(super) fn run(&self, mut slot: Slot) -> Ran {
+        let start = Instant::now();
+        let mut outcomes = Vec::new();
+        let mut has_used_time = false;
+        let mut jobs = 0;
+        let mut replies_len = 0;
+        for (index, transaction) in self.transactions.iter().enumerate() {
+            let is_latecomer = index >= self.older_len;
+            // If the older ones only read, they must not wait for a write.
+            if is_latecomer && self.older_len > 0 && !slot.is_changed {
+                break;
+            }
+            let mut time = TimeUse { is_allowed: !is_latecomer, is_wanted: false };
+            let outcome = transaction.run(&self.key, &mut slot, self.version, &mut time);
+            has_used_time |= time.is_wanted;
+            let Some(outcome) = outcome else { break };
+            jobs += transaction.jobs.len();
+            replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
+            outcomes.push(outcome);
+            if jobs >= JOBS_MAX || replies_len >= REPLIES_LEN_MAX || start.elapsed() >= TIME_MAX {
+                break;
+            }
         }
+        if !slot.is_changed {
+            outcomes.truncate(self.older_len);
+        }
+        Ran { slot, outcomes, has_used_time }
     }
-    outcomes
 }
 
 impl Transaction {
-    /// `version` is that of the slot before any transaction changed it.
-    fn run(&self, key: &Bytes, slot: &mut Slot, version: u64) -> Result<(Results, usize), Failure> {
+    /// `version` is that of the slot before any transaction changed it. `None` if it needs the time and may not have it.
+    /// After that or an error, the slot is as it was.
+    fn run(&self, key: &Bytes, slot: &mut Slot, version: u64, time: &mut TimeUse) -> Option<Outcome> {
         if self.watched.is_some_and(|watched| watched != version || slot.is_changed) {
-            return Ok((None, 0));
+            return Some(Ok((None, 0)));
         }
-        let (before, mut results, mut replies_len) = (slot.clone(), Vec::with_capacity(self.jobs.len()), 0);
+        let mut copy = slot.clone();
+        let mut results = Vec::with_capacity(self.jobs.len());
+        let mut replies_len = 0;
         for job in &self.jobs {
-            let (done, len) = job.run(key, slot);
+            let (done, len) = job.run(key, &mut copy, time);
+            if time.is_missed() {
+                return None;
+            }
             replies_len += len;
             if replies_len > VALUES_LEN_MAX {
-                *slot = before;
-                return Err(Failure::aborted(format_args!(
-                    "its replies have more than {VALUES_LEN_MAX} bytes"
-                )));
+                let reason = format_args!("its replies have more than {VALUES_LEN_MAX} bytes");
+                return Some(Err(Failure::aborted(reason)));
             }
             results.push(done);
         }
-        Ok((Some(results), replies_len))
+        *slot = copy;
+        Some(Ok((Some(results), replies_len)))
     }
 }
 
@@ -92,16 +137,17 @@ impl Job {
         }
     }
 
-    fn run(&self, key: &Bytes, slot: &mut Slot) -> (Done, usize) {
+    fn run(&self, key: &Bytes, slot: &mut Slot, time: &mut TimeUse) -> (Done, usize) {
         match self {
             Self::Command(command, count) => {
+                time.is_wanted |= command.needs_time();
                 let reply = command.run(slot);
                 let len = reply.carried_len() * count;
                 (Done::Command(reply), len)
             }
             Self::Script(invocation) => {
                 let mut copy = slot.clone();
-                match invocation.run(key, &mut copy) {
+                match invocation.run(key, &mut copy, time) {
                     Ok(returned) => {
                         *slot = copy;
                         let messages = returned.messages.iter().map(|message| message.payload.len());
@@ -123,6 +169,7 @@ mod tests {
     use super::*;
 
     const INCR: Command = Command::Add { by: 1, ttl_ms: None };
+    const INCR_FOR_A_WHILE: Command = Command::Add { by: 1, ttl_ms: Some(9) };
     const GET: Command = Command::String(StringCommand::Get);
 
     fn transaction(commands: Vec<Command>, watched: Option<u64>) -> Arc<Transaction> {
@@ -130,8 +177,37 @@ mod tests {
         Arc::new(Transaction { jobs, watched })
     }
 
-    #[test]
-    fn a_watch_sees_the_changes_of_transactions_that_share_its_write() {
+    fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
+        Batch { key: Bytes::new(), version: 7, transactions, older_len }.run(Slot::new(value, 0))
+    }
+
+    // With paused time, no batch ends because the machine is slow.
+    #[tokio::test(start_paused = true)]
+    async fn a_latecomer_counts_only_with_a_write_and_never_sees_the_time() {
+        // The transactions, how many are older than the copy, how many count, and the value afterwards.
+        let table: [(&[&[Command]], _, _, _); 7] = [
+            (&[&[GET], &[GET], &[INCR]], 1, 1, None),
+            (&[&[GET], &[GET]], 0, 0, None),
+            (&[&[GET], &[INCR], &[GET]], 0, 3, Some("1")),
+            (&[&[INCR], &[GET], &[INCR]], 1, 3, Some("2")),
+            (&[&[INCR], &[INCR, INCR_FOR_A_WHILE], &[INCR]], 1, 1, Some("1")),
+            (&[&[INCR_FOR_A_WHILE]], 0, 0, None),
+            (&[&[INCR], &[INCR_FOR_A_WHILE]], 2, 2, Some("2")),
+        ];
+        for (commands, older_len, counted, value) in table {
+            let transactions = commands.iter().map(|commands| transaction(commands.to_vec(), None)).collect();
+            let Ran { slot, outcomes, .. } = run(transactions, older_len, None);
+            let after = slot.value.map(|value| value.bytes);
+            assert_eq!(
+                (outcomes.len(), after),
+                (counted, value.map(Bytes::from)),
+                "{commands:?}, {older_len}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_sees_the_changes_of_transactions_that_share_its_write() {
         let table = [
             (INCR, Some(6), None),
             (GET, Some(7), Some(Reply::Nil)),
@@ -139,24 +215,21 @@ mod tests {
             (INCR, Some(7), None),
             (INCR, None, Some(Reply::Integer(2))),
         ];
-        let mut slot = Slot::new(None, 0);
-        for (command, watched, reply) in table {
-            let outcome = transaction(vec![command], watched).run(&Bytes::new(), &mut slot, 7);
-            assert_eq!(outcome, Ok((reply.map(|reply| vec![Done::Command(reply)]), 0)));
-        }
+        let transactions =
+            table.iter().map(|(command, watched, _)| transaction(vec![command.clone()], *watched));
+        let outcomes = run(transactions.collect(), table.len(), None).outcomes;
+        assert_eq!(outcomes, table.map(|(.., reply)| Ok((reply.map(|reply| vec![Done::Command(reply)]), 0))));
     }
 
-    #[test]
-    fn long_replies_end_a_write_and_too_long_ones_undo_their_transaction() {
+    #[tokio::test(start_paused = true)]
+    async fn long_replies_end_a_write_and_too_long_ones_undo_their_transaction() {
         let value = Value::string(Bytes::from(vec![0; VALUE_LEN_MAX]));
         let set = Command::Store { value: Some(value.clone()), ttl_ms: Some(1) };
         let too_long = [vec![set], vec![GET; VALUES_LEN_MAX / VALUE_LEN_MAX + 1]].concat();
-        let long = [vec![GET; REPLIES_LEN_MAX / VALUE_LEN_MAX], vec![Command::DELETE]];
-        let mut slot = Slot::new(Some(value), 0);
-        assert!(transaction(too_long, None).run(&Bytes::new(), &mut slot, 1).is_err());
-        let outcomes =
-            run_prefix(&long.map(|commands| transaction(commands, None)), &Bytes::new(), &mut slot, 1);
-        assert_eq!(outcomes.iter().map(Result::is_ok).collect::<Vec<_>>(), [true]);
+        let commands = [too_long, vec![GET; REPLIES_LEN_MAX / VALUE_LEN_MAX], vec![Command::DELETE]];
+        let transactions = commands.map(|commands| transaction(commands, None));
+        let Ran { slot, outcomes, .. } = run(transactions.into(), 3, Some(value));
+        assert_eq!(outcomes.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true]);
         assert!(!slot.is_changed && slot.value.is_some_and(|value| value.expires.is_none()));
     }
 }

@@ -10,15 +10,21 @@ mod transactions;
 
 mod jobs;
 
-use std::sync::Arc;
+mod forecasts;
+
+mod work_queue;
+
+use std::sync::{Arc, Mutex};
 
 use dkvs::register::Changed;
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 
+use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job};
 pub(crate) use self::store::{Name, RegisterStore};
-use self::transactions::Waiting;
+use self::transactions::Arrivals;
+use self::work_queue::WorkQueue;
 use crate::backpressure::{Backpressure, SHORT_LEN};
 use crate::failure::Failure;
 use crate::reply_memory;
@@ -33,8 +39,9 @@ pub(crate) struct Registers {
     backpressure: Arc<Backpressure>,
     /// The budget of replies.
     budget: Budget,
-    workers: Arc<Workers>,
-    waiting: Waiting,
+    work_queue: Arc<WorkQueue>,
+    arrivals: Arrivals,
+    forecasts: Mutex<Forecasts>,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
 }
@@ -53,8 +60,9 @@ impl Registers {
             store,
             backpressure,
             budget,
-            workers,
-            waiting: Waiting::default(),
+            work_queue: WorkQueue::new(workers),
+            arrivals: Arrivals::default(),
+            forecasts: Mutex::default(),
             transacted_len: LenEstimate::new(0),
         })
     }

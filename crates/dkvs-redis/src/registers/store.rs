@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{Changed, Db0, Register, RegisterError};
+use dkvs::register::{Basis, Changed, Db0, Forecast, Register, RegisterError, Transaction};
 use dkvs::{Client, Error, KeyPage, Partition, Socket};
 use dkvs_commands::{Command, Reply, Slot};
-use futures::FutureExt;
 use futures::future::BoxFuture;
 
 /// A register's database and key.
@@ -15,9 +14,6 @@ pub(crate) struct Name {
     pub(crate) db: u8,
     pub(crate) key: Bytes,
 }
-
-/// The body of a transaction. It gets the register's version too, and runs again after a conflict.
-pub(crate) type Body<'a> = &'a (dyn Fn(Slot, u64) -> BoxFuture<'a, Slot> + Sync);
 
 /// A client of the cluster. Like [`Store`](crate::store::Store), it hides the type of the client's socket. A `timeout`
 /// of `None` is the client's usual one.
@@ -29,12 +25,12 @@ pub(crate) trait RegisterStore: Send + Sync + 'static {
         timeout: Option<Duration>,
     ) -> BoxFuture<'a, Result<Changed<Reply>, Error>>;
 
-    fn transact<'a>(
-        &'a self,
+    fn transaction(
+        &self,
         name: &Name,
-        body: Body<'a>,
+        forecast: Forecast,
         timeout: Option<Duration>,
-    ) -> BoxFuture<'a, Result<(), Error>>;
+    ) -> Box<dyn AnyTransaction>;
 
     fn version(&self, name: &Name) -> BoxFuture<'_, Result<u64, Error>>;
 
@@ -54,6 +50,29 @@ pub(crate) trait RegisterStore: Send + Sync + 'static {
     fn redis_db0(&self) -> Db0;
 }
 
+/// A [`Transaction`] on any socket.
+pub(crate) trait AnyTransaction: Send {
+    fn read(&mut self) -> BoxFuture<'_, Result<Basis, Error>>;
+
+    fn end(&mut self, slot: Slot) -> BoxFuture<'_, Result<Option<u64>, Error>>;
+
+    fn into_forecast(self: Box<Self>) -> Forecast;
+}
+
+impl<S: Socket> AnyTransaction for Transaction<S> {
+    fn read(&mut self) -> BoxFuture<'_, Result<Basis, Error>> {
+        Box::pin(Transaction::read(self))
+    }
+
+    fn end(&mut self, slot: Slot) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+        Box::pin(Transaction::end(self, slot))
+    }
+
+    fn into_forecast(self: Box<Self>) -> Forecast {
+        Transaction::into_forecast(*self)
+    }
+}
+
 impl<S: Socket> RegisterStore for Client<S> {
     fn run<'a>(
         &'a self,
@@ -65,16 +84,13 @@ impl<S: Socket> RegisterStore for Client<S> {
         Box::pin(async move { register.run(command).await })
     }
 
-    fn transact<'a>(
-        &'a self,
+    fn transaction(
+        &self,
         name: &Name,
-        body: Body<'a>,
+        forecast: Forecast,
         timeout: Option<Duration>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        let register = register(self, name, timeout);
-        Box::pin(async move {
-            register.transact(|slot, version| body(slot, version).map(|slot| ((), slot))).await.map(drop)
-        })
+    ) -> Box<dyn AnyTransaction> {
+        Box::new(register(self, name, timeout).transaction(forecast))
     }
 
     fn delete(&self, name: &Name, version: u64) -> BoxFuture<'static, Result<Changed<bool>, RegisterError>> {

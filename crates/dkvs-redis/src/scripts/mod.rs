@@ -50,6 +50,20 @@ pub(crate) struct Returned {
     pub(crate) messages: Vec<Published>,
 }
 
+/// Whether a run may use its slot's time, and whether it has tried to. A script that may not ends there.
+#[derive(Clone, Copy)]
+pub(crate) struct TimeUse {
+    pub(crate) is_allowed: bool,
+    pub(crate) is_wanted: bool,
+}
+
+impl TimeUse {
+    /// Whether the run is void.
+    pub(crate) fn is_missed(self) -> bool {
+        self.is_wanted && !self.is_allowed
+    }
+}
+
 /// How a run without a key has ended.
 pub(crate) enum Keyless {
     Returned(Returned),
@@ -78,14 +92,15 @@ impl Invocation {
     }
 
     /// Runs the script on the value of `key`. After an error, the caller must undo its changes. Only for workers.
-    pub(crate) fn run(&self, key: &Bytes, slot: &mut Slot) -> Result<Returned, Failure> {
-        self.run_in(&mut Host::new(self, Some(key), slot))
+    pub(crate) fn run(&self, key: &Bytes, slot: &mut Slot, time: &mut TimeUse) -> Result<Returned, Failure> {
+        self.run_in(&mut Host::new(self, Some(key), slot, time))
     }
 
     /// Runs the script until it touches a key. Only for workers.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
         let mut slot = Slot::new(None, time::now().unsigned_abs());
-        let mut host = Host::new(self, None, &mut slot);
+        let mut time = TimeUse { is_allowed: true, is_wanted: false };
+        let mut host = Host::new(self, None, &mut slot, &mut time);
         let returned = self.run_in(&mut host);
         host.touched.map_or(returned.map(Keyless::Returned), |key| Ok(Keyless::Touched(key)))
     }

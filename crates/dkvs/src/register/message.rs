@@ -23,6 +23,7 @@ const ORDERS_LEN_MAX: usize = 1_050;
 
 /// Bytes of a change beside its name and its command.
 const ORDER_LEN: usize = 36;
+const VERSION_LEN: usize = 9;
 
 impl<S: Socket> Client<S> {
     /// Adds a change to a message that leaves when the tasks that are ready have added theirs.
@@ -33,7 +34,11 @@ impl<S: Socket> Client<S> {
         order: Order,
         (timeout, deadline): (Duration, Instant),
     ) -> oneshot::Receiver<Heard> {
-        let command_len = if let Action::Change { command, .. } = &order.action { command.len() } else { 0 };
+        let command_len = match &order.action {
+            Action::Change { command, .. } | Action::Read(command) => command.len(),
+            Action::Commit { command, .. } => command.len() + VERSION_LEN,
+            Action::Reserve { .. } | Action::Release(_) | Action::Settle => 0,
+        };
         let (len, (tell, heard)) = (ORDER_LEN + order.name.len() + command_len, oneshot::channel());
         let is_local = self.local_servers(snapshot).contains(&owner);
         let fits = |message: &Message| {

@@ -22,6 +22,8 @@
 
 mod change;
 
+mod update;
+
 mod transaction;
 
 mod read;
@@ -56,6 +58,9 @@ pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
 pub use self::admin::RegisterStatus;
 pub use self::change::{Change, Changed};
 pub use self::id::OperationId;
+use self::shared::Hint;
+#[doc(hidden)]
+pub use self::transaction::{Basis, Forecast, Transaction};
 use crate::client::{Client, NONSENSE};
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
@@ -121,6 +126,8 @@ struct Decided {
     version: u64,
     /// Empty after a conflict.
     reply: Bytes,
+    /// The owner that has run the command.
+    source: Hint,
 }
 
 impl Decided {
@@ -140,7 +147,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Replaces the system's clock, for a simulation.
+    /// Replaces the system's clock: by that of a front end's own server, or in a simulation.
     #[doc(hidden)]
     pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
         self.registers().wall_clock.get_or_init(|| clock);

@@ -68,8 +68,9 @@ struct Attempts {
 
 impl Ordered {
     pub(super) fn decided(self) -> Result<Decided, Error> {
+        let source = self.hint();
         let Outcome::Done { version, reply } = self.outcome else { return Err(nonsense()) };
-        Ok(Decided { version, reply })
+        Ok(Decided { version, reply, source })
     }
 
     pub(super) fn hint(&self) -> Hint {
@@ -95,7 +96,7 @@ impl Attempts {
     }
 
     fn may_be_done(&mut self) {
-        if let Action::Change { stamp, .. } = &mut self.order.action {
+        if let Action::Change { stamp, .. } | Action::Commit { stamp, .. } = &mut self.order.action {
             (self.maybe_done, stamp.is_repeated) = (true, true);
         }
     }
@@ -122,7 +123,7 @@ impl<S: Socket> Register<S> {
     ) -> Result<Ordered, Error> {
         let (client, deadline) = (&self.client, start + self.timeout);
         // An earlier call with the same id may have taken effect.
-        let maybe_done = matches!(action, Action::Change { stamp, .. } if stamp.is_repeated);
+        let maybe_done = action.stamp().is_some_and(|stamp| stamp.is_repeated);
         let order = Order { name: self.name.clone(), action };
         let mut attempts = Attempts { order, start, deadline, maybe_done, reports: Vec::new(), needed: None };
         let mut route = self
@@ -136,7 +137,10 @@ impl<S: Socket> Register<S> {
                 route = self.route(client.snapshot(), None);
                 continue;
             };
-            let order = attempts.order.clone();
+            let mut order = attempts.order.clone();
+            if let Action::Commit { has_your_time, .. } = &mut order.action {
+                *has_your_time = hint == Some(Hint::Proposer(route.snapshot.ring.id(), owner));
+            }
             let heard = if std::mem::take(&mut is_batched) && route.passed_over.is_empty() {
                 let heard = client.join_message(&route.snapshot, owner, order, (self.timeout, deadline));
                 heard.await.unwrap_or(Err(CallError::Closed))

@@ -8,6 +8,7 @@
 //! A state that a quorum holds under one ballot is decided, and any later decision would show at one of them. Reads
 //! that begin at the same time share messages, and those of one register share their result.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::register::partition_of;
 use dkvs_core::register::proposer::Tally;
+use dkvs_core::ring::RingId;
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, CallOptions, Socket, others_first};
@@ -38,13 +40,15 @@ use crate::snapshot::Snapshot;
 const NAMES_MAX: usize = 32;
 const NAMES_LEN_MAX: usize = 900;
 
+static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
+
 /// One register's progress towards its quorum.
 struct Reading<'a> {
     group: &'a Group,
     unanswered: usize,
     tally: Tally,
     /// The answer of the owner that has run the command.
-    held: Option<Held>,
+    held: Option<(Held, Hint)>,
 }
 
 /// The registers that one owner is asked for.
@@ -76,7 +80,7 @@ impl<S: Socket> Register<S> {
             direct = heard.await.unwrap_or(Err(None));
         }
         match direct {
-            Ok(Held { version, reply, .. }) => Ok(Decided { version, reply }),
+            Ok((Held { version, reply, .. }, source)) => Ok(Decided { version, reply, source }),
             Err(hint) => Box::pin(self.order(Action::Read(command), start, false, hint)).await?.decided(),
         }
     }
@@ -120,7 +124,7 @@ impl<S: Socket> Client<S> {
             for index in indices {
                 let (held, Some(reading)) = (held.next(), &mut readings[index]) else { continue };
                 let direct = match held {
-                    Some(Some(held)) => reading.add(owner, runs_command, held),
+                    Some(Some(held)) => reading.add(snapshot.ring.id(), owner, runs_command, held),
                     // It did not fit the answer.
                     None if is_answered => {
                         under_way.push(ask(Question {
@@ -154,12 +158,17 @@ impl<S: Socket> Client<S> {
         servers.rotate_left(turn);
         servers.sort_by_key(|server| !local.contains(server));
         snapshot.slow_last(&mut servers, &self.overdue(QuorumKind::Read));
+        // An expiry ends on time only if it counts from the proposer's own clock.
+        let asks_proposer = *command == *FETCH_TIMED;
         let replies_max = (COPIES_LEN_MAX / self.registers().reply_len.get().max(1)).clamp(1, NAMES_MAX);
         let (mut readings, mut questions) = (Vec::with_capacity(names.len()), Vec::<Question>::new());
         for (index, name) in names.iter().enumerate() {
             let (group, mut asked) =
                 (snapshot.ring.group(partition_of(name)), SmallVec::<[ServerIndex; 8]>::new());
-            for &owner in servers.iter().filter(|server| group.owners.contains(server)) {
+            let proposer = asks_proposer.then(|| likely_proposer(snapshot, group)).flatten();
+            let others =
+                servers.iter().filter(|&&server| group.owners.contains(&server) && Some(server) != proposer);
+            for &owner in proposer.iter().chain(others) {
                 let runs_command = asked.is_empty();
                 let names_max = if runs_command { replies_max } else { NAMES_MAX };
                 let last = questions
@@ -240,15 +249,21 @@ impl<S: Socket> Client<S> {
     }
 }
 
+fn likely_proposer(snapshot: &Snapshot, group: &Group) -> Option<ServerIndex> {
+    let mut owners = SmallVec::<[ServerIndex; 8]>::from_slice(&group.owners);
+    snapshot.suspects_last(&mut owners);
+    owners.first().copied()
+}
+
 impl Reading<'_> {
     /// Counts an owner's answer. Returns the result after the last one.
-    fn add(&mut self, owner: ServerIndex, runs_command: bool, held: Held) -> Option<Direct> {
+    fn add(&mut self, ring: RingId, owner: ServerIndex, runs_command: bool, held: Held) -> Option<Direct> {
         self.tally.add(owner, held.ballot);
         if runs_command {
-            self.held = Some(held);
+            self.held = Some((held, Hint::Proposer(ring, owner)));
         }
         self.unanswered -= 1;
-        let is_decided = |held: &Held| self.tally.has_decided(self.group, held.ballot);
+        let is_decided = |(held, _): &(Held, Hint)| self.tally.has_decided(self.group, held.ballot);
         (self.unanswered == 0).then(|| self.held.take().filter(is_decided).ok_or(None))
     }
 }

@@ -24,19 +24,19 @@ pub(crate) struct Shared {
     pub(super) messages: Mutex<Vec<Message>>,
     /// The owner that the client passes over, and until when.
     pub(super) shunned: Mutex<Option<(ServerName, Instant)>>,
-    pub(super) numbers: Mutex<Numbers>,
+    pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(super) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
 }
 
-/// The end of a direct read. After an error the proposer has to read.
-pub(super) type Direct = Result<Held, Option<Hint>>;
+/// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
+pub(super) type Direct = Result<(Held, Hint), Option<Hint>>;
 
 pub(super) type Heard = Result<Outcome, CallError>;
 
 /// Where an order goes first.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hint {
-    /// To this owner, which has proposed a moment ago.
+    /// To this owner, which has told the value and the time a moment ago.
     Proposer(RingId, ServerIndex),
     /// Not to this one, which has just failed.
     Avoid(RingId, ServerIndex),

@@ -1,100 +1,288 @@
-//! Transactions on one register: any code, run in the client.
+//! Transactions on one register: any code, run in the client on a copy of the value.
 //!
 //! ```text
-//!   reserve ──> the decided value ──> run the code on it ──> store the result if the version is unchanged
+//!   read ──> run the code ─┬─ unchanged ──> done: it was a read
+//!     ^                    └─ changed ────> commit, if the register still has that version ──> done
+//!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! The reservation holds other commands back, so a transaction seldom has to run twice. Its result stays in the client
-//! until the last step is decided. So results of any length count once.
-
-use std::future::ready;
+//! The result stays in the client until the commit is decided, so results of any length count once. The copy, called the
+//! [`Basis`], comes from one of three sources:
+//!
+//! | source | costs | when |
+//! |---|---|---|
+//! | a direct read | a read | as a rule |
+//! | a reservation, which holds other commands back | a proposal | after a conflict, so that no transaction starves |
+//! | a guess: what this client wrote last | nothing | while no other client changes the register |
+//!
+//! # Invariants
+//! - A basis has the value and the time of a moment after [`Transaction::read`] was called. A guess has no time.
+//! - A run that changes nothing counts as of that moment, and so never on a guess.
+//! - A run that changes the value counts as of its commit, which proves that the basis was still current.
+//! - The proposer ends an expiry without grace only if it told the time from which that counts.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_commands::{Command, Reply, Slot};
+use dkvs_core::membership::features::THIRD_PROTOCOL;
+use dkvs_core::register::Value;
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Outcome};
 use tokio::time::Instant;
 
-use super::{Changed, Register, RegisterError, nonsense};
+use super::id::Waiting;
+use super::propose::Ordered;
+use super::shared::Hint;
+use super::{Register, nonsense};
 use crate::error::{Error, QuorumKind};
+use crate::window::WindowPermit;
 
-/// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the work.
+/// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the run.
 const HOLD_MS: u16 = 100;
 
-/// The timeout is for the cluster, so the time of this many runs of the work does not count.
+/// The timeout is for the cluster, so the time of this many runs does not count.
 const UNTIMED_RUNS: usize = 3;
 
-impl<S: Socket> Register<S> {
-    /// Replaces the value with what `change` makes of it; `None` is no value. The expiry stays. `change` runs again if
-    /// another client came between. Returns the new value.
-    ///
-    /// # Errors
-    /// [`RegisterError::Rejected`] if the value is no string, or would be too long.
-    pub async fn update(
-        &self,
-        mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes> + Send,
-    ) -> Result<Changed<Option<Bytes>>, RegisterError> {
-        let mut update = |slot: &mut Slot| {
-            let before = slot.value.as_ref();
-            if before.is_some_and(|value| value.kind != Kind::STRING) {
-                return Err(CommandError::WrongType);
-            }
-            let (after, expires) =
-                (change(before.map(|value| &value.bytes)), before.and_then(|value| value.expires));
-            if after.as_ref().is_some_and(|after| after.len() > VALUE_LEN_MAX) {
-                return Err(CommandError::TooLong);
-            }
-            slot.is_changed = before.is_some() || after.is_some();
-            slot.value = after.clone().map(|bytes| Value { expires, ..Value::string(bytes) });
-            Ok(after)
-        };
-        let Changed { version, result } =
-            self.transact(|mut slot, _| ready((update(&mut slot), slot))).await?;
-        Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
+/// A transaction under way. Call [`read`](Self::read), run the code and call [`end`](Self::end), until that has a version.
+pub struct Transaction<S: Socket> {
+    register: Register<S>,
+    /// For the next run. Once the transaction is done, it is for the register's next one.
+    forecast: Forecast,
+    is_contended: bool,
+    start: Instant,
+    hold_ms: u16,
+    runs: usize,
+    /// From the first reservation or commit on.
+    permit: Option<WindowPermit>,
+    run: Option<Run>,
+}
+
+/// What a transaction runs on.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Basis {
+    /// The value and the time.
+    pub slot: Slot,
+    /// The version of the value.
+    pub version: u64,
+    /// Whether it is a guess. The run must not use the slot's time then.
+    pub is_guess: bool,
+}
+
+/// What one transaction tells the next one on its register. It affects only the speed.
+#[derive(Clone, Debug, Default)]
+pub struct Forecast {
+    /// The version that this client has written last.
+    written: Option<u64>,
+    source: Source,
+}
+
+#[derive(Clone, Debug, Default)]
+enum Source {
+    #[default]
+    Read,
+    Reservation,
+    /// The value that has the written version.
+    Guess(Option<Value>),
+}
+
+/// A run between `read` and `end`.
+struct Run {
+    version: u64,
+    began: Instant,
+    /// The owner that has told the value and the time. `None` for a guess.
+    timekeeper: Option<Hint>,
+    reservation: Option<Reservation>,
+}
+
+struct Reservation {
+    reserved: Ordered,
+    /// The commit has the same id, and so skips the proposer's queue.
+    stamp: Stamp,
+    _waiting: Option<Waiting>,
+}
+
+impl Forecast {
+    pub(super) const CONTENDED: Self = Self { written: None, source: Source::Reservation };
+
+    /// Whether it has nothing to tell.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.written.is_none()
     }
 
-    /// Runs `work` on the value and its version, and stores the slot that it returns if that is changed: all in one
-    /// step. `work` runs again if another client came between.
+    /// The bytes of the value that it keeps.
+    #[must_use]
+    pub fn value_len(&self) -> usize {
+        if let Source::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
+    }
+
+    /// For a transaction that will need the time.
+    #[must_use]
+    pub fn without_guess(self) -> Self {
+        if matches!(self.source, Source::Guess(_)) { Self { source: Source::Read, ..self } } else { self }
+    }
+}
+
+impl<S: Socket> Register<S> {
+    /// Begins a transaction. Its timeout runs from now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transaction(&self, forecast: Forecast) -> Transaction<S> {
+        Transaction {
+            register: self.clone(),
+            is_contended: matches!(forecast.source, Source::Reservation),
+            forecast,
+            start: Instant::now(),
+            hold_ms: HOLD_MS,
+            runs: 0,
+            permit: None,
+            run: None,
+        }
+    }
+}
+
+impl<S: Socket> Transaction<S> {
+    /// Begins a run.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
-    #[doc(hidden)]
-    pub async fn transact<T, F: Future<Output = (T, Slot)>>(
-        &self,
-        mut work: impl FnMut(Slot, u64) -> F,
-    ) -> Result<Changed<T>, Error> {
-        let (client, mut start, mut hold_ms, mut runs) = (&self.client, Instant::now(), HOLD_MS, 0);
-        self.check()?;
-        let _permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
-        loop {
-            let (stamp, _waiting) = client.stamp(None);
-            let reserved = self.order(Action::Reserve { op: stamp.op, hold_ms }, start, false, None).await?;
-            let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
-            let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
-            let began = Instant::now();
-            let (result, slot) = work(Slot::new(value, *now), *version).await;
-            let worked = began.elapsed();
-            runs += 1;
-            if runs <= UNTIMED_RUNS {
-                start += worked;
-            }
-            if !slot.is_changed {
-                // The read was decided, so the result holds whatever becomes of this.
-                self.release(&reserved, stamp.op, start).await;
-                return Ok(Changed { version: *version, result });
-            }
-            let command = Command::Store { value: slot.value, ttl_ms: None }.encode();
-            let stamp = Stamp { sent_ms: client.wall_ms(), ..stamp };
-            let store = Action::Change { command, condition: Condition::Unchanged(*version), stamp };
-            let stored = self.order(store, start, false, Some(reserved.hint())).await?.decided()?;
-            if stored.reply.is_empty() {
-                hold_ms = hold_ms.max(worked.as_millis().try_into().unwrap_or(u16::MAX)).saturating_mul(2);
-            } else if let Reply::Error(error) = stored.reply()? {
-                return Err(Error::Usage(error.to_string()));
-            } else {
-                return Ok(Changed { version: stored.version, result });
-            }
+    /// Without a majority of the owners. Nothing was done.
+    pub async fn read(&mut self) -> Result<Basis, Error> {
+        self.register.check()?;
+        let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
+            (Source::Guess(value), Some(version)) => (Slot::new(value, 0), Run::new(version, None)),
+            (Source::Read, _) if self.has_third_protocol() => self.read_directly().await?,
+            (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve().await?,
+        };
+        let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
+        self.run = Some(run);
+        Ok(basis)
+    }
+
+    /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
+    /// if it has to be repeated.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
+    pub async fn end(&mut self, slot: Slot) -> Result<Option<u64>, Error> {
+        let run = self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
+        let worked = run.began.elapsed();
+        self.runs += 1;
+        if self.runs <= UNTIMED_RUNS {
+            self.start += worked;
         }
+        if !slot.is_changed {
+            return Ok(self.end_unchanged(run).await);
+        }
+        let Some(version) = self.commit(&run, slot.value.clone()).await? else {
+            let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
+            let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
+            self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
+            self.is_contended |= run.timekeeper.is_some();
+            self.forecast.source = Source::Reservation;
+            return Ok(None);
+        };
+        let source = if self.forecast.written == Some(run.version) {
+            // Copy the value, because a slice would pin the buffer that it came in.
+            Source::Guess(
+                slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
+            )
+        } else if self.is_contended {
+            Source::Reservation
+        } else {
+            Source::Read
+        };
+        self.forecast = Forecast { written: Some(version), source };
+        Ok(Some(version))
+    }
+
+    /// What the register's next transaction should begin with, once this one is done.
+    #[must_use]
+    pub fn into_forecast(self) -> Forecast {
+        self.forecast
+    }
+
+    async fn read_directly(&self) -> Result<(Slot, Run), Error> {
+        let decided = self.register.read(&Command::FetchTimed).await?;
+        let Reply::Timed(value, now) = decided.reply()? else { return Err(nonsense()) };
+        Ok((Slot::new(value, now), Run::new(decided.version, Some(decided.source))))
+    }
+
+    async fn reserve(&mut self) -> Result<(Slot, Run), Error> {
+        self.enter_window().await?;
+        let (stamp, _waiting) = self.register.client.stamp(None);
+        let action = Action::Reserve { op: stamp.op, hold_ms: self.hold_ms };
+        let reserved = self.register.order(action, self.start, false, None).await?;
+        let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
+        let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
+        let slot = Slot::new(value, *now);
+        let run = Run::new(*version, Some(reserved.hint()));
+        Ok((slot, Run { reservation: Some(Reservation { reserved, stamp, _waiting }), ..run }))
+    }
+
+    async fn end_unchanged(&mut self, run: Run) -> Option<u64> {
+        // Nothing has checked a guess.
+        run.timekeeper?;
+        if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
+            self.register.release(reserved, stamp.op, self.start).await;
+        }
+        self.forecast = Forecast::default();
+        Some(run.version)
+    }
+
+    /// Returns the new version, or `None` after a conflict.
+    async fn commit(&mut self, run: &Run, value: Option<Value>) -> Result<Option<u64>, Error> {
+        let has_company = self.enter_window().await?;
+        let client = &self.register.client;
+        let (stamp, _waiting) = match &run.reservation {
+            Some(Reservation { stamp, .. }) => (Stamp { sent_ms: client.wall_ms(), ..*stamp }, None),
+            None => client.stamp(None),
+        };
+        let command = Command::Store { value, ttl_ms: None }.encode();
+        let action = if self.has_third_protocol() {
+            // Each attempt says whether it goes to the timekeeper.
+            Action::Commit { command, version: run.version, stamp, has_your_time: false }
+        } else {
+            Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
+        };
+        let is_batched = has_company && run.reservation.is_none();
+        let stored = self.register.order(action, self.start, is_batched, run.timekeeper).await?.decided()?;
+        if stored.reply.is_empty() {
+            return Ok(None);
+        }
+        if let Reply::Error(error) = stored.reply()? {
+            return Err(Error::Usage(error.to_string()));
+        }
+        Ok(Some(stored.version))
+    }
+
+    /// Returns whether other writes were under way.
+    async fn enter_window(&mut self) -> Result<bool, Error> {
+        let permit = match self.permit.take() {
+            Some(permit) => permit,
+            None => {
+                self.register
+                    .client
+                    .window(QuorumKind::Write)
+                    .enter(self.start, self.register.timeout)
+                    .await?
+            }
+        };
+        Ok(!self.permit.insert(permit).is_only())
+    }
+
+    fn has_third_protocol(&self) -> bool {
+        self.register.client.snapshot().ring.features().speaks(THIRD_PROTOCOL)
+    }
+}
+
+impl Run {
+    fn new(version: u64, timekeeper: Option<Hint>) -> Self {
+        Self { version, began: Instant::now(), timekeeper, reservation: None }
+    }
+}
+
+impl<S: Socket> std::fmt::Debug for Transaction<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Transaction on {:?}", self.register)
     }
 }

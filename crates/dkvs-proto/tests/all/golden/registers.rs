@@ -76,6 +76,7 @@ fn of_clients() -> Vec<Golden> {
     let answers = |name, message| answer(name, Answer::Client(message));
     let stamp = Stamp { op: OP, acknowledged: 69_999, sent_ms: WALL_MS, is_repeated: true };
     let change = |condition| Action::Change { command: ADD, condition, stamp };
+    let commit = Action::Commit { command: ADD, version: 5, stamp, has_your_time: true };
     let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Unchanged(5)];
     let actions =
         [Action::Read(FETCH), Action::Reserve { op: OP, hold_ms: 100 }, Action::Release(OP), Action::Settle];
@@ -107,6 +108,7 @@ fn of_clients() -> Vec<Golden> {
         asks("client_request/propose_change", propose([change(Condition::Version(5))])),
         asks("client_request/propose_conditions", propose(conditions.map(change))),
         asks("client_request/propose_others", propose(actions)),
+        asks("client_request/propose_commit", propose([commit])),
         asks("client_request/list_registers", ClientRequest::ListRegisters { list, db: 1 }),
         answers("client_answer/held", ClientAnswer::Held(held)),
         answers(

@@ -1,0 +1,47 @@
+//! Keeps what the last transaction on each key has learned, for the next one.
+//!
+//! It is a cache of two generations. When the young one is full, it replaces the old one.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use dkvs::register::Forecast;
+
+use super::Name;
+
+const GENERATION_BYTES_MAX: usize = 8 << 20;
+
+/// The memory of an entry beside its key and its value.
+const ENTRY_LEN: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Forecasts {
+    young: HashMap<Name, Forecast>,
+    young_bytes: usize,
+    old: HashMap<Name, Forecast>,
+}
+
+impl Forecasts {
+    pub(super) fn take(&mut self, name: &Name) -> Forecast {
+        let young = self.young.remove(name).inspect(|forecast| self.young_bytes -= len(name, forecast));
+        young.or_else(|| self.old.remove(name)).unwrap_or_default()
+    }
+
+    /// The key's last forecast must have been taken.
+    pub(super) fn put(&mut self, name: &Name, forecast: Forecast) {
+        if forecast.is_empty() {
+            return;
+        }
+        if self.young_bytes + len(name, &forecast) > GENERATION_BYTES_MAX {
+            self.old = std::mem::take(&mut self.young);
+            self.young_bytes = 0;
+        }
+        self.young_bytes += len(name, &forecast);
+        // Copy the key, because a slice would pin the whole request buffer.
+        self.young.insert(Name { db: name.db, key: Bytes::copy_from_slice(&name.key) }, forecast);
+    }
+}
+
+fn len(name: &Name, forecast: &Forecast) -> usize {
+    ENTRY_LEN + name.key.len() + forecast.value_len()
+}

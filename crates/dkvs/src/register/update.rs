@@ -1,0 +1,62 @@
+//! Runs a closure on a register's value, as a [transaction](super::transaction).
+
+use std::future::ready;
+
+use bytes::Bytes;
+use dkvs_commands::{CommandError, Slot};
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_net::Socket;
+
+use super::{Changed, Forecast, Register, RegisterError};
+use crate::error::Error;
+
+impl<S: Socket> Register<S> {
+    /// Replaces the value with what `change` makes of it; `None` is no value. The expiry stays. `change` runs again if
+    /// another client came between. Returns the new value.
+    ///
+    /// # Errors
+    /// [`RegisterError::Rejected`] if the value is no string, or would be too long.
+    pub async fn update(
+        &self,
+        mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes> + Send,
+    ) -> Result<Changed<Option<Bytes>>, RegisterError> {
+        let mut update = |slot: &mut Slot| {
+            let before = slot.value.as_ref();
+            if before.is_some_and(|value| value.kind != Kind::STRING) {
+                return Err(CommandError::WrongType);
+            }
+            let (after, expires) =
+                (change(before.map(|value| &value.bytes)), before.and_then(|value| value.expires));
+            if after.as_ref().is_some_and(|after| after.len() > VALUE_LEN_MAX) {
+                return Err(CommandError::TooLong);
+            }
+            slot.is_changed = before.is_some() || after.is_some();
+            slot.value = after.clone().map(|bytes| Value { expires, ..Value::string(bytes) });
+            Ok(after)
+        };
+        let Changed { version, result } =
+            self.transact(|mut slot, _| ready((update(&mut slot), slot))).await?;
+        Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
+    }
+
+    /// Runs `work` on the value and its version, and stores the slot that it returns if that is changed: all in one
+    /// step. `work` runs again if another client came between.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
+    #[doc(hidden)]
+    pub async fn transact<T, F: Future<Output = (T, Slot)>>(
+        &self,
+        mut work: impl FnMut(Slot, u64) -> F,
+    ) -> Result<Changed<T>, Error> {
+        // Nothing is known about rivals, and a reservation keeps `work` from running twice.
+        let mut transaction = self.transaction(Forecast::CONTENDED);
+        loop {
+            let basis = transaction.read().await?;
+            let (result, slot) = work(basis.slot, basis.version).await;
+            if let Some(version) = transaction.end(slot).await? {
+                return Ok(Changed { version, result });
+            }
+        }
+    }
+}
