@@ -28,6 +28,7 @@ mod failure;
 mod footprint;
 mod front_end;
 mod lua;
+mod machine;
 mod metrics;
 mod peers;
 mod plan;
@@ -40,7 +41,10 @@ mod scripts;
 mod session;
 mod spec;
 mod store;
+#[doc(hidden)]
+pub mod testing;
 mod time;
+mod transport;
 mod workers;
 
 use std::io::{self, ErrorKind, Write};
@@ -52,6 +56,7 @@ pub use address::Address;
 use dkvs::{Client, Socket};
 use dkvs_commands::glob;
 pub use front_end::Config;
+use futures::stream::{self, BoxStream, StreamExt};
 pub use metrics::Metrics;
 pub use peers::inbox::Inbox;
 use socket2::{SockRef, TcpKeepalive};
@@ -62,6 +67,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::front_end::FrontEnd;
 use crate::session::Session;
+use crate::transport::Transport;
 
 /// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,15 +91,50 @@ pub async fn serve<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
-    for command in commands::refused_by_quorum_keys() {
-        config.metrics.count_refusals(&command, 0);
+    let bound = listener.local_addr().ok();
+    let accepted = stream::poll_fn(move |cx| {
+        listener.poll_accept(cx).map(|accepted| Some(accepted.and_then(Accepted::of_tcp)))
+    });
+    serve_all(accepted.boxed(), bound, FrontEnd::new(client, config), stop).await;
+}
+
+/// A new connection.
+struct Accepted {
+    stream: Transport,
+    address: SocketAddr,
+    local: SocketAddr,
+}
+
+impl Accepted {
+    fn of_tcp((stream, address): (TcpStream, SocketAddr)) -> io::Result<Self> {
+        let tune = || {
+            stream.set_nodelay(true)?;
+            SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+            stream.local_addr()
+        };
+        let local = tune().map_err(|error| {
+            tracing::debug!(client = %address, %error, "a Redis client has left at once");
+            ErrorKind::ConnectionAborted
+        })?;
+        Ok(Self { stream: Transport::Tcp(stream), address, local })
     }
-    let front_end = Arc::new(FrontEnd::new(client, config));
+}
+
+async fn serve_all(
+    mut accepted: BoxStream<'static, io::Result<Accepted>>,
+    bound: Option<SocketAddr>,
+    front_end: FrontEnd,
+    stop: CancellationToken,
+) {
+    for command in commands::refused_by_quorum_keys() {
+        front_end.config.metrics.count_refusals(&command, 0);
+    }
+    let front_end = Arc::new(front_end);
     // Its task ends when the set is dropped.
     let mut background = JoinSet::new();
     let following = front_end.clone();
     background.spawn(async move { following.databases.follow(|| drop(following.peers.follow_ring())).await });
-    if let Ok(bound) = listener.local_addr() {
+    if let Some(bound) = bound {
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
         background.spawn(front_end.config.inbox.clone().serve(front_end.subscriptions.clone(), address));
     }
@@ -102,13 +143,17 @@ pub async fn serve<S: Socket>(
     let mut key_changes = front_end.config.credentials.changes();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, address)) => match open(&front_end, &stream, address) {
-                    Ok(Some(session)) => {
+            biased;
+            () = stop.cancelled() => break,
+            () = key_changes.next() => front_end.clients.close_refused(&front_end.config.credentials),
+            _ = tick.tick() => front_end.tick(),
+            Some(_) = connections.join_next() => {}
+            Some(accepted) = accepted.next() => match accepted {
+                Ok(Accepted { stream, address, local }) => match open(&front_end, address, local) {
+                    Some(session) => {
                         connections.spawn(connection::serve(stream, session, stop.clone()));
                     }
-                    Ok(None) => refuse(stream),
-                    Err(error) => tracing::debug!(client = %address, %error, "a Redis client has left at once"),
+                    None => refuse(stream),
                 },
                 // Load balancers reset their health-check connections. That needs no backoff.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
@@ -117,10 +162,6 @@ pub async fn serve<S: Socket>(
                     sleep(ACCEPT_PAUSE).await;
                 }
             },
-            Some(_) = connections.join_next() => {}
-            _ = tick.tick() => front_end.tick(),
-            () = key_changes.next() => front_end.clients.close_refused(&front_end.config.credentials),
-            () = stop.cancelled() => break,
         }
     }
     let ended = async { while connections.join_next().await.is_some() {} };
@@ -129,16 +170,14 @@ pub async fn serve<S: Socket>(
 }
 
 /// Registers a connection. `None` if the connection limit is reached.
-fn open(front_end: &Arc<FrontEnd>, stream: &TcpStream, address: SocketAddr) -> io::Result<Option<Session>> {
-    stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE)?;
-    let local = stream.local_addr()?;
+fn open(front_end: &Arc<FrontEnd>, address: SocketAddr, local: SocketAddr) -> Option<Session> {
     let announced = front_end.config.announce.clone().unwrap_or_else(|| Address::of(local));
-    let client = front_end.clients.add(address, local, announced, front_end.config.connections_max);
-    Ok(client.map(|client| Session::new(client, front_end.clone())))
+    let client = front_end.clients.add(address, local, announced, front_end.config.connections_max)?;
+    Some(Session::new(client, front_end.clone()))
 }
 
 /// Sends the error and closes synchronously, because a refused connection counts against no limit.
-fn refuse(stream: TcpStream) {
+fn refuse(stream: Transport) {
+    let Transport::Tcp(stream) = stream else { return };
     let _ = stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n"));
 }

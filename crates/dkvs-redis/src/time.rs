@@ -4,9 +4,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dkvs::{EXPIRES_MAX, WallMs};
 
+use crate::machine;
+
 /// Time since 1970, by this machine's clock.
 pub(crate) fn since_1970() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    match machine::simulated() {
+        Some(machine) => Duration::from_millis(machine.wall_ms()),
+        None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+    }
 }
 
 /// The current time in Unix milliseconds.

@@ -1,14 +1,16 @@
 //! Threads for work that may take many milliseconds, such as scripts. The front end's own thread must never block.
 //!
 //! A thread starts when all others are busy, and ends when it has been idle for a while. So a slow script delays no
-//! other, up to [`THREADS_MAX`] at once.
+//! other, up to [`THREADS_MAX`] at once. A simulated machine has no threads: there the work runs in a task.
 
 use std::sync::OnceLock;
 
+use futures::FutureExt;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::failure::Failure;
 use crate::lua::STACK_LEN;
+use crate::machine;
 
 /// Each may take the memory of one script.
 pub(crate) const THREADS_MAX: usize = 16;
@@ -23,6 +25,10 @@ impl Workers {
         &self,
         work: impl FnOnce() -> A + Send + 'static,
     ) -> Result<A, Failure> {
+        if let Some(machine) = machine::simulated() {
+            let done = tokio::time::sleep(machine.work_time()).map(|()| work());
+            return tokio::spawn(done).await.map_err(|_| Failure::STOPPING);
+        }
         let pool = self.0.get_or_init(|| {
             let mut pool = Builder::new_current_thread();
             pool.thread_name("redis-worker")

@@ -10,16 +10,18 @@ use dkvs::register::{DATABASES, Db0};
 use dkvs::{KeyPage, Partition};
 use dkvs_commands::{Command, KeyCommand, Reply as StepReply, cursor, is};
 use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use super::running::run_step;
 use super::{all_written, each, start};
 use crate::databases::Keyspace;
 use crate::failure::Failure;
-use crate::glob;
 use crate::protocol::{Reply, integer};
 use crate::session::Keys;
 use crate::spec::Running;
 use crate::store::Change;
+use crate::{glob, machine};
 
 /// The default `COUNT` of `SCAN`, as in Redis.
 const COUNT_DEFAULT: usize = 10;
@@ -165,12 +167,13 @@ pub(super) async fn count_registers(keys: &Keys) {
 pub(super) fn randomkey(keys: &Keys, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
     let keys = keys.clone();
     start(async move {
-        let start = Partition::new(rand::random());
+        let mut random = StdRng::seed_from_u64(machine::random());
+        let start = Partition::new(random.random());
         let (mut from, mut has_wrapped) = (start, false);
         loop {
             let KeyPage { keys: found, next } = page(&keys, keyspace, from, COUNT_DEFAULT).await?;
             if !found.is_empty() {
-                let chosen = rand::random_range(0..found.len());
+                let chosen = random.random_range(0..found.len());
                 return Ok(Reply::Bulk(found[chosen].clone()));
             }
             match next {

@@ -1,6 +1,6 @@
 //! The [plans](Plan) of commands on values. `dkvs-commands` knows what each step does.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
@@ -9,6 +9,7 @@ use dkvs_commands::{
 };
 
 use crate::failure::Failure;
+use crate::machine;
 use crate::plan::{Distinct, Plan, Step, answer};
 use crate::protocol::Reply;
 
@@ -23,7 +24,7 @@ pub(super) fn one(arguments: &[Bytes]) -> Result<Plan, Failure> {
 /// Like [`one`], for a command that draws random elements.
 pub(super) fn random(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let command = Command::parse(&arguments[0], &arguments[2..])?;
-    Ok(Plan::one(&arguments[1], command.seeded(rand::random()), answer))
+    Ok(Plan::one(&arguments[1], command.seeded(machine::random()), answer))
 }
 
 /// A command on collections with several keys. A read takes them one by one, and a change needs them to be the same.
@@ -102,7 +103,7 @@ fn count(replies: Vec<&StepReply>) -> Result<Reply, Failure> {
 }
 
 /// The keys and values of `MSET`. The last value of a key wins.
-pub(super) fn pairs(arguments: &[Bytes]) -> Result<HashMap<Bytes, Bytes>, Failure> {
+pub(super) fn pairs(arguments: &[Bytes]) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
     let pairs = arguments[1..].chunks_exact(2);
     if !pairs.remainder().is_empty() {
         return Err(Failure::arity(&String::from_utf8_lossy(&arguments[0]).to_lowercase()));

@@ -1,6 +1,6 @@
 //! Commands that read and write the values of quorum keys.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Lifetime, ParseError, Presence, StringCommand};
@@ -49,7 +49,7 @@ pub(super) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
 /// key gets no tombstone.
 pub(super) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
     let keys = keys.clone();
-    let names: HashSet<Bytes> = arguments[1..].iter().cloned().collect();
+    let names: BTreeSet<Bytes> = arguments[1..].iter().cloned().collect();
     check_keys(&names)?;
     start(async move {
         let delete = |name: Bytes| {

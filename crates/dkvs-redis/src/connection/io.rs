@@ -75,9 +75,10 @@ impl Connection {
             read
         });
         let is_open = tokio::select! {
+            biased;
+            () = stop.cancelled() => false,
             read = read => read? > 0,
             () = has_message => true,
-            () = stop.cancelled() => false,
         };
         self.session.client.enter(State::Busy);
         if is_open { Ok(()) } else { Err(End::Closed) }

@@ -23,7 +23,6 @@ use bytes::BytesMut;
 use dkvs_metrics::Permit;
 use dkvs_tls::Stream;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
@@ -36,12 +35,13 @@ use crate::front_end::FrontEnd;
 use crate::protocol::{Decoder, ProtocolError};
 use crate::queue::Queue;
 use crate::session::{Session, Watch};
+use crate::transport::Transport;
 
 /// Initial estimate of a reply's length.
 const VALUE_LEN_FIRST: usize = 256 * 1024;
 
 pub(crate) struct Connection {
-    stream: Stream<TcpStream>,
+    stream: Stream<Transport>,
     decoder: Decoder,
     input: BytesMut,
     backlog: Backlog,
@@ -75,7 +75,7 @@ impl From<std::io::Error> for End {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Stream<TcpStream>, session: Session) -> Self {
+    pub(crate) fn new(stream: Stream<Transport>, session: Session) -> Self {
         Self {
             stream,
             decoder: Decoder::default(),
@@ -152,7 +152,7 @@ impl Connection {
 }
 
 /// Serves a client until it leaves or its `closed` token is cancelled.
-pub(crate) async fn serve(stream: TcpStream, session: Session, stop: CancellationToken) {
+pub(crate) async fn serve(stream: Transport, session: Session, stop: CancellationToken) {
     let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.keys.front_end.clone());
     let _open = front_end.config.metrics.connected();
     let serving = async {

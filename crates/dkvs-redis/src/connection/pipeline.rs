@@ -6,8 +6,6 @@
 use std::time::Duration;
 
 use dkvs_metrics::Outcome;
-use futures::FutureExt;
-use tokio::io::{Interest, Ready};
 use tokio::time::{Instant, timeout};
 
 use super::io::WRITE_LEN;
@@ -95,8 +93,7 @@ impl Connection {
             if let Ok(answer) = timeout(GONE_CHECK_INTERVAL, &mut running).await {
                 return Ok(answer);
             }
-            let state = self.stream.get_ref().ready(Interest::READABLE).now_or_never().transpose()?;
-            if state.is_some_and(Ready::is_read_closed) {
+            if self.stream.get_ref().is_read_closed()? {
                 return Err(std::io::ErrorKind::ConnectionReset.into());
             }
         }

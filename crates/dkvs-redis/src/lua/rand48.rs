@@ -1,6 +1,6 @@
 //! The generator behind `math.random`.
 
-use std::hash::{BuildHasher, RandomState};
+use crate::machine;
 
 /// POSIX's `lrand48`.
 #[derive(Clone, Copy)]
@@ -12,7 +12,7 @@ impl Rand48 {
     }
 
     pub(super) fn unpredictable() -> Self {
-        Self(RandomState::new().hash_one(()))
+        Self(machine::random())
     }
 
     /// At least 0, and less than 1.

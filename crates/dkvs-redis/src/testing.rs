@@ -1,0 +1,66 @@
+//! Ways in for the simulator and the fuzz targets. They are not part of the public API.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs::{Client, Socket};
+use dkvs_commands::Slot;
+use dkvs_metrics::Budget;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use tokio_util::sync::CancellationToken;
+
+use crate::Config;
+use crate::front_end::FrontEnd;
+use crate::lua::Script;
+pub use crate::machine::Machine;
+use crate::protocol::{Reply, Version};
+use crate::pubsub::Subscriptions;
+use crate::scripts::Invocation;
+pub use crate::transport::ByteStream;
+use crate::transport::Transport;
+use crate::{Accepted, machine, serve_all};
+
+/// The stack that [`run_script`] needs.
+pub const STACK_LEN: usize = crate::lua::STACK_LEN;
+
+/// Like [`serve`](crate::serve), on a simulated machine. `connections` arrive at `local`, each with its client's address.
+pub async fn serve<S: Socket>(
+    machine: Arc<dyn Machine>,
+    local: SocketAddr,
+    connections: BoxStream<'static, io::Result<(Box<dyn ByteStream>, SocketAddr)>>,
+    client: Client<S>,
+    config: Config,
+    stop: CancellationToken,
+) {
+    machine::simulate(machine);
+    let accepted = connections.map(move |accepted| {
+        accepted.map(|(stream, address)| Accepted { stream: Transport::Simulated(stream), address, local })
+    });
+    serve_all(accepted.boxed(), Some(local), FrontEnd::new(client, config), stop).await;
+}
+
+/// Runs a script on this thread, with `slot` as the value of its only key.
+///
+/// # Errors
+/// The script has passed a limit or touched another key, so its changes must be undone.
+pub fn run_script(
+    source: Bytes,
+    key: &Bytes,
+    arguments: Vec<Bytes>,
+    slot: &mut Slot,
+) -> Result<Reply, Reply> {
+    let invocation = Invocation {
+        script: Arc::new(Script::new(source)),
+        keys: vec![key.clone()],
+        arguments,
+        is_read_only: false,
+        version: Version::Two,
+        role: None,
+        db: 1,
+        subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
+    };
+    Ok(invocation.run(key, slot)?.reply)
+}
