@@ -5,6 +5,7 @@
 //!
 //! - [`linearizability`]: does some order of the operations on a key with one writer explain all reads?
 //! - [`registers`]: does some order of the operations on a register explain all answers?
+//! - [`redis`]: which calls of Redis clients count for a key?
 //! - [`causality`]: do the siblings fit the contexts?
 //! - [`convergence`]: do the disks agree?
 //! - [`clocks`]: which times can a server's clock have shown?
@@ -23,4 +24,5 @@ pub mod clocks;
 pub mod convergence;
 pub mod linearizability;
 pub mod memory;
+pub mod redis;
 pub mod registers;

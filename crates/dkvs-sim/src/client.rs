@@ -50,10 +50,12 @@ impl Recorded {
     pub(crate) async fn start(shared: Arc<Shared>, host: Host, number: u64) -> Result<Arc<Self>, Error> {
         let (network_faults, trace) = (shared.network_faults.clone(), shared.trace.clone());
         let socket = SimSocket::for_calls(shared.ips[host], network_faults, trace).await?;
+        // With small limits, a front end would use them up for the probes of its peers.
+        let is_front_end = host < shared.servers.len();
         let config = ClientConfig {
             timeout: shared.plan.timeout,
             silence_max: shared.plan.silence_max(),
-            endpoint: shared.plan.client_endpoint(),
+            endpoint: if is_front_end { shared.plan.endpoint.clone() } else { shared.plan.client_endpoint() },
             seed: Some(seed::derive(shared.plan.seed, "client", host as u64 + (number << 32))),
             ..ClientConfig::default()
         };
@@ -78,6 +80,14 @@ impl Recorded {
 
     pub(crate) fn shared(&self) -> &Shared {
         &self.shared
+    }
+
+    /// Whether the faults have ended, and all servers that the client knows have left. Its program then needs a new list
+    /// of servers.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let (known, ring) = (self.shared.known(), self.client.ring());
+        let knows_member = ring.servers().iter().any(|entry| known.servers().position(&entry.name).is_some());
+        self.shared.is_healed() && known.epoch() > ring.epoch() && !knows_member
     }
 }
 
@@ -105,10 +115,7 @@ impl Machine {
     /// Returns the client to use now.
     pub(crate) async fn client(&self) -> Result<Arc<Recorded>, Error> {
         let mut client = self.client.lock().await;
-        // A client must know one member. If all that it knows have left, its program needs a new list of servers.
-        let (known, ring) = (self.shared.known(), client.1.client.ring());
-        let knows_member = ring.servers().iter().any(|entry| known.servers().position(&entry.name).is_some());
-        if self.shared.is_healed() && known.epoch() > ring.epoch() && !knows_member {
+        if client.1.is_stranded() {
             self.shared.renewals[self.host].fetch_add(1, Ordering::Relaxed);
         }
         let number = self.shared.clients_wanted(self.host);

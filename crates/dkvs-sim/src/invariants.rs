@@ -29,6 +29,12 @@ mod register_owners_agree;
 mod register_tombstones_are_collected;
 mod registers_are_linearizable;
 
+mod redis_calls_get_proper_replies;
+mod redis_journals_are_linearizable;
+mod redis_locks_never_end_early;
+mod redis_queues_are_linearizable;
+mod redis_times_lie_within_their_calls;
+
 use crate::checkers::evidence::Evidence;
 use crate::checkers::memory::remembered;
 use crate::history::registers::{Census, Copies};
@@ -40,7 +46,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 22] = [
+const ALL: [Invariant; 27] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -63,6 +69,11 @@ const ALL: [Invariant; 22] = [
     ("register_owners_agree", register_owners_agree::check),
     ("only_owners_keep_registers", only_owners_keep_registers::check),
     ("register_tombstones_are_collected", register_tombstones_are_collected::check),
+    ("redis_journals_are_linearizable", redis_journals_are_linearizable::check),
+    ("redis_queues_are_linearizable", redis_queues_are_linearizable::check),
+    ("redis_locks_never_end_early", redis_locks_never_end_early::check),
+    ("redis_times_lie_within_their_calls", redis_times_lie_within_their_calls::check),
+    ("redis_calls_get_proper_replies", redis_calls_get_proper_replies::check),
 ];
 
 /// The result of one invariant in one run.

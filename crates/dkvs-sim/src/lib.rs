@@ -12,7 +12,7 @@
 //!                     └──> census: records on each disk                     ┴──> invariants
 //! ```
 //!
-//! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`], `client` and `registers` (the
+//! Reading order: [`run`] (one seed, start to end); [`plan`], [`workload`], `client`, `registers` and `redis` (the
 //! requests); `byzantine`, [`faults`], [`nemesis`] and [`world`] (the faults); [`socket`], [`network_faults`],
 //! [`disk`] and [`clock`] (the simulated parts); then [`history`], [`checkers`] and [`invariants`]. See docs/testing.md
 //! for usage.
@@ -30,6 +30,8 @@ pub mod workload;
 mod client;
 
 mod registers;
+
+mod redis;
 
 mod server;
 

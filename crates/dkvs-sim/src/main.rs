@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
+use dkvs_sim::history::redis::Outcome;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::{Report, run, tally};
 
@@ -207,10 +208,12 @@ fn show(report: &Report, again: &str, is_only: bool) -> std::io::Result<()> {
     if is_only || !report.violations.is_empty() {
         let [written, read, failed, unknown, unavailable] = tally(&report.history);
         let calls = &report.history.registers.calls;
+        let redis = &report.history.registers.redis;
         writeln!(
             out,
             "seed {}: trace {:016x}, {} events, {:.1} s simulated; {written} written, {read} read, {failed} failed, \
-             {unknown} unknown, {unavailable} unavailable; {} damages; {} calls on registers, {} unanswered",
+             {unknown} unknown, {unavailable} unavailable; {} damages; {} calls on registers, {} unanswered; \
+             {} of Redis clients, {} unanswered",
             report.seed,
             report.hash,
             report.events,
@@ -218,6 +221,11 @@ fn show(report: &Report, again: &str, is_only: bool) -> std::io::Result<()> {
             report.history.damage.len(),
             calls.len(),
             calls.iter().filter(|call| call.error.is_some()).count(),
+            redis.len(),
+            redis
+                .iter()
+                .filter(|call| matches!(call.outcome, Outcome::NothingDone(_) | Outcome::Unknown(_)))
+                .count(),
         )?;
     }
     for violation in &report.violations {

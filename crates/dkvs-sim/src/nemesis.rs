@@ -25,6 +25,8 @@ mod owners;
 
 mod process;
 
+pub(crate) mod redis;
+
 mod registers;
 
 use std::time::Duration;
@@ -49,6 +51,7 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
     strikes.extend(late::plan(plan, &mut seed::random(plan.seed, "late", 0)));
     strikes.extend(owners::plan(plan));
     strikes.extend(registers::plan(plan));
+    clock::vary(plan, &mut strikes);
     if plan.reap_interval.is_some() {
         strikes.retain(|strike| !matches!(strike.fault, Fault::Disk(DiskFault::Restore(_))));
     }
@@ -104,6 +107,14 @@ impl Nemesis {
         for UnderWay { strike, .. } in self.under_way.extract_if(.., |strike| strike.until <= now) {
             end(world, &strike);
         }
+    }
+
+    /// Like [`Nemesis::heal`], but clocks stay wrong.
+    pub(crate) fn heal_but_clocks(&mut self, world: &mut World) {
+        let is_of_clock = |under_way: &mut UnderWay| matches!(under_way.strike.fault, Fault::Clock(_));
+        let of_clocks = self.under_way.extract_if(.., is_of_clock).collect();
+        self.heal(world);
+        self.under_way = of_clocks;
     }
 
     /// Ends all faults, and starts every server that is down or takes no writes.

@@ -123,6 +123,8 @@ struct State {
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     /// Directions in which TCP connections break, once for each fault.
     breaking: Vec<(IpAddr, IpAddr)>,
+    /// Hosts that stand still.
+    paused: BTreeSet<IpAddr>,
     random: StdRng,
 }
 
@@ -148,7 +150,16 @@ impl NetworkFaults {
     pub fn new(random: StdRng) -> Self {
         let (everywhere, at, cuts, breaking) = (Vec::new(), Vec::new(), BTreeSet::new(), Vec::new());
         let (late, inboxes) = (BTreeMap::new(), BTreeMap::new());
-        Self(Mutex::new(State { inboxes, everywhere, at, late, cuts, breaking, random }))
+        Self(Mutex::new(State {
+            inboxes,
+            everywhere,
+            at,
+            late,
+            cuts,
+            breaking,
+            paused: BTreeSet::new(),
+            random,
+        }))
     }
 
     /// Returns a new inbox for an address. Earlier datagrams for this address are lost.
@@ -225,11 +236,24 @@ impl NetworkFaults {
         };
     }
 
+    /// Starts or ends the pause of a host. Meanwhile all new datagrams for it use their link, which holds them back.
+    pub(crate) fn set_paused(&self, host: IpAddr, is_paused: bool) {
+        let paused = &mut self.state().paused;
+        if is_paused {
+            paused.insert(host)
+        } else {
+            paused.remove(&host)
+        };
+    }
+
     /// Decides the fate of a datagram: no copy, one, or two.
     pub(crate) fn fate(&self, now: Micros, from: IpAddr, to: IpAddr, bytes: &[u8]) -> Vec<Flight> {
         let mut state = self.state();
         if state.cuts.contains(&(from, to)) {
             return Vec::new();
+        }
+        if state.paused.contains(&to) {
+            return vec![Flight { delay: Duration::ZERO, bytes: bytes.to_vec() }];
         }
         // If the other direction is cut, the link holds back all messages. So this datagram does not use the
         // link.

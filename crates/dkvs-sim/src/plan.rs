@@ -5,6 +5,7 @@
 //! alone finds bugs that a run with all faults at once hides.
 
 mod keys;
+mod redis;
 mod registers;
 
 use std::time::Duration;
@@ -19,6 +20,8 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::keys::KEY_PREFIX;
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
+pub(crate) use self::redis::DB as REDIS_DB;
+pub use self::redis::{Form, RedisPlan};
 pub use self::registers::{RegisterPlan, Work};
 use crate::faults::Strike;
 use crate::history::ValueId;
@@ -156,6 +159,8 @@ pub struct Plan {
     pub keys: Vec<KeyPlan>,
     /// The registers.
     pub registers: RegisterPlan,
+    /// The Redis front ends and their clients.
+    pub redis: RedisPlan,
     /// Initial pairs of servers.
     pub given: Vec<GivenPlan>,
     /// The operations of clients.
@@ -288,6 +293,7 @@ impl Plan {
             given: given(keys.len(), servers, &mut seed::random(seed, "given", 0)),
             keys,
             registers: RegisterPlan::default(),
+            redis: RedisPlan::default(),
             mix: mix(random),
             expiry: expiry(chaos, &mut seed::random(seed, "expiry", 0)),
             steps,
@@ -358,6 +364,7 @@ impl Plan {
             plan.let_servers_change(&mut seed::random(seed, "members", 0));
         }
         plan.add_registers(wishes.registers);
+        plan.redis = RedisPlan::of(&plan);
         plan
     }
 
@@ -482,6 +489,12 @@ impl Plan {
     #[must_use]
     pub fn register_workers(&self) -> usize {
         usize::from(self.client_hosts * self.registers.workers_per_host)
+    }
+
+    /// Redis clients on all hosts.
+    #[must_use]
+    pub fn redis_workers(&self) -> usize {
+        usize::from(self.client_hosts * self.redis.connections_per_host)
     }
 }
 

@@ -23,6 +23,7 @@ struct State {
     clients: u32,
     writes: ValueId,
     register_writes: u64,
+    redis_numbers: u32,
     /// The history at the time when the quorum keys were done with.
     closed: Option<History>,
 }
@@ -51,6 +52,13 @@ impl Recorder {
         let mut state = self.state();
         state.register_writes += 1;
         state.register_writes
+    }
+
+    /// Returns an unused number for a Redis connection or front end.
+    pub(crate) fn new_redis_number(&self) -> u32 {
+        let mut state = self.state();
+        state.redis_numbers += 1;
+        state.redis_numbers
     }
 
     /// Notes a call on a register, and returns its place.

@@ -2,7 +2,9 @@
 //!
 //! ```text
 //!   0         chaos: clients at work, faults striking            until the clients have made their steps
-//!   healed    all faults end for good; servers that are down or poisoned start; a lost disk is replaced
+//!             the faults end; servers that are down or poisoned start; a lost disk is replaced
+//!             Redis clients have their second rush, under short faults
+//!   healed    all faults end for good
 //!   settled   SETTLE later: from here on every operation must succeed
 //!   calm      clients finish (in quiet runs at once); all hints are delivered; the disks are read
 //!             the auditor reads every key with R = N
@@ -11,6 +13,7 @@
 //!             the invariants are asked
 //! ```
 
+mod redis;
 mod registers;
 
 use std::cell::{Cell, RefCell};
@@ -31,6 +34,7 @@ use turmoil::Sim;
 
 use crate::clock::SkewedClock;
 use crate::disk::Disk;
+use crate::faults::Strike;
 pub use crate::history::SETTLE;
 use crate::history::{Action, History, Outcome, Violation};
 use crate::host::PORT;
@@ -199,9 +203,10 @@ impl Run {
         true
     }
 
-    fn chaos(&mut self) -> bool {
-        let mut strikes = self.shared.plan.strikes.clone().into_iter().peekable();
-        while self.shared.is_chaos(self.world.sim.elapsed()) {
+    /// Lets faults strike, each at its time, as long as `goes_on` says.
+    fn strike_while(&mut self, strikes: Vec<Strike>, goes_on: impl Fn(Duration) -> bool) -> bool {
+        let mut strikes = strikes.into_iter().peekable();
+        while goes_on(self.world.sim.elapsed()) {
             while let Some(strike) = strikes.next_if(|strike| strike.at <= self.world.sim.elapsed()) {
                 self.nemesis.strike(&mut self.world, strike);
             }
@@ -209,11 +214,23 @@ impl Run {
                 return false;
             }
         }
-        self.nemesis.heal(&mut self.world);
+        true
+    }
+
+    fn chaos(&mut self) -> bool {
+        let shared = self.shared.clone();
+        if !self.strike_while(shared.plan.strikes.clone(), |time| shared.is_chaos(time)) {
+            return false;
+        }
+        self.nemesis.heal_but_clocks(&mut self.world);
         let is_whole = |shared: &Shared| !shared.is_disk_lost.load(Ordering::Relaxed);
         if !self.wait("the lost disk is replaced", self.shared.plan.patience(2 * WIND_UP), is_whole) {
             return false;
         }
+        if !self.second_rush() {
+            return false;
+        }
+        self.nemesis.heal(&mut self.world);
         let healed = self.world.now();
         self.shared.recorder.with(|history| history.healed = Some(healed));
         self.shared.healed.store(true, Ordering::Relaxed);
@@ -230,6 +247,10 @@ impl Run {
         let asked = self.shared.plan.patience(WIND_UP);
         let is_settled = |shared: &Shared| shared.is_settled.load(Ordering::Relaxed);
         if self.shared.plan.members.is_some() && !self.wait("the servers stay", asked, is_settled) {
+            return false;
+        }
+        // A Redis client may wait for several replies in a row, and the last one then reads all keys.
+        if !self.wait("Redis clients finish", 10 * WIND_UP, Shared::is_redis_done) {
             return false;
         }
         // Background work of the last operation ends by its deadline.
@@ -496,6 +517,8 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         is_settled: Default::default(),
         is_disk_lost: Default::default(),
         finished: Default::default(),
+        second_rush: AtomicU64::new(u64::MAX),
+        redis_finished: Default::default(),
         sweeps_wanted: Default::default(),
         sweeps_done: Default::default(),
         register_task: Default::default(),

@@ -10,7 +10,9 @@ use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerList, ServersError};
+use futures::future::try_join;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::client::value;
 use crate::clock::wall_clock;
@@ -19,6 +21,7 @@ use crate::history::Given;
 use crate::host::PORT;
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
 use crate::recorder::Recorder;
+use crate::redis::front_end;
 use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
@@ -132,14 +135,20 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             }
         };
         parts.disk.mark_running();
-        while !parts.stop.load(Ordering::Relaxed) {
-            if shared.plan.swaps_disks {
-                *parts.standing() = Some(server.server.standing());
-                let _ = timeout(LOOK_PAUSE, parts.wake.notified()).await;
-            } else {
-                parts.wake.notified().await;
+        let stop = CancellationToken::new();
+        let until_stop = async {
+            while !parts.stop.load(Ordering::Relaxed) {
+                if shared.plan.swaps_disks {
+                    *parts.standing() = Some(server.server.standing());
+                    let _ = timeout(LOOK_PAUSE, parts.wake.notified()).await;
+                } else {
+                    parts.wake.notified().await;
+                }
             }
-        }
+            stop.cancel();
+            Ok(())
+        };
+        try_join(until_stop, front_end::run(&shared, me, server.server.local(), &stop)).await?;
         let stopped = server.server.stop(GRACE).await;
         if stopped.is_ok() {
             parts.disk.mark_clean();

@@ -108,6 +108,10 @@ pub struct Shared {
     pub is_disk_lost: AtomicBool,
     /// Workers that have finished.
     pub finished: AtomicUsize,
+    /// The start of the second rush of Redis clients; the end of time until it is known.
+    pub(crate) second_rush: AtomicU64,
+    /// Redis clients that have finished, and one more after the last reads.
+    pub(crate) redis_finished: AtomicUsize,
     /// Number of the last sweep that was requested, counted from 1.
     pub sweeps_wanted: AtomicU64,
     /// Number of the last sweep that was requested, begun after that, and successful.
@@ -151,7 +155,8 @@ impl Shared {
             owners: self.register_owners(name),
             held: disks.iter().filter_map(|(server, disk)| Some((*server, *disk.get(name)?))).collect(),
         };
-        let registers = self.plan.registers.names().map(|name| (name.clone(), copies(name))).collect();
+        let names = self.plan.registers.names().chain(self.plan.redis.keys.iter().map(|(name, _)| name));
+        let registers = names.map(|name| (name.clone(), copies(name))).collect();
         Census { registers, ..Census::default() }
     }
 
@@ -186,6 +191,12 @@ impl Shared {
     /// The number of the client that a machine must use.
     pub(crate) fn clients_wanted(&self, host: Host) -> u64 {
         self.renewals[host].load(Ordering::Relaxed)
+    }
+
+    /// Whether Redis clients need their front ends no more.
+    pub(crate) fn is_redis_done(&self) -> bool {
+        let workers = self.plan.redis_workers();
+        workers == 0 || self.redis_finished.load(Ordering::Relaxed) > workers
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

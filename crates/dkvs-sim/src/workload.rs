@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::{try_join, try_join_all};
+use futures::future::{try_join_all, try_join3};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
@@ -14,6 +14,7 @@ use crate::client::{Machine, NewValue, Recorded, Worker};
 use crate::host::Host;
 use crate::operator;
 use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan};
+use crate::redis;
 use crate::registers;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
@@ -37,7 +38,9 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
         indices(shared.plan.workers_per_host).map(|index| work(shared.clone(), machine.clone(), index));
     let on_registers = indices(shared.plan.registers.workers_per_host)
         .map(|index| registers::workload::work(shared.clone(), machine.clone(), index));
-    try_join(try_join_all(workers), try_join_all(on_registers)).await?;
+    let on_redis = indices(shared.plan.redis.connections_per_host)
+        .map(|index| redis::workload::work(shared.clone(), index));
+    try_join3(try_join_all(workers), try_join_all(on_registers), try_join_all(on_redis)).await?;
     Ok(())
 }
 

@@ -260,6 +260,7 @@ impl World {
         let count = self.paused.entry(host).or_default();
         *count += 1;
         if *count == 1 {
+            self.shared.network_faults.set_paused(self.shared.ips[host], true);
             self.others(host).into_iter().for_each(|other| self.hold(host, other));
             if host < self.shared.servers.len() {
                 let now_ms = i64::try_from(self.now() / 1_000).unwrap_or(i64::MAX);
@@ -275,6 +276,7 @@ impl World {
         let count = self.paused.entry(host).or_default();
         *count = count.saturating_sub(1);
         if *count == 0 {
+            self.shared.network_faults.set_paused(self.shared.ips[host], false);
             self.others(host).into_iter().for_each(|other| self.release(host, other));
             if host < self.shared.servers.len() {
                 self.set_clock(host, |clock| clock.freeze(None));

@@ -79,6 +79,8 @@ pub struct Census {
 pub struct Registers {
     /// All calls, in order of time.
     pub calls: Vec<Call>,
+    /// All calls of Redis clients, in order of time. They have registers of their own.
+    pub redis: Vec<super::redis::Call>,
     /// The registers that may have gone back, each from this time on, because a majority of its owners lost votes.
     pub lost: BTreeMap<Name, Time>,
     /// The registers that had no majority of sound voters when the faults had ended.

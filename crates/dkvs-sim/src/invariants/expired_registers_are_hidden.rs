@@ -3,11 +3,8 @@
 //! Not checked: what changes find, since their answers tell no expiry.
 
 use super::Findings;
-use crate::checkers::clocks;
+use crate::checkers::clocks::{self, GRACE_MS};
 use crate::checkers::evidence::Evidence;
-
-/// After a failover, a value lasts this much longer.
-const GRACE_MS: u64 = 500;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for call in &evidence.history.registers.calls {

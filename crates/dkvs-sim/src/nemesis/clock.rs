@@ -1,13 +1,45 @@
 //! Wrong wall clocks, by a little or by an hour, ahead or behind. A clock that is hit twice jumps.
+//!
+//! Registers promise most while nearly all clocks are nearly right. So some runs have small errors that last, and in
+//! some only one clock is ever far off.
+
+use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::server;
-use crate::faults::{ClockFault, Fault};
+use crate::faults::{ClockFault, Fault, Strike};
 use crate::plan::Plan;
-use crate::seed::pick;
+use crate::seed::{self, pick};
 use crate::world::World;
+
+/// Part of the runs in which all clocks have a small error, and the most by which two of them then differ.
+const SMALL_ERRORS: f64 = 0.4;
+const SPREAD_MS: i64 = 400;
+
+/// Part of the runs in which the other faults hit one clock only.
+const ONE_CLOCK: f64 = 0.6;
+
+/// Adds the small errors of a run, and may turn its other faults against one clock.
+pub(super) fn vary(plan: &Plan, strikes: &mut Vec<Strike>) {
+    let random = &mut seed::random(plan.seed, "clock errors", 0);
+    let victim = random.random_bool(ONE_CLOCK).then(|| server(plan, random));
+    for strike in strikes.iter_mut() {
+        if let Fault::Clock(ClockFault::Skew(server, _)) = &mut strike.fault {
+            *server = victim.unwrap_or(*server);
+        }
+    }
+    if random.random_bool(SMALL_ERRORS) {
+        let least = random.random_range(-SPREAD_MS..=0);
+        for server in 0..usize::from(plan.servers) {
+            let ms = least + *pick(&[0, SPREAD_MS, random.random_range(0..=SPREAD_MS)], random);
+            let fault = Fault::Clock(ClockFault::Skew(server, ms));
+            // It ends with all other faults.
+            strikes.push(Strike { at: Duration::ZERO, lasts: 100 * plan.chaos_max(), fault });
+        }
+    }
+}
 
 pub(super) fn wrong(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
     let most = *pick(&[100, 10_000, 3_600_000], random);

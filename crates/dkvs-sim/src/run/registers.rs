@@ -8,6 +8,7 @@ use super::{LOOK_PAUSE, Run, WIND_UP};
 use crate::clock::SkewedClock;
 use crate::history::registers::{Census, Held};
 use crate::invariants::are_registers_at_rest;
+use crate::plan::REDIS_DB;
 use crate::shared::{Shared, Task};
 
 /// Time for a change to reach the owners that its quorum did not need.
@@ -59,6 +60,8 @@ impl Run {
         let end = self.world.sim.elapsed() + longest;
         loop {
             census.registers = self.shared.register_census().registers;
+            // The auditor does not change the registers of Redis clients.
+            census.registers.retain(|name, _| name.db != REDIS_DB);
             // Without a scrub, a corrupt copy stays unnoticed while its server has the register in memory.
             for copies in census.registers.values_mut().filter(|_| self.shared.plan.scrub.0 == 0) {
                 copies.owners.retain(|owner| copies.held.get(owner) != Some(&Held::Damaged));

@@ -19,5 +19,6 @@ mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
 
 mod linearizability;
+mod redis;
 mod register_invariants;
 mod registers;

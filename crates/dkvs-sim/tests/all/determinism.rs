@@ -5,25 +5,34 @@ use std::collections::BTreeMap;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::run;
 
-const FEW: Wishes = Wishes { steps: Some(60), servers: None, changes: false, registers: false };
 const SEEDS: u64 = 6;
+
+/// Every other seed has registers alone, and so has Redis clients for sure.
+fn few(seed: u64) -> Wishes {
+    Wishes { steps: Some(60), registers: seed % 2 == 1, ..Wishes::default() }
+}
 
 /// Before a seed runs again, the process has run all other seeds. They must not change the second run.
 #[test]
 fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     let mut seeds: BTreeMap<u64, u64> = BTreeMap::new();
     let mut first = Vec::new();
+    let mut timed_scripts = 0;
     for seed in 0..SEEDS {
-        let report = run(seed, FEW, false);
+        let report = run(seed, few(seed), false);
         assert_eq!(report.violations, [], "seed {seed}");
         assert!(report.events > 100, "seed {seed}: {} events", report.events);
         assert!(!report.history.registers.censuses.is_empty(), "seed {seed} has not audited its registers");
         let other = seeds.insert(report.hash, seed);
         assert_eq!(other, None, "seed {seed} gives the run of another");
-        first.push((report.hash, report.history.operations));
+        let redis = report.history.registers.redis;
+        timed_scripts += redis.iter().filter_map(|call| call.answer()?.time_ms).count();
+        first.push((report.hash, report.history.operations, redis));
     }
+    assert!(timed_scripts > 0, "no script has read the clock and drawn a random number");
     for (seed, first) in (0..SEEDS).zip(first) {
-        let again = run(seed, FEW, false);
-        assert_eq!((again.hash, again.history.operations), first, "seed {seed}, a second time");
+        let again = run(seed, few(seed), false);
+        let again = (again.hash, again.history.operations, again.history.registers.redis);
+        assert_eq!(again, first, "seed {seed}, a second time");
     }
 }

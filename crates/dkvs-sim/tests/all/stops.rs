@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkvs_sim::faults::{Fault, ProcessFault, Strike};
 use dkvs_sim::history::Action;
-use dkvs_sim::plan::{Plan, Rests, Wishes};
+use dkvs_sim::plan::{Plan, RedisPlan, Rests, Wishes};
 use dkvs_sim::run::run_plan;
 
 const SERVERS: usize = 3;
@@ -47,6 +47,7 @@ fn plan(hint_bytes_max: u64) -> Plan {
     plan.reap_interval = Some(Duration::from_millis(50));
     plan.ping_interval = Duration::from_millis(50);
     plan.quiet = true;
+    plan.redis = RedisPlan::default();
     let every = 10 * OVER_AT;
     for key in &mut plan.keys {
         (key.retires, key.sloppy) = (None, 0.0);

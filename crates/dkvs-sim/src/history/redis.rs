@@ -1,0 +1,118 @@
+//! The part of the history that Redis clients see.
+//!
+//! Redis replies carry no versions. So each change writes a *token* of its own, and a reply tells which changes it has
+//! seen.
+
+use dkvs_core::causal::hlc::WallMs;
+
+use super::Micros;
+use super::registers::Name;
+
+/// A value that only one call of the run writes.
+pub type Token = u64;
+
+/// The use that clients make of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A string to which tokens are appended.
+    Journal,
+    /// A list of tokens, pushed at one end and popped at the other.
+    Queue,
+    /// A string with the token of its holder, and an expiry.
+    Lock,
+}
+
+/// One command, script or transaction on one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// The position in the history. A connection sends its calls in this order.
+    pub number: usize,
+    /// The connection, unique in the run.
+    pub connection: u32,
+    /// The key.
+    pub name: Name,
+    /// The use of the key.
+    pub kind: Kind,
+    /// The time at which the client began to send it.
+    pub called: Micros,
+    /// The time of the reply, or at which the client gave up.
+    pub returned: Micros,
+    /// The request.
+    pub request: Request,
+    /// The reply.
+    pub outcome: Outcome,
+}
+
+/// What a call asks for, in whatever form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Reads all tokens of a key of any kind.
+    Read,
+    /// Appends to a journal.
+    Append(Token),
+    /// Pushes to a queue.
+    Push(Token),
+    /// Pops from a queue.
+    Pop,
+    /// Takes a free lock for so many milliseconds.
+    Lock(Token, u64),
+    /// Frees a lock that this token holds.
+    Unlock(Token),
+}
+
+/// The reply as the client sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The call has run.
+    Done(Answer),
+    /// `EXEC` has run nothing, because the watched key had changed.
+    Aborted,
+    /// The call has no effect, now or later. The text is the error.
+    NothingDone(String),
+    /// The call may take effect once, at any later time, or never. The text is the reason.
+    Unknown(String),
+    /// The reply cannot be one to this call.
+    Malformed(String),
+}
+
+/// What a reply tells.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Answer {
+    /// What a read has found, what a pop has taken, or the journal after an append. `None` if the reply does not tell.
+    pub tokens: Option<Vec<Token>>,
+    /// The number of tokens in a journal after an append.
+    pub len: Option<usize>,
+    /// Whether a lock was taken or freed.
+    pub is_granted: bool,
+    /// The `TIME` of a script.
+    pub time_ms: Option<WallMs>,
+    /// The expiry of the lock that was taken or read.
+    pub expires: Option<WallMs>,
+}
+
+impl Call {
+    /// The answer, if the call is known to have run.
+    #[must_use]
+    pub fn answer(&self) -> Option<&Answer> {
+        if let Outcome::Done(answer) = &self.outcome { Some(answer) } else { None }
+    }
+
+    /// The tokens of the answer, if it tells any.
+    #[must_use]
+    pub fn tokens(&self) -> Option<&[Token]> {
+        self.answer()?.tokens.as_deref()
+    }
+
+    /// Whether the call has run, or may have.
+    #[must_use]
+    pub fn may_have_run(&self) -> bool {
+        !matches!(self.outcome, Outcome::Aborted | Outcome::NothingDone(_))
+    }
+
+    /// Whether this call has run before another one on its key: it returned first, or was ahead in their pipeline.
+    #[must_use]
+    pub fn precedes(&self, other: &Self) -> bool {
+        let is_ahead = self.connection == other.connection && self.number < other.number;
+        self.answer().is_some() && (self.returned < other.called || is_ahead)
+    }
+}

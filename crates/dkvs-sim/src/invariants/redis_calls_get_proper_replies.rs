@@ -1,0 +1,30 @@
+//! Each reply fits its call, and the replies within one script or transaction fit each other. Some time after the
+//! faults, no call fails.
+//!
+//! Excused are the failures that `register_calls_succeed_after_healing` excuses.
+
+use super::Findings;
+use crate::checkers::clocks;
+use crate::checkers::evidence::Evidence;
+use crate::history::SETTLE;
+use crate::history::redis::Outcome;
+use crate::trace::micros;
+
+pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    let (history, registers) = (evidence.history, &evidence.history.registers);
+    let settled = history.healed.filter(|_| !registers.is_scarce).map_or(u64::MAX, |healed| {
+        let during_faults = registers.redis.iter().filter(|call| call.called <= healed);
+        during_faults.map(|call| call.returned).fold(healed, u64::max) + micros(SETTLE)
+    });
+    let was_ahead = clocks::was_far_ahead(history);
+    for call in &registers.redis {
+        let may_fail = call.called < settled || registers.stuck.contains(&call.name);
+        let is_proper = match call.outcome {
+            Outcome::Done(_) | Outcome::Aborted => true,
+            Outcome::NothingDone(_) => may_fail,
+            Outcome::Unknown(_) => may_fail || history.servers_change || was_ahead,
+            Outcome::Malformed(_) => false,
+        };
+        findings.claim(is_proper, || format!("healed at {:?}: {call:?}", history.healed));
+    }
+}

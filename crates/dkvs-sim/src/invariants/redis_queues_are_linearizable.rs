@@ -1,0 +1,84 @@
+//! A list gives out each element at most once, loses none, and keeps their order (G6).
+//!
+//! With unique elements, a few rules replace the search for an order (Henzinger et al. 2013, *Aspect-Oriented
+//! Linearizability Proofs*). A pop with an unknown outcome may have taken one element.
+//!
+//! Excused: a register of which a majority of the owners has lost votes, from that moment on.
+
+use std::collections::BTreeMap;
+
+use super::Findings;
+use crate::checkers::evidence::Evidence;
+use crate::checkers::redis::by_key;
+use crate::history::redis::{Call, Kind, Request, Token};
+
+/// The calls on one queue.
+#[derive(Default)]
+struct Queue<'a> {
+    /// Those that may have run.
+    pushes: BTreeMap<Token, &'a Call>,
+    pops: BTreeMap<Token, &'a Call>,
+    unknown_pops: Vec<&'a Call>,
+}
+
+pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    for calls in by_key(evidence.history, Kind::Queue) {
+        let queue = Queue::of(&calls, findings);
+        for call in &calls {
+            let Some(tokens) = call.tokens() else { continue };
+            let wrong = (0..tokens.len()).find(|at| !queue.may_show(call, &tokens[..*at], tokens[*at]));
+            findings.claim(wrong.is_none(), || format!("element {wrong:?} cannot be there: {call:?}"));
+            let missed = queue.missed(call, tokens);
+            findings.claim(missed.is_empty(), || format!("{call:?} misses {missed:?}"));
+        }
+    }
+}
+
+impl<'a> Queue<'a> {
+    fn of(calls: &'a [Call], findings: &mut Findings) -> Self {
+        let mut queue = Self::default();
+        for call in calls.iter().filter(|call| call.may_have_run()) {
+            match (call.request, call.tokens()) {
+                (Request::Push(token), _) => _ = queue.pushes.insert(token, call),
+                (Request::Pop, None) => queue.unknown_pops.push(call),
+                (Request::Pop, Some([token])) => {
+                    let other = queue.pops.insert(*token, call);
+                    findings.claim(other.is_none(), || format!("popped twice: {other:?} and {call:?}"));
+                }
+                _ => {}
+            }
+        }
+        queue
+    }
+
+    /// Whether a call may show `token` behind the elements `ahead`.
+    fn may_show(&self, call: &Call, ahead: &[Token], token: Token) -> bool {
+        let Some(push) = self.pushes.get(&token) else { return false };
+        let is_popped = self.pops.get(&token).is_some_and(|pop| pop.precedes(call));
+        let was_later = |other: &Token| self.pushes.get(other).is_some_and(|other| push.precedes(other));
+        !call.precedes(push) && !is_popped && !ahead.contains(&token) && !ahead.iter().any(was_later)
+    }
+
+    /// Returns the pushes whose elements a call should have shown, if pops cannot explain them all.
+    fn missed(&self, call: &Call, shown: &[Token]) -> Vec<&'a Call> {
+        let shown_pushes: Vec<_> = shown.iter().filter_map(|token| self.pushes.get(token)).collect();
+        let shows_all = call.request == Request::Read || shown.is_empty();
+        let is_due = |push: &Call| {
+            shows_all && push.precedes(call) || shown_pushes.iter().any(|other| push.precedes(other))
+        };
+        let mut missed = Vec::new();
+        let mut unpopped = Vec::new();
+        for (token, push) in self.pushes.iter().filter(|(token, push)| !shown.contains(token) && is_due(push))
+        {
+            match self.pops.get(token) {
+                Some(pop) if call.precedes(pop) => missed.push(*push),
+                Some(_) => {}
+                None => unpopped.push(*push),
+            }
+        }
+        if unpopped.len() > self.unknown_pops.iter().filter(|pop| !call.precedes(pop)).count() {
+            missed.extend(unpopped);
+        }
+        missed
+    }
+}

@@ -1,0 +1,36 @@
+//! A script's `TIME` lies between its sending and its reply. So does the time from which a lock's expiry is counted.
+//!
+//! Excused: the errors of clocks, as [`clocks::decided`] bounds them.
+
+use super::Findings;
+use crate::checkers::clocks;
+use crate::checkers::evidence::Evidence;
+use crate::history::redis::{Call, Request};
+
+pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    let calls = &evidence.history.registers.redis;
+    for call in calls {
+        let Some(answer) = call.answer() else { continue };
+        if let Some(time_ms) = answer.time_ms {
+            let bounds = clocks::decided(evidence.history, call.called, call.returned);
+            findings.claim(bounds.contains(&time_ms), || format!("its time is not in {bounds:?}: {call:?}"));
+        }
+        if let Some(expires) = answer.expires
+            && let Some((lock, ttl_ms)) = lock_of(call, calls)
+        {
+            let returned = if lock.precedes(call) { lock.returned.min(call.returned) } else { call.returned };
+            let bounds = clocks::decided(evidence.history, lock.called, returned);
+            findings.claim(bounds.contains(&expires.saturating_sub(ttl_ms)), || {
+                format!("{lock:?} began outside {bounds:?}, says {call:?}")
+            });
+        }
+    }
+}
+
+/// The call that has taken the lock whose expiry `call` tells, and its time to live.
+fn lock_of<'a>(call: &'a Call, calls: &'a [Call]) -> Option<(&'a Call, u64)> {
+    calls.iter().find_map(|lock| {
+        let Request::Lock(token, ttl_ms) = lock.request else { return None };
+        (lock.number == call.number || call.tokens() == Some(&[token])).then_some((lock, ttl_ms))
+    })
+}

@@ -1,0 +1,58 @@
+//! Short faults in the second rush of Redis clients, which strike while transactions are under way.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::server;
+use crate::faults::{Fault, LateFault, NetworkFault, OwnerFault, ProcessFault, Strike};
+use crate::plan::Plan;
+use crate::seed::{self, pick};
+
+/// Long enough for a reservation to end, and often for a failover.
+const LASTS_MIN: Duration = Duration::from_millis(150);
+
+#[derive(Clone, Copy)]
+enum Kind {
+    /// The first front end stands still.
+    Pause,
+    /// It hears its clients, but the answers of servers are late.
+    Deaf,
+    /// It reaches no other server.
+    Mute,
+    Kill,
+    /// Transactions begin at one proposer, and end at another.
+    Failover,
+}
+
+/// Draws faults of two kinds, which follow each other through a rush that begins at `start`.
+pub(crate) fn plan(plan: &Plan, start: Duration) -> Vec<Strike> {
+    let random = &mut seed::random(plan.seed, "faults in the rush", 0);
+    let all = [Kind::Pause, Kind::Deaf, Kind::Deaf, Kind::Mute, Kind::Kill, Kind::Failover];
+    let kinds = [*pick(&all, random), *pick(&all, random)];
+    let mut strikes = Vec::new();
+    let mut at = start;
+    while at < start + plan.redis.rush {
+        at += plan.redis.think.mul_f64(random.random_range(0.3..1.3));
+        let lasts = LASTS_MIN + plan.redis.think.mul_f64(random.random_range(0.0..1.0));
+        let faults = faults(plan, *pick(&kinds, random), lasts, random);
+        strikes.extend(faults.into_iter().map(|fault| Strike { at, lasts, fault }));
+        at += lasts;
+    }
+    strikes
+}
+
+fn faults(plan: &Plan, kind: Kind, lasts: Duration, random: &mut StdRng) -> Vec<Fault> {
+    let front_end = plan.redis.front_ends[0];
+    let others = (0..usize::from(plan.servers)).filter(|other| *other != front_end);
+    match kind {
+        Kind::Pause => vec![Fault::Process(ProcessFault::Pause(front_end))],
+        Kind::Deaf => others.map(|other| Fault::Late(LateFault::HeldUp(other, front_end, lasts))).collect(),
+        Kind::Mute => {
+            vec![Fault::Network(NetworkFault::Cut(others.map(|other| (front_end, other)).collect()))]
+        }
+        Kind::Kill => vec![Fault::Process(ProcessFault::Kill(vec![server(plan, random)]))],
+        Kind::Failover => vec![Fault::Owners(OwnerFault::Unreachable(0, 0))],
+    }
+}

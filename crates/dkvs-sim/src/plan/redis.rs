@@ -1,0 +1,103 @@
+//! The Redis front ends of a run, and the habits of their clients.
+//!
+//! Races between clients need many calls within a fault, and calls cost time. So the clients are nearly idle, except in
+//! two short *rushes*: one in the chaos, and one after it.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+
+use super::{KEY_PREFIX, Plan};
+use crate::history::redis::Kind;
+use crate::history::registers::Name;
+use crate::host::Host;
+use crate::seed::{self, pick};
+
+/// The database of Redis clients. The library's clients have others.
+pub(crate) const DB: u8 = 2;
+
+/// Part of the runs with quorum keys that have Redis clients. All runs with registers alone have them.
+const RUNS: f64 = 0.3;
+
+/// Many connections with long pauses, so that new calls arrive at a front end while a fault holds up earlier ones.
+const CONNECTIONS: u16 = 12;
+
+/// The ways to send a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// One command.
+    Plain,
+    /// A script.
+    Script,
+    /// A script that also calls `TIME`.
+    TimedScript,
+    /// `MULTI` with two commands.
+    Multi,
+    /// `WATCH`, a read, and `MULTI`. Only appends have this form; other requests become plain.
+    Watch,
+}
+
+/// The Redis side of a run. By default there is none.
+#[derive(Clone, Debug, Default)]
+pub struct RedisPlan {
+    /// The servers that have a front end.
+    pub front_ends: Vec<Host>,
+    /// The keys. They have the names of quorum keys, so the faults of a key's owners hit them too.
+    pub keys: Vec<(Name, Kind)>,
+    /// Connections of each machine with clients.
+    pub connections_per_host: u16,
+    /// The forms of requests. Frequent ones are listed several times.
+    pub forms: Vec<Form>,
+    /// Whether clients of the first front end neither append nor push. Its transactions then mostly change nothing, so no
+    /// write checks what they have read.
+    pub has_consumers: bool,
+    /// The most requests in a pipeline.
+    pub pipeline_max: usize,
+    /// The start of the first rush.
+    pub first_rush: Duration,
+    /// The duration of a rush.
+    pub rush: Duration,
+    /// Mean pause of a client in a rush.
+    pub think: Duration,
+    /// The longest time to live of a lock.
+    pub ttl_max: Duration,
+    /// The longest time that a script takes.
+    pub work_time_max: Duration,
+}
+
+impl RedisPlan {
+    /// Draws the Redis side that fits the rest of a plan.
+    pub(super) fn of(plan: &Plan) -> Self {
+        let random = &mut seed::random(plan.seed, "redis", 0);
+        if !random.random_bool(RUNS) && !plan.registers.is_alone {
+            return Self::default();
+        }
+        let mut front_ends: Vec<Host> = (0..usize::from(plan.servers)).collect();
+        front_ends.shuffle(random);
+        front_ends.truncate(*pick(&[2, 2, 3], random));
+        let name = |number| Name { db: DB, key: format!("{KEY_PREFIX}{number}") };
+        let keys = (0..*pick(&[1, 1, 2, 3], random))
+            .map(|number| (name(number), *pick(&[Kind::Journal, Kind::Queue, Kind::Lock], random)))
+            .collect();
+        let mut forms = vec![*pick(&[Form::Script, Form::TimedScript, Form::Multi], random)];
+        for form in [Form::Plain, Form::Script, Form::TimedScript, Form::Multi, Form::Watch] {
+            forms.extend(std::iter::repeat_n(form, *pick(&[0, 1, 1, 3], random)));
+        }
+        // On a slow network, a rush needs longer for as many calls.
+        let think = Duration::from_millis(200) + 2 * plan.latency.1;
+        Self {
+            front_ends,
+            keys,
+            connections_per_host: CONNECTIONS.div_ceil(plan.client_hosts),
+            forms,
+            has_consumers: random.random_bool(0.6),
+            pipeline_max: *pick(&[1, 2, 5], random),
+            first_rush: plan.chaos.mul_f64(random.random_range(0.1..0.9)),
+            rush: think * 10,
+            think,
+            ttl_max: think * *pick(&[1, 4], random),
+            work_time_max: Duration::from_millis(*pick(&[0, 0, 5, 150], random)),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A client's connection to a front end, in RESP2.
+
+use std::io;
+use std::net::IpAddr;
+
+use bytes::{Bytes, BytesMut};
+use dkvs_redis::protocol::{Reply, Version};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use turmoil::net::TcpStream;
+
+use super::PORT;
+
+/// A command with its arguments.
+pub(super) type Words = Vec<String>;
+
+pub(super) struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    pub(super) async fn open(ip: IpAddr) -> io::Result<Self> {
+        Ok(Self(BufReader::new(TcpStream::connect((ip, PORT)).await?)))
+    }
+
+    /// Sends commands in two segments. `cut` chooses the byte with which the second begins, given their number.
+    pub(super) async fn send(
+        &mut self,
+        commands: &[Words],
+        cut: impl FnOnce(usize) -> usize,
+    ) -> io::Result<()> {
+        let mut bytes = BytesMut::new();
+        for words in commands {
+            Reply::Array(words.iter().map(Reply::text).collect()).encode(Version::Two, &mut bytes);
+        }
+        let (first, second) = bytes.split_at(cut(bytes.len()));
+        self.0.write_all(first).await?;
+        self.0.write_all(second).await
+    }
+
+    /// Reads one reply. Bytes that are no reply give [`io::ErrorKind::InvalidData`].
+    pub(super) async fn read(&mut self) -> io::Result<Reply> {
+        let mut line = String::new();
+        self.0.read_line(&mut line).await?;
+        let line = line.strip_suffix("\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("{line:?} is no reply"));
+        let len = |text: &str| text.parse::<usize>().map_err(|_| invalid());
+        Ok(match line.split_at_checked(1).ok_or_else(invalid)? {
+            ("+", text) => Reply::Status(text.to_owned().into()),
+            ("-", text) => Reply::Error(text.to_owned().into()),
+            (":", number) => Reply::Integer(number.parse().map_err(|_| invalid())?),
+            ("$", "-1") => Reply::Null,
+            ("*", "-1") => Reply::NullArray,
+            ("$", text) => {
+                let len = len(text)?;
+                let mut bytes = vec![0; len + 2];
+                self.0.read_exact(&mut bytes).await?;
+                Reply::Bulk(Bytes::from(bytes).split_to(len))
+            }
+            ("*", text) => {
+                let mut items = Vec::new();
+                for _ in 0..len(text)? {
+                    items.push(Box::pin(self.read()).await?);
+                }
+                Reply::Array(items)
+            }
+            _ => return Err(invalid()),
+        })
+    }
+}

@@ -1,0 +1,88 @@
+//! The Redis front end in a server's process. As in `dkvs-server`, it is a client with a local link to that server.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::LocalServer;
+use dkvs_redis::Config;
+use dkvs_redis::testing::{self, ByteStream, Machine};
+use dkvs_replica::WallClock;
+use futures::future::join;
+use futures::{StreamExt, stream};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use turmoil::net::TcpListener;
+
+use super::PORT;
+use crate::client::Recorded;
+use crate::clock::wall_clock;
+use crate::seed;
+use crate::shared::Shared;
+
+/// Pause between two looks at whether the front end must stop.
+const LOOK_PAUSE: Duration = Duration::from_millis(250);
+
+struct SimMachine {
+    clock: WallClock,
+    random: Mutex<StdRng>,
+    work_time_max: Duration,
+}
+
+impl Machine for SimMachine {
+    fn wall_ms(&self) -> WallMs {
+        (self.clock)()
+    }
+
+    fn random(&self) -> u64 {
+        self.random.lock().expect("nobody panics with the lock").random()
+    }
+
+    fn work_time(&self) -> Duration {
+        let share: f64 = self.random.lock().expect("nobody panics with the lock").random();
+        // Most work is quick.
+        self.work_time_max.mul_f64(share.powi(8))
+    }
+}
+
+/// Serves Redis clients until `stop` is cancelled, or they have all finished. Most servers have no front end.
+pub(crate) async fn run(
+    shared: &Arc<Shared>,
+    me: ServerIndex,
+    server: LocalServer,
+    stop: &CancellationToken,
+) -> turmoil::Result {
+    let host = me.as_usize();
+    while shared.plan.redis.front_ends.contains(&host) && !stop.is_cancelled() && !shared.is_redis_done() {
+        let number = u64::from(shared.recorder.new_redis_number());
+        let recorded = Recorded::start(shared.clone(), host, number).await?;
+        let client = recorded.client().clone();
+        client.link_locally(vec![(shared.ring.servers()[me].name.clone(), server.clone())]).await;
+        let machine = Arc::new(SimMachine {
+            clock: wall_clock(&shared.servers[host].clock),
+            random: Mutex::new(seed::random(shared.plan.seed, "front end", number)),
+            work_time_max: shared.plan.redis.work_time_max,
+        });
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
+        let connections = stream::unfold(listener, |listener| async {
+            let accepted = listener.accept().await;
+            Some((accepted.map(|(stream, from)| (Box::new(stream) as Box<dyn ByteStream>, from)), listener))
+        });
+        let local = SocketAddr::new(shared.ips[host], PORT);
+        let end = stop.child_token();
+        let serving =
+            testing::serve(machine, local, connections.boxed(), client, Config::default(), end.clone());
+        let watching = end.run_until_cancelled(async {
+            while !shared.is_redis_done() && !recorded.is_stranded() {
+                sleep(LOOK_PAUSE).await;
+            }
+            end.cancel();
+        });
+        join(serving, watching).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! The commands for each request in each form, and the meaning of their replies.
+//!
+//! A request has one *main* command. A script or `MULTI` adds a *probe*, which reads the key in the same step.
+
+use dkvs_redis::protocol::Reply;
+
+use super::connection::Words;
+use crate::history::redis::{Answer, Kind, Outcome, Request, Token};
+use crate::history::registers::Name;
+use crate::plan::Form;
+
+/// The digits of a token.
+const TOKEN_LEN: usize = 6;
+
+/// An append as a read-modify-write.
+const APPEND: &str = "(function() local new = (redis.call('GET', KEYS[1]) or '') .. ARGV[1] \
+                      redis.call('SET', KEYS[1], new) return #new end)()";
+
+const UNLOCK: &str = "redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
+
+/// A call to be made.
+#[derive(Clone, Debug)]
+pub(super) struct Order {
+    pub(super) name: Name,
+    pub(super) kind: Kind,
+    pub(super) request: Request,
+    pub(super) form: Form,
+    /// With [`Form::Watch`]: the journal that the client has read. Without it, the order is that read.
+    pub(super) watched: Option<Vec<Token>>,
+}
+
+impl Order {
+    /// The commands to send. The last one's reply tells the outcome.
+    pub(super) fn commands(&self) -> Vec<Words> {
+        let (name, arguments) = self.main();
+        let key = || self.name.key.clone();
+        let on_key = |name: &str, arguments: Words| [vec![name.to_owned(), key()], arguments].concat();
+        let multi =
+            |inner: Vec<Words>| [vec![vec!["MULTI".into()]], inner, vec![vec!["EXEC".into()]]].concat();
+        match (self.form, &self.watched) {
+            (Form::Plain, _) => vec![on_key(name, arguments)],
+            (Form::Multi, _) => multi(vec![on_key(name, arguments), on_key(self.probe(), vec![])]),
+            (Form::Watch, None) => vec![on_key("WATCH", vec![]), on_key(name, arguments)],
+            (Form::Watch, Some(before)) => {
+                let after = before.iter().map(|token| text(*token)).chain(arguments).collect();
+                multi(vec![on_key("SET", vec![after])])
+            }
+            (Form::Script | Form::TimedScript, _) => {
+                vec![[vec!["EVAL".into(), self.script(name), "1".into(), key()], arguments].concat()]
+            }
+        }
+    }
+
+    /// The main command, and its arguments after the key.
+    fn main(&self) -> (&'static str, Words) {
+        match self.request {
+            Request::Read if self.kind == Kind::Queue => ("LRANGE", vec!["0".into(), "-1".into()]),
+            Request::Read => ("GET", vec![]),
+            Request::Append(token) => ("APPEND", vec![text(token)]),
+            Request::Push(token) => ("RPUSH", vec![text(token)]),
+            Request::Pop => ("LPOP", vec![]),
+            Request::Lock(token, ttl_ms) => {
+                ("SET", vec![text(token), "NX".into(), "PX".into(), ttl_ms.to_string()])
+            }
+            Request::Unlock(token) => ("DEL", vec![text(token)]),
+        }
+    }
+
+    fn probe(&self) -> &'static str {
+        match self.kind {
+            Kind::Journal => "GET",
+            Kind::Queue => "LLEN",
+            Kind::Lock => "PEXPIRETIME",
+        }
+    }
+
+    /// The random number is there for the trace, which shows whether it follows from the seed.
+    fn script(&self, name: &str) -> String {
+        let main = match self.request {
+            Request::Append(_) => APPEND.to_owned(),
+            Request::Unlock(_) => UNLOCK.to_owned(),
+            Request::Read | Request::Push(_) | Request::Pop | Request::Lock(..) => {
+                format!("redis.call('{name}', KEYS[1], unpack(ARGV))")
+            }
+        };
+        let timed =
+            if self.form == Form::TimedScript { ", redis.call('TIME'), math.random(1000)" } else { "" };
+        format!("return {{{main}, redis.call('{}', KEYS[1]){timed}}}", self.probe())
+    }
+
+    /// The outcome that the replies to [`commands`](Self::commands) stand for.
+    pub(super) fn outcome(&self, replies: &[Reply]) -> Outcome {
+        let is_error = |reply: &&Reply| matches!(reply, Reply::Error(_));
+        // A read after a failed `WATCH` is of no use.
+        let failed_watch = replies.first().filter(|_| self.form == Form::Watch).filter(is_error);
+        let Some(reply) = failed_watch.or(replies.last()) else { unreachable!("an order has a command") };
+        if let Reply::Error(text) = reply {
+            let outcome = if text.starts_with("UNKNOWN") { Outcome::Unknown } else { Outcome::NothingDone };
+            return outcome(text.to_string());
+        }
+        if *reply == Reply::NullArray && self.watched.is_some() {
+            return Outcome::Aborted;
+        }
+        let answer = self.answer(reply).filter(|_| !replies.iter().any(|reply| is_error(&reply)));
+        answer.map_or_else(|| Outcome::Malformed(format!("{replies:?}")), Outcome::Done)
+    }
+
+    fn answer(&self, reply: &Reply) -> Option<Answer> {
+        let parts = if let Reply::Array(parts) = reply { &parts[..] } else { &[] };
+        match (self.form, &self.watched, parts) {
+            (Form::Plain, ..) | (Form::Watch, None, _) => self.main_answer(reply),
+            (Form::Watch, Some(before), [set]) => {
+                let Request::Append(token) = self.request else { return None };
+                let after = [&before[..], &[token]].concat();
+                (*set == Reply::OK).then(|| Answer {
+                    len: Some(after.len()),
+                    tokens: Some(after),
+                    ..Answer::default()
+                })
+            }
+            (Form::Multi | Form::Script, _, [main, probe]) => self.probed(self.main_answer(main)?, probe),
+            (Form::TimedScript, _, [main, probe, Reply::Array(time), Reply::Integer(_)]) => {
+                let [Reply::Bulk(seconds), Reply::Bulk(micros)] = &time[..] else { return None };
+                let time_ms = Some(number(seconds)? * 1_000 + number(micros)? / 1_000);
+                Some(Answer { time_ms, ..self.probed(self.main_answer(main)?, probe)? })
+            }
+            _ => None,
+        }
+    }
+
+    fn main_answer(&self, reply: &Reply) -> Option<Answer> {
+        let mut answer = Answer::default();
+        match (self.request, reply) {
+            (Request::Read | Request::Pop, _) => answer.tokens = Some(tokens(reply)?),
+            (Request::Append(_), Reply::Integer(len)) => {
+                answer.len = Some(usize::try_from(*len).ok()? / TOKEN_LEN);
+            }
+            (Request::Push(_), Reply::Integer(1..))
+            | (Request::Lock(..), Reply::Null)
+            | (Request::Unlock(_), Reply::Integer(0)) => {}
+            (Request::Lock(..), Reply::Status(_)) | (Request::Unlock(_), Reply::Integer(1)) => {
+                answer.is_granted = true;
+            }
+            _ => return None,
+        }
+        Some(answer)
+    }
+
+    /// Adds the reply to the probe. `None` if it contradicts that to the main command.
+    fn probed(&self, answer: Answer, probe: &Reply) -> Option<Answer> {
+        let found = answer.tokens.as_ref().map(Vec::len).filter(|_| self.request == Request::Read);
+        match (self.kind, probe) {
+            (Kind::Journal, _) => {
+                let after = tokens(probe)?;
+                (found.or(answer.len) == Some(after.len()))
+                    .then_some(Answer { tokens: Some(after), ..answer })
+            }
+            (Kind::Queue, Reply::Integer(len)) => {
+                found.is_none_or(|found| usize::try_from(*len) == Ok(found)).then_some(answer)
+            }
+            (Kind::Lock, Reply::Integer(expires)) => {
+                let is_taken = matches!(self.request, Request::Lock(..)) && answer.is_granted;
+                let has_holder = is_taken || found == Some(1);
+                let expires = if has_holder { Some(u64::try_from(*expires).ok()?) } else { None };
+                Some(Answer { expires, ..answer })
+            }
+            _ => None,
+        }
+    }
+}
+
+fn text(token: Token) -> String {
+    format!("{token:0TOKEN_LEN$}")
+}
+
+fn number(digits: &[u8]) -> Option<u64> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// The tokens in a string, a list or nothing.
+fn tokens(reply: &Reply) -> Option<Vec<Token>> {
+    if let Reply::Array(items) = reply {
+        return Some(items.iter().map(tokens).collect::<Option<Vec<_>>>()?.concat());
+    }
+    let Reply::Bulk(bytes) = reply else { return (*reply == Reply::Null).then(Vec::new) };
+    bytes.chunks(TOKEN_LEN).map(number).collect()
+}

@@ -1,0 +1,252 @@
+//! The work of Redis clients. Each has one connection, and turns to any front end when that fails.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dkvs_redis::protocol::Reply;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use tokio::time::{sleep, timeout};
+
+use super::connection::{Connection, Words};
+use super::requests::Order;
+use crate::history::redis::{Call, Kind, Outcome, Request, Token};
+use crate::history::registers::Name;
+use crate::host::Host;
+use crate::plan::{Form, REDIS_DB};
+use crate::seed::{self, pick};
+use crate::shared::Shared;
+use crate::trace::{micros, now};
+
+/// Mean pause of a client outside the rushes.
+const IDLE_THINK: Duration = Duration::from_secs(10);
+
+/// A client looks this often whether it must finish.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+
+/// A client waits for a reply for so many timeouts of the front end.
+const TIMEOUTS: u32 = 3;
+
+/// Part of the pipelines that arrive in two pieces.
+const CUT: f64 = 0.1;
+
+/// Attempts to read all keys in the end.
+const LAST_READS: usize = 3;
+
+struct Worker {
+    shared: Arc<Shared>,
+    random: StdRng,
+    /// The front end of its connection, or of the next one.
+    front_end: Host,
+    /// The connection, and its number in the history.
+    connection: Option<(Connection, u32)>,
+    /// The last token with which the client may have taken each lock.
+    locks: BTreeMap<Name, Token>,
+}
+
+/// Runs one client until clients must finish. The last one then reads all keys, which shows what was lost.
+pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
+    let mut random = seed::random(shared.plan.seed, "redis worker", index as u64);
+    let front_end = *pick(&shared.plan.redis.front_ends, &mut random);
+    let mut worker =
+        Worker { shared: shared.clone(), random, front_end, connection: None, locks: BTreeMap::new() };
+    let mut is_healed = false;
+    while worker.think().await {
+        if shared.is_healed() && !is_healed {
+            // A connection may have broken unnoticed, which is no failure of the healed cluster.
+            worker.connection = None;
+            is_healed = true;
+        }
+        worker.step().await;
+    }
+    if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
+        worker.read_all().await;
+        shared.redis_finished.fetch_add(1, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+impl Worker {
+    /// Pauses, at most until the next rush. Returns `false` if the client must finish.
+    async fn think(&mut self) -> bool {
+        let (shared, plan) = (&self.shared, &self.shared.plan.redis);
+        let began = now();
+        let share = self.random.random_range(0.0..2.0);
+        let idle = began + micros(IDLE_THINK.mul_f64(share));
+        let due = || {
+            let starts = [micros(plan.first_rush), shared.second_rush.load(Ordering::Relaxed)];
+            let not_over =
+                starts.into_iter().filter(|start| began.saturating_sub(*start) < micros(plan.rush));
+            let busy =
+                not_over.map(|start| start.max(began).saturating_add(micros(plan.think.mul_f64(share))));
+            busy.fold(idle, u64::min)
+        };
+        while now() < due() && !shared.is_stopping() {
+            sleep(Duration::from_micros(due() - now()).min(LOOK_PAUSE)).await;
+        }
+        !shared.is_stopping()
+    }
+
+    async fn step(&mut self) {
+        let len = self.random.random_range(1..=self.shared.plan.redis.pipeline_max);
+        let mut orders: Vec<_> = (0..len).map(|_| self.order()).collect();
+        // A watch ends the pipeline, since its `MULTI` needs the reply to its read.
+        let watch = orders.iter().position(|order| order.form == Form::Watch);
+        let Some(append) = watch.and_then(|at| orders.drain(at..).next()) else {
+            self.call(&orders).await;
+            return;
+        };
+        orders.push(Order { request: Request::Read, ..append.clone() });
+        match self.call(&orders).await.pop() {
+            Some(Outcome::Done(read)) => _ = self.call(&[Order { watched: read.tokens, ..append }]).await,
+            // That ends the watch.
+            _ => self.connection = None,
+        }
+    }
+
+    async fn read_all(&mut self) {
+        let read = |(name, kind): &(Name, Kind)| Order {
+            name: name.clone(),
+            kind: *kind,
+            request: Request::Read,
+            form: Form::Plain,
+            watched: None,
+        };
+        let orders: Vec<_> = self.shared.plan.redis.keys.iter().map(read).collect();
+        for _ in 0..LAST_READS {
+            self.connection = None;
+            let outcomes = self.call(&orders).await;
+            if outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done(_))).count() == orders.len() {
+                return;
+            }
+            sleep(LOOK_PAUSE).await;
+        }
+    }
+
+    fn order(&mut self) -> Order {
+        let (plan, random) = (&self.shared.plan.redis, &mut self.random);
+        let (name, kind) = pick(&plan.keys, random).clone();
+        let token = self.shared.recorder.new_register_write();
+        let is_consumer = plan.has_consumers && self.front_end == plan.front_ends[0];
+        let request = match (kind, random.random_range(0..10)) {
+            (Kind::Journal, 0..5) | (Kind::Queue, 0..1) | (Kind::Lock, 0..2) => Request::Read,
+            (Kind::Journal, _) if is_consumer => Request::Read,
+            (Kind::Journal, _) => Request::Append(token),
+            // More pops than pushes keep a queue short, and often empty.
+            (Kind::Queue, 1..5) if !is_consumer => Request::Push(token),
+            (Kind::Queue, _) => Request::Pop,
+            (Kind::Lock, 2..4) if self.locks.contains_key(&name) => Request::Unlock(self.locks[&name]),
+            (Kind::Lock, _) => Request::Lock(token, random.random_range(1..=micros(plan.ttl_max) / 1_000)),
+        };
+        let form = match (*pick(&plan.forms, random), request) {
+            (Form::Plain | Form::Multi | Form::Watch, Request::Unlock(_)) => Form::Script,
+            (Form::Watch, _) if !matches!(request, Request::Append(_)) => Form::Plain,
+            (form, _) => form,
+        };
+        Order { name, kind, request, form, watched: None }
+    }
+
+    /// Sends a pipeline, and returns the outcomes. There are none if no front end takes a connection.
+    async fn call(&mut self, orders: &[Order]) -> Vec<Outcome> {
+        let shared = self.shared.clone();
+        let (mut connection, id) = match self.connection.take() {
+            Some(open) => open,
+            None => match self.connect().await {
+                Ok(open) => open,
+                Err(_) => {
+                    self.fail_over();
+                    return Vec::new();
+                }
+            },
+        };
+        let numbers: Vec<_> = orders.iter().map(|order| note_call(&shared, id, order)).collect();
+        let commands: Vec<_> = orders.iter().map(Order::commands).collect();
+        let random = &mut self.random;
+        let cut = |len| if random.random_bool(CUT) { random.random_range(0..len) } else { len };
+        let mut broken = connection.send(&commands.concat(), cut).await.err();
+        let mut outcomes = Vec::new();
+        for ((order, commands), number) in orders.iter().zip(&commands).zip(numbers) {
+            let mut replies = Vec::new();
+            while broken.is_none() && replies.len() < commands.len() {
+                broken = self.patiently(connection.read()).await.map(|reply| replies.push(reply)).err();
+            }
+            let outcome = match &broken {
+                None => order.outcome(&replies),
+                Some(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    Outcome::Malformed(error.to_string())
+                }
+                Some(error) => Outcome::Unknown(error.to_string()),
+            };
+            note_return(&shared, number, &replies, &outcome);
+            self.note_lock(order, &outcome);
+            outcomes.push(outcome);
+        }
+        match broken {
+            None => self.connection = Some((connection, id)),
+            Some(_) => self.fail_over(),
+        }
+        outcomes
+    }
+
+    fn fail_over(&mut self) {
+        self.front_end = *pick(&self.shared.plan.redis.front_ends, &mut self.random);
+    }
+
+    async fn connect(&mut self) -> io::Result<(Connection, u32)> {
+        let server = self.front_end;
+        let mut connection = self.patiently(Connection::open(self.shared.ips[server])).await?;
+        let select: Words = vec!["SELECT".into(), REDIS_DB.to_string()];
+        connection.send(&[select], |len| len).await?;
+        assert_eq!(self.patiently(connection.read()).await?, Reply::OK, "SELECT needs no server");
+        let id = self.shared.recorder.new_redis_number();
+        self.shared.trace.note(now(), format_args!("Redis connection {id} goes to server {server}"));
+        Ok((connection, id))
+    }
+
+    async fn patiently<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        timeout(self.shared.plan.timeout * TIMEOUTS, work).await?
+    }
+
+    fn note_lock(&mut self, order: &Order, outcome: &Outcome) {
+        let is_granted = matches!(outcome, Outcome::Done(answer) if answer.is_granted);
+        if let Request::Lock(token, _) = order.request
+            && (is_granted || matches!(outcome, Outcome::Unknown(_)))
+        {
+            self.locks.insert(order.name.clone(), token);
+        } else if matches!((order.request, outcome), (Request::Unlock(_), Outcome::Done(_))) {
+            self.locks.remove(&order.name);
+        }
+    }
+}
+
+/// Puts a call into the history, and returns its number.
+fn note_call(shared: &Shared, connection: u32, order: &Order) -> usize {
+    let number = shared.recorder.with(|history| {
+        let calls = &mut history.registers.redis;
+        calls.push(Call {
+            number: calls.len(),
+            connection,
+            name: order.name.clone(),
+            kind: order.kind,
+            called: now(),
+            returned: now(),
+            request: order.request,
+            outcome: Outcome::Unknown(String::new()),
+        });
+        calls.len() - 1
+    });
+    shared.trace.note(now(), format_args!("Redis connection {connection} sends c{number}: {order:?}"));
+    number
+}
+
+fn note_return(shared: &Shared, number: usize, replies: &[Reply], outcome: &Outcome) {
+    shared.trace.note(now(), format_args!("Redis call c{number} gets {replies:?}"));
+    shared.recorder.with(|history| {
+        let call = &mut history.registers.redis[number];
+        call.returned = now();
+        call.outcome = outcome.clone();
+    });
+}
