@@ -7,14 +7,17 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dkvs_core::register::clocks::{Clocks, Time, WITNESSES_MAX};
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
 use dkvs_replica::WallClock;
 use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 use crate::clock_witness::time_of;
+use crate::config::{ServerConfig, SteadyClock};
 use crate::peers::Peers;
 
 /// A slower answer says too little about a clock.
@@ -28,8 +31,10 @@ const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct ClusterClock {
     wall: WallClock,
-    start: Instant,
+    steady: SteadyClock,
     heard: Mutex<Heard>,
+    /// Begins the next round at once.
+    jumped: Notify,
 }
 
 #[derive(Default)]
@@ -37,6 +42,8 @@ struct Heard {
     clocks: Clocks<ServerName>,
     /// Whether a witness has agreed with the own clock, or all have had their say.
     is_enough: bool,
+    /// The own wall clock minus the steady one, at the start of the last round that has ended.
+    origin: WallMs,
 }
 
 impl std::fmt::Debug for ClusterClock {
@@ -46,18 +53,32 @@ impl std::fmt::Debug for ClusterClock {
 }
 
 impl ClusterClock {
-    pub(crate) fn new(wall: WallClock) -> Arc<Self> {
-        Arc::new(Self { wall, start: Instant::now(), heard: Mutex::default() })
+    pub(crate) fn new(config: &ServerConfig) -> Arc<Self> {
+        Arc::new(Self {
+            wall: config.wall_clock.clone(),
+            steady: config.steady_clock.clone(),
+            heard: Mutex::default(),
+            jumped: Notify::new(),
+        })
     }
 
     /// Until a witness has answered, this is the own clock.
     pub(crate) fn time(&self) -> Time {
-        self.heard().clocks.time((self.wall)(), self.start.elapsed())
+        self.heard().clocks.time((self.wall)(), (self.steady)())
     }
 
-    /// Whether the time may decide anything. A server without peers trusts its own clock.
-    pub(crate) fn is_confirmed<S: Socket>(&self, peers: &Peers<S>) -> bool {
-        self.heard().is_enough || peers.others().next().is_none()
+    /// The time, if it may decide anything. A server without peers trusts its own clock.
+    ///
+    /// After the own clock has jumped, the witnesses are asked again first. Theirs may have jumped too, or this machine
+    /// may have been suspended.
+    pub(crate) fn confirmed_time<S: Socket>(&self, peers: &Peers<S>) -> Option<Time> {
+        let time = self.time();
+        let heard = self.heard();
+        if !time.is_own() && self.origin().abs_diff(heard.origin) > TOLERANCE_MS {
+            self.jumped.notify_one();
+            return None;
+        }
+        (heard.is_enough || peers.others().next().is_none()).then_some(time)
     }
 
     pub(crate) fn as_wall_clock(self: &Arc<Self>) -> WallClock {
@@ -69,15 +90,17 @@ impl ClusterClock {
     pub(crate) async fn follow<S: Socket>(self: Arc<Self>, peers: Rc<Peers<S>>, ping_interval: Duration) {
         self.forget_former_members(&peers);
         while peers.others().next().is_some() {
+            let origin = self.origin();
             join_all(witnesses(&peers).map(|witness| self.ask(&peers, witness))).await;
+            self.heard().origin = origin;
             if self.heard().clocks.is_empty() {
                 sleep(FIRST_PAUSE).await;
                 continue;
             }
             self.heard().is_enough = true;
             for _ in 0..ROUND_PINGS {
-                sleep(ping_interval).await;
-                if !self.heard().clocks.all_agree((self.wall)(), self.start.elapsed()) {
+                let has_jumped = timeout(ping_interval, self.jumped.notified()).await.is_ok();
+                if has_jumped || !self.heard().clocks.all_agree((self.wall)(), (self.steady)()) {
                     break;
                 }
             }
@@ -91,12 +114,16 @@ impl ClusterClock {
     }
 
     async fn ask<S: Socket>(&self, peers: &Peers<S>, witness: ServerIndex) {
-        let sent = self.start.elapsed();
+        let sent = (self.steady)();
         if let Ok(Some(wall_ms)) = timeout(ANSWER_MAX, time_of(peers, witness)).await {
-            self.heard().clocks.hear(peers.name(witness).clone(), wall_ms, sent, self.start.elapsed());
+            self.heard().clocks.hear(peers.name(witness).clone(), wall_ms, sent, (self.steady)());
             let agrees = self.time().is_own();
             self.heard().is_enough |= agrees;
         }
+    }
+
+    fn origin(&self) -> WallMs {
+        (self.wall)().wrapping_sub(u64::try_from((self.steady)().as_millis()).unwrap_or(u64::MAX))
     }
 
     fn heard(&self) -> MutexGuard<'_, Heard> {

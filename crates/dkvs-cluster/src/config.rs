@@ -21,6 +21,9 @@ pub const TABLE_BYTES_MAX_DEFAULT: usize = 256 << 20;
 /// Queues a request for a front end, in the order of the calls. The result is `None` if the front end has not run it.
 pub type AskFrontEnd = Arc<dyn Fn(FrontEndAsk) -> BoxFuture<'static, Option<FrontEndAnswer>> + Send + Sync>;
 
+/// The time since some fixed moment.
+pub type SteadyClock = Arc<dyn Fn() -> Duration + Send + Sync>;
+
 /// Everything a server needs to start, except its socket and its store.
 #[derive(Clone)]
 pub struct ServerConfig {
@@ -87,6 +90,8 @@ pub struct ServerConfig {
     pub certificate_expires: Arc<dyn Fn() -> Option<WallMs> + Send + Sync>,
     /// The wall clock.
     pub wall_clock: WallClock,
+    /// The monotonic clock against which wall clocks are compared. Only a test that lets time jump or stand replaces it.
+    pub steady_clock: SteadyClock,
     /// The seed of all random numbers. It must be unpredictable, and new at every start.
     pub seed: u64,
 }
@@ -104,6 +109,7 @@ impl ServerConfig {
         seed: u64,
     ) -> Result<Self, QuorumError> {
         let quorum = Quorum::with_defaults(ring.servers().len(), None, None, None)?;
+        let start = tokio::time::Instant::now();
         Ok(Self {
             ring,
             me,
@@ -136,6 +142,7 @@ impl ServerConfig {
             data_dir: String::new(),
             certificate_expires: Arc::new(|| None),
             wall_clock,
+            steady_clock: Arc::new(move || start.elapsed()),
             seed,
         })
     }

@@ -66,7 +66,7 @@ mod status;
 
 mod metrics;
 
-pub use config::{AskFrontEnd, ServerConfig};
+pub use config::{AskFrontEnd, ServerConfig, SteadyClock};
 pub use dkvs_replica::membership::view_in;
 pub use dkvs_replica::{ReplicaError, SiblingLimits, WallClock};
 pub use hosted::{HostError, Hosted};

@@ -92,7 +92,7 @@ impl<T: Store> Parts<T> {
             .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
         replica.enter_view(&views.view());
         let metrics = self.metrics.get_or_init(|| {
-            let cluster_clock = ClusterClock::new(config.wall_clock.clone());
+            let cluster_clock = ClusterClock::new(config);
             Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
         });
         let peers = Rc::new(peers);

@@ -62,6 +62,8 @@ pub struct Cluster {
     members: Vec<Member>,
     /// The ports of silent servers stay bound, so that no other process answers on them.
     silent: Vec<Bound>,
+    /// The time that the test has let pass.
+    advanced_ms: Arc<AtomicI64>,
 }
 
 impl Cluster {
@@ -93,7 +95,9 @@ impl Cluster {
         };
         let members = (0..ports.len()).map(member).collect();
         let silent = ports.split_off(ports.len() - plan.silent);
-        let mut cluster = Self { plan, first: ring.clone(), ring, addresses, names, members, silent };
+        let advanced_ms = Arc::default();
+        let mut cluster =
+            Self { plan, first: ring.clone(), ring, addresses, names, members, silent, advanced_ms };
         for (server, port) in cluster.servers().into_iter().zip(ports) {
             cluster.run(server, port, Start::New).await;
         }
@@ -181,10 +185,14 @@ impl Cluster {
         member.starts += 1;
         let skew_ms = member.skew_ms.clone();
         let now_ms = if self.plan.is_real { real_ms } else { || WALL_MS };
-        let wall_clock = Arc::new(move || (now_ms() + skew_ms.load(Ordering::Relaxed)).unsigned_abs());
+        let advanced_ms = self.advanced_ms.clone();
+        let right_ms = move || now_ms() + advanced_ms.load(Ordering::Relaxed);
+        let steady_ms = right_ms.clone();
+        let wall_clock = Arc::new(move || (right_ms() + skew_ms.load(Ordering::Relaxed)).unsigned_abs());
         let unique = seed << 32 | u64::from(server.number()) << 16 | member.starts;
         let config = ServerConfig::new(self.first.clone(), server, addresses, wall_clock, unique);
         let mut config = config.expect("a ring");
+        config.steady_clock = Arc::new(move || Duration::from_millis(steady_ms().unsigned_abs()));
         match self.plan.scrub_pause {
             Some(pause) => config.scrub_pause = pause,
             None => config.scrub_bytes_per_s = 0,
@@ -303,14 +311,14 @@ impl Cluster {
 
     /// Sets a server's wall clock wrong by this much.
     pub fn skew_clock(&self, server: ServerIndex, ms: i64) {
-        self.members[server.as_usize()].skew_ms.store(ms, Ordering::Relaxed);
+        // That also takes back the time that has passed on it.
+        let skew_ms = ms - self.advanced_ms.load(Ordering::Relaxed);
+        self.members[server.as_usize()].skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
     /// Lets time pass on all servers' wall clocks.
     pub fn advance_clocks(&self, ms: i64) {
-        for member in &self.members {
-            member.skew_ms.fetch_add(ms, Ordering::Relaxed);
-        }
+        self.advanced_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
     /// Corrupts the stored record of a key while the server is stopped. A running server would go on with the

@@ -112,9 +112,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
         if peers.ring.features().has_registers() { Ok(()) } else { Err(refusal()) }
     }
 
-    /// The cluster's time. `None` until another server has told its clock.
+    /// The cluster's time. `None` while other servers have yet to tell their clocks.
     fn confirmed_time(&self) -> Option<Time> {
-        self.clock.is_confirmed(&self.owners.peers).then(|| self.clock.time())
+        self.clock.confirmed_time(&self.owners.peers)
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> &Group {

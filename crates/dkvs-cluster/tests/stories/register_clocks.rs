@@ -65,6 +65,15 @@ fn a_lock_ends_on_time_with_right_clocks_and_never_early_when_one_jumps() {
 }
 
 #[test]
+fn a_lock_that_is_taken_right_after_all_clocks_have_jumped_does_not_end_early() {
+    play(layout(3, "ABC"), async |_, client| {
+        "ABC".chars().for_each(|server| set_clock_error(server, 30_000));
+        let life = life_of_lock(&client, "ABC", || {}).await;
+        assert!((3_000..3_600).contains(&life.as_millis()), "{life:?}");
+    });
+}
+
+#[test]
 fn of_two_clocks_that_disagree_the_earlier_one_ends_values() {
     play(layout(3, "ABC"), async |stage, client| {
         let session = client.register(1, key_of("ABC"));
