@@ -11,7 +11,7 @@
 //!   OWNER    one line: the name of the server that owns the data
 //!   FORMAT   one line: the version of the layout; written last, so a directory without it was never in use
 //!   CLEAN    from a clean stop to the next start: a census of LOCK and store/
-//!   RUN      the inode and ctime of store/RUN, an empty file that each start makes anew
+//!   RUN      the inode, birth time and mtime of store/RUN, an empty file that each start makes anew
 //!   store/   the files of the store
 //! ```
 //!
@@ -23,7 +23,9 @@
 //! lists the device, inode and ctime of `LOCK` and of every file in `store/`. Any difference, as after `cp -a`, rsync
 //! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
 //!
-//! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original).
+//! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original). Here a
+//! false alarm stops the server's votes while any other server is down. So `RUN` leaves out what changes without a copy:
+//! the device number, which a new mount may change, and the ctime, which `chown -R` does.
 //!
 //! **Format 2** lacks only the keyspaces of registers, so `open` just raises its number.
 //!
@@ -42,6 +44,7 @@ use std::{
     io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 /// The version of the layout this program reads and writes.
@@ -279,14 +282,17 @@ impl DataDir {
     pub fn is_original(&self) -> bool {
         let noted = fs::read_to_string(self.path.join(RUN));
         let found = fs::symlink_metadata(self.store_path().join(RUN));
-        noted.is_ok_and(|noted| found.is_ok_and(|found| noted.trim_end() == identity(&found)))
+        let (Ok(noted), Ok(found)) = (noted, found) else { return false };
+        // Earlier releases have noted the device, inode and ctime.
+        let without_device = noted.trim_end().split_once(' ').map(|(_, rest)| rest);
+        noted.trim_end() == origin(&found) || without_device == Some(&inode_and_ctime(&found))
     }
 
     /// Makes this directory the original. Call it once the server has stored whether it was a copy.
     pub fn mark_running(&self) -> Result<(), DataDirError> {
         let path = self.store_path().join(RUN);
         let made = files::replace(&path, b"").and_then(|()| fs::symlink_metadata(&path));
-        self.write(RUN, &format!("{}\n", identity(&made.map_err(io_error("write", &path))?)))
+        self.write(RUN, &format!("{}\n", origin(&made.map_err(io_error("write", &path))?)))
     }
 
     /// Marks the directory as clean, and releases it.
@@ -464,8 +470,20 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
 
 /// Describes a file so that no copy of it, and no changed version, has the same description.
 fn identity(metadata: &fs::Metadata) -> String {
-    let (device, inode) = (metadata.dev(), metadata.ino());
-    format!("{device} {inode} {}.{:09}", metadata.ctime(), metadata.ctime_nsec())
+    format!("{} {}", metadata.dev(), inode_and_ctime(metadata))
+}
+
+/// Describes a file so that no copy of it has the same description, while a new mount or owner changes nothing. Inodes
+/// are reused, so a file system without birth times needs the ctime, and takes a new owner for a copy.
+fn origin(metadata: &fs::Metadata) -> String {
+    let birth = metadata.created().ok().and_then(|birth| birth.duration_since(UNIX_EPOCH).ok());
+    let Some(birth) = birth.filter(|birth| !birth.is_zero()) else { return inode_and_ctime(metadata) };
+    let modified = format!("{}.{:09}", metadata.mtime(), metadata.mtime_nsec());
+    format!("{} born {}.{:09} modified {modified}", metadata.ino(), birth.as_secs(), birth.subsec_nanos())
+}
+
+fn inode_and_ctime(metadata: &fs::Metadata) -> String {
+    format!("{} {}.{:09}", metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
 }
 
 fn exists(path: &Path) -> Result<bool, DataDirError> {

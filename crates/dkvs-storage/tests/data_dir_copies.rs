@@ -7,7 +7,12 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests, too")]
 
 use dkvs_storage::{DataDir, Start};
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt, chown},
+    path::Path,
+    process::Command,
+};
 
 const OWNER: &str = "127.0.0.1 1234";
 
@@ -75,4 +80,19 @@ fn a_faithful_copy_of_a_directory_or_of_its_store_is_neither_clean_nor_the_origi
         assert!(!run_and_crash(&path), "{}", copied.display());
         assert!(run_and_crash(&path), "a server has run on the copy");
     }
+
+    // A new owner makes no copy. Only a file system with birth times can tell.
+    let run = path.join("store/RUN");
+    let before = fs::metadata(&run).unwrap();
+    let ctime = |file: &fs::Metadata| (file.ctime(), file.ctime_nsec());
+    while ctime(&fs::metadata(&run).unwrap()) == ctime(&before) {
+        chown(&run, Some(before.uid()), Some(before.gid())).unwrap();
+    }
+    assert_eq!(run_and_crash(&path), before.created().is_ok());
+
+    // Nor does another device number, which earlier releases have noted.
+    let file = fs::metadata(&run).unwrap();
+    let noted = format!("{} {} {}.{:09}\n", file.dev() + 1, file.ino(), file.ctime(), file.ctime_nsec());
+    fs::write(path.join("RUN"), noted).unwrap();
+    assert!(run_and_crash(&path));
 }
