@@ -52,7 +52,7 @@ groups:
       - alert: DkvsTakesNoWrites
         expr: >-
           dkvs_takes_writes == 0 unless on (instance, server)
-          dkvs_health{state=~"disk_full|disk_hangs|empty_disk|left|older_copy|other_disk"} == 1
+          dkvs_health{state=~"disk_full|disk_hangs|empty_disk|left|older_copy|other_cluster|other_disk"} == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.server }} takes no writes"
@@ -68,6 +68,15 @@ groups:
           description: >-
             The data of {{ $labels.server }} is not what the cluster knows, and deleted values could return from it.
             Start the server on the right data directory, or on an empty one.
+
+      - alert: DkvsOtherCluster
+        expr: dkvs_health{state="other_cluster"} == 1
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} has the data of another cluster, and serves nobody"
+          description: >-
+            Two clusters use the same server names. Delete nothing. Move the data directory of {{ $labels.server }}
+            aside and start it on an empty one, or stop the other cluster and restart it.
 
       - alert: DkvsEmptyDiskWaits
         expr: dkvs_health{state="empty_disk"} == 1
@@ -87,6 +96,15 @@ groups:
           description: >-
             Its disk is an older copy or has lost votes, so its registers survive one failure less.
             Start it on an empty data directory. If this hits a majority, use dkvs-client cluster recover --registers.
+
+      - alert: DkvsVoteWithheld
+        expr: dkvs_health{state="vote_withheld"} == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }} withholds its vote on registers"
+          description: >-
+            Too few servers have confirmed that its disk has all its votes. Start those that dkvs-client status names.
 
       # The servers differ for a while when they are restarted one by one with a new setting.
       - alert: DkvsDb0Differs

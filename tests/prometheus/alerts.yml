@@ -110,6 +110,10 @@ tests:
       - { series: 'dkvs_takes_writes{instance="l", server="l"}', values: '1x120' }
       - { series: 'dkvs_health{instance="m", server="m", state="db0_differs"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="m", server="m"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="v", server="v", state="vote_withheld"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="v", server="v"}', values: '1x120' }
+      - { series: 'dkvs_health{instance="w", server="w", state="other_cluster"}', values: '1x120' }
+      - { series: 'dkvs_takes_writes{instance="w", server="w"}', values: '0x120' }
       - { series: 'dkvs_server_answers{instance="i", server="i"}', values: '0x120' }
       - { series: 'dkvs_commit_age_seconds{instance="j", server="j"}', values: '11x120' }
       - { series: 'dkvs_disk_free_bytes{instance="k", server="k"}', values: '50x120' }
@@ -131,3 +135,5 @@ tests:
           - { labels: '{alertname="DkvsDiskFull", server="k"}', value: 1 }
           - { labels: '{alertname="DkvsNoVote", server="l"}', value: 1 }
           - { labels: '{alertname="DkvsDb0Differs", server="m"}', value: 1 }
+          - { labels: '{alertname="DkvsVoteWithheld", server="v"}', value: 1 }
+          - { labels: '{alertname="DkvsOtherCluster", server="w"}', value: 1 }

@@ -10,6 +10,7 @@ use dkvs::{Client, ClientConfig, Error, HealthState, ServerIndex};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::many::key;
 use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RawClient;
 use dkvs_tests::{PATIENCE, eventually};
 use futures::future::join_all;
 use tempfile::TempDir;
@@ -230,4 +231,51 @@ async fn a_lone_server_keeps_its_registers_when_it_grows_to_three() {
     first.kill(&[0]);
     have(&client, 4, &versions).await;
     count_to(&client, 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_lone_server_takes_register_commands_within_the_default_timeout() {
+    let (_directory, fleet) = started(1, "");
+    let client = fleet.client(ClientConfig::default()).await;
+    let status = eventually("an answer", async || client.register_status(index(0)).await.ok()?).await;
+    assert_eq!(status.voting, Voting::Yes, "it was announced before it voted");
+
+    // The command line need not wait for the announcement.
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
+    fleet.launch(0);
+    let address = fleet.address(0).to_string();
+    eventually("the port to open", async || Client::connect(&address).await.ok()).await;
+    let ran =
+        Command::new(binary("dkvs-client")).args(["--connect", &address, "register", "get", "k"]).output();
+    assert_eq!(ran.as_ref().unwrap().status.code(), Some(1), "the register is absent: {ran:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_on_a_copy_from_its_single_days_tells_its_redis_clients_why_it_refuses() {
+    let (_other, second) = started(1, "");
+    let directory = tempfile::tempdir().unwrap();
+    let mut founder = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
+    let redis = founder.configure_redis()[0];
+    founder.start(&[0]);
+    count_to(&client(&founder).await, 1).await;
+    assert!(founder.terminate(0).success());
+    let backup = directory.path().join("backup");
+    assert!(Command::new("cp").arg("-a").args([&founder.data(0), &backup]).status().unwrap().success());
+    founder.start(&[0]);
+    let client = client(&founder).await;
+    let view = client.cluster().await.unwrap().view;
+    let name = second.address(0).to_string().parse().unwrap();
+    let goal = dkvs::cluster::add(view.goal(), name, None, None).unwrap();
+    client.change(view.epoch, Some(goal), &Default::default()).await.unwrap();
+    eventually("the change to end", || is_settled(&client, 2)).await;
+
+    founder.kill(&[0]);
+    fs::remove_dir_all(founder.data(0)).unwrap();
+    fs::rename(backup, founder.data(0)).unwrap();
+    founder.start(&[0]);
+    eventually("a refusal with the reason", async || {
+        RawClient::connect(redis).await.ask("GET k").await.contains("older copy").then_some(())
+    })
+    .await;
 }

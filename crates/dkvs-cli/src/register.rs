@@ -9,13 +9,14 @@
 //! A collection has its type in the place of the value, and then a line for each element.
 
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use dkvs::register::{Change, Changed, Collection, Kind, RegisterError, VALUE_LEN_MAX, Versioned};
+use dkvs::register::{Change, Changed, Collection, Kind, RegisterError, VALUE_LEN_MAX, Versioned, Voting};
 use dkvs::{Bytes, Client, Socket};
 use dkvs_commands::{Readable, double_text};
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
 use crate::args::Common;
 use crate::args::register::{ChangeOptions, RegisterCommand, RegisterOp};
@@ -24,6 +25,11 @@ use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::{Format, Output, ValueJson};
 use crate::printable::{counted, escaped};
+
+/// How long a command waits for a lone server that has just started, between two questions, and for an answer.
+const LONE_START_MAX: Duration = Duration::from_secs(3);
+const LONE_START_LOOK: Duration = Duration::from_millis(20);
+const LONE_ANSWER_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
 struct GotJson<'a> {
@@ -52,9 +58,25 @@ pub(crate) async fn run(
     })
 }
 
+/// A lone server on a new disk votes only after a wait that is longer than the default timeout. A command that is started
+/// together with it waits too. Any failure here is left to the command.
+async fn await_lone_server(client: &Client) {
+    let ring = client.ring();
+    let Some(server) = ring.servers().indices().next().filter(|_| ring.servers().len() == 1) else { return };
+    let is_checking = async || {
+        let status = timeout(LONE_ANSWER_MAX, client.register_status(server)).await;
+        matches!(status, Ok(Ok(Some(status))) if status.voting == Voting::Checking)
+    };
+    let start = Instant::now();
+    while start.elapsed() < LONE_START_MAX && is_checking().await {
+        sleep(LONE_START_LOOK).await;
+    }
+}
+
 async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let open = async || {
         let client = Cluster::open_for(common, Some(op.db)).await?.client;
+        await_lone_server(&client).await;
         Ok::<_, Failure>((client.register(op.db, op.command.key().clone()), client))
     };
     match &op.command {

@@ -11,6 +11,8 @@ pub(crate) enum Exclusion {
     OtherDisk,
     /// The disk was rolled back, for example to a backup.
     OlderCopy,
+    /// Another cluster runs under the names of most servers of its ring, or claims this lone server's name.
+    OtherCluster,
     /// It has left the cluster.
     Left,
 }
@@ -22,6 +24,7 @@ impl Exclusion {
             Self::EmptyDisk => "its disk is empty, and has not replaced the old one yet",
             Self::OtherDisk => "the cluster knows it with another disk",
             Self::OlderCopy => "its data is an older copy, and deleted values could return",
+            Self::OtherCluster => "another cluster uses the same server names",
             Self::Left => "it has left the cluster",
         }
     }
@@ -39,6 +42,10 @@ impl Exclusion {
                 "this server serves nobody: {reason}. Is the data directory the right one? If not, and the right one \
                  is lost, start it with an empty one. If it then waits: \
                  dkvs-client cluster replace --lost {name} {name}"
+            ),
+            Self::OtherCluster => tracing::error!(
+                "this server serves nobody: {reason}. No data was changed. To make it a server of that cluster, move its \
+                 data directory aside, and start it on an empty one. To keep its own, stop that cluster, and restart it"
             ),
             Self::Left => tracing::warn!("this server has left the cluster, and can be stopped"),
         }

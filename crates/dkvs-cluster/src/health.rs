@@ -35,6 +35,7 @@ use crate::config::ServerConfig;
 use crate::exclusion::Exclusion;
 use crate::owners::Owners;
 use crate::peers::Peers;
+use crate::register::Registers;
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -77,6 +78,7 @@ impl Published {
 pub(crate) struct Monitor<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) config: Rc<ServerConfig>,
+    pub(crate) registers: Rc<Registers<S, T>>,
     pub(crate) published: Arc<Published>,
     pub(crate) cluster_clock: Arc<ClusterClock>,
 }
@@ -96,6 +98,8 @@ struct Facts<'a> {
     clock_error_ms: i64,
     is_filling: bool,
     has_lost_votes: bool,
+    /// The servers that have long failed to confirm this one's disk, so that it does not vote.
+    overdue_witnesses: Vec<&'a ServerName>,
     /// The cluster's mode of Redis database 0, if this server is set to the other one.
     other_db0: Option<Db0>,
 }
@@ -128,6 +132,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
         // A joining server briefly knows no cluster after it starts. That is not a fault.
         let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
         let features = peers.ring.features();
+        let overdue_witnesses = self.registers.overdue_witnesses();
         let facts = Facts {
             exclusion: peers.exclusion.get().filter(|_| !is_joining),
             store_failure: replica.poisoned(),
@@ -140,6 +145,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
             now: clock.now(),
             clock_error_ms: self.cluster_clock.time().error_ms,
             has_lost_votes: replica.voting() == Voting::No,
+            overdue_witnesses: overdue_witnesses.iter().collect(),
             other_db0: Some(features.db0()).filter(|db0| {
                 features.has_registers()
                     && peers.now() > VOTE_TIME
@@ -214,6 +220,7 @@ impl Facts<'_> {
                 Exclusion::EmptyDisk => HealthState::EmptyDisk,
                 Exclusion::OtherDisk => HealthState::OtherDisk,
                 Exclusion::OlderCopy => HealthState::OlderCopy,
+                Exclusion::OtherCluster => HealthState::OtherCluster,
                 Exclusion::Left => HealthState::Left,
             };
             Health::new(state, why.reason())
@@ -239,6 +246,9 @@ impl Facts<'_> {
                 HealthState::NoVote,
                 "its disk has lost votes, as an older copy has. It still serves quorum keys",
             )
+        } else if !self.overdue_witnesses.is_empty() {
+            let reason = format!("its disk is not confirmed by {}", listed(&self.overdue_witnesses));
+            Health::new(HealthState::VoteWithheld, reason)
         } else if !self.tcp_blocked.is_empty() {
             let reason = format!("only UDP reaches {}, so long values do not", listed(&self.tcp_blocked));
             Health::new(HealthState::TcpBlocked, reason)
@@ -301,11 +311,13 @@ mod tests {
         then(&|facts, _| facts.clock_error_ms = -501);
         then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
         then(&|facts, other| facts.tcp_blocked.push(other));
+        then(&|facts, other| facts.overdue_witnesses.push(other));
         then(&|facts, _| facts.has_lost_votes = true);
         then(&|facts, _| facts.now += CERTIFICATE_LEFT_MS_MIN);
         then(&|facts, _| facts.disk_free = Some(4));
         then(&|facts, _| facts.exclusion = Some(Exclusion::OlderCopy));
         then(&|facts, _| facts.exclusion = Some(Exclusion::OtherDisk));
+        then(&|facts, _| facts.exclusion = Some(Exclusion::OtherCluster));
         then(&|facts, _| facts.exclusion = Some(Exclusion::EmptyDisk));
         then(&|facts, _| facts.commit_age *= 2);
         then(&|facts, _| facts.store_failure = Some("failed".into()));

@@ -90,6 +90,12 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         Ok(Self { work, local_addr, local, metrics })
     }
 
+    /// Returns when a lone server takes commands on registers. On a new or copied store it first waits for a cluster
+    /// that may know it, which takes longer than a client's default timeout. Call this before clients are invited.
+    pub async fn settle_alone(&self) {
+        self.with(|server| async move { server.settle_alone().await }).await;
+    }
+
     /// The address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {

@@ -18,6 +18,7 @@ use dkvs_core::tombstone_gc::message_life;
 use dkvs_metrics::Level;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::register::Voting;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Notes, Seat, Views};
 use dkvs_replica::{
@@ -29,7 +30,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
@@ -46,6 +47,10 @@ use crate::status::Status;
 use crate::{
     anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
 };
+
+/// Caps the wait of a lone server's start, whatever the ping interval is.
+const SETTLE_MAX: Duration = Duration::from_secs(3);
+const SETTLE_LOOK: Duration = Duration::from_millis(5);
 
 /// A running server. Dropping it without [`Server::stop`] is equivalent to a crash.
 pub struct Server<S: Socket, T: Store> {
@@ -106,6 +111,8 @@ impl<T: Store> Parts<T> {
             wish: config.wish(),
             given: self.given,
             has_handed_over: Cell::new(false),
+            is_dispensable: Cell::new(false),
+            entered: views.view(),
             greeted: Notify::new(),
         });
         let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
@@ -264,6 +271,12 @@ impl<T: Store> Parts<T> {
                 return dispatcher.membership.leave(place, ring.id());
             }
         };
+        // A check without witnesses, or with those of a view that is long gone, has proven nothing.
+        let entered = &dispatcher.membership.entered;
+        let is_copy = entered.skips_a_change(&view, &self.views.name);
+        if is_copy || entered.is_alone() {
+            self.replica.check_disk_anew(is_copy);
+        }
         let (epoch, servers) = (view.epoch, ring.servers().len());
         let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
         let next =
@@ -335,6 +348,9 @@ impl<S: Socket, T: Store> Server<S, T> {
                  alone again, and add them with `dkvs-client cluster add`"
                     .into(),
             )));
+        }
+        if view.is_alone() {
+            replica.check_disk_anew(false);
         }
         let mut engine = vec![spawn_local(replica.clone().commit_changes()).abort_handle()];
         let given = initial.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64;
@@ -410,6 +426,18 @@ impl<S: Socket, T: Store> Server<S, T> {
             spawn_local(crate::health::watch(move || current.dispatcher().status.monitor())).abort_handle(),
         );
         Ok(Self { net, parts, engine, background })
+    }
+
+    /// Returns when a lone server has stopped waiting for a cluster that may know it, and takes commands on registers.
+    pub(crate) async fn settle_alone(&self) {
+        let waits = || {
+            let dispatcher = self.net.service().dispatcher();
+            let is_checking = self.parts.replica.voting() == Voting::Checking;
+            is_checking && dispatcher.membership.entered.is_alone() && dispatcher.registers.check().is_ok()
+        };
+        while waits() && self.parts.start.elapsed() < SETTLE_MAX {
+            sleep(SETTLE_LOOK).await;
+        }
     }
 
     /// The address that the server listens on.

@@ -48,10 +48,7 @@ impl<S: Socket, T: Store> Status<S, T> {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
         match request {
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
-                // Clients must not mistake this server's initial ring for the cluster's.
-                Some(why) if why != Exclusion::OlderCopy && self.membership.views.view().epoch == 0 => {
-                    AdminAnswer::Refused(why.refusal())
-                }
+                Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
                 Some(_) | None => AdminAnswer::Ring(self.ring()),
             },
             AdminRequest::Status => AdminAnswer::Status(Box::new(self.status())),
@@ -94,6 +91,17 @@ impl<S: Socket, T: Store> Status<S, T> {
             config,
             published: self.metrics.health.clone(),
             cluster_clock: self.metrics.clock.clone(),
+            registers: self.registers.clone(),
+        }
+    }
+
+    /// Whether an excluded server has a ring that clients must not mistake for the cluster's.
+    fn has_wrong_ring(&self, why: Exclusion) -> bool {
+        let view = self.membership.views.view();
+        match why {
+            Exclusion::OtherCluster => true,
+            Exclusion::OlderCopy => view.is_alone(),
+            Exclusion::EmptyDisk | Exclusion::OtherDisk | Exclusion::Left => view.epoch == 0,
         }
     }
 

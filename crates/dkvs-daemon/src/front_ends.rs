@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
+use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
 use dkvs_net::LocalServer;
@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::listen;
 use crate::settings::Settings;
+use crate::single;
 use crate::stderr;
 
 /// The value of `redis` or `http` that disables the front end.
@@ -88,16 +89,28 @@ struct Setup {
 
 impl Setup {
     /// Connects to the servers of this process. On a busy machine, their first answer can outlast a request.
-    async fn connect(&self) -> Result<Client, dkvs::Error> {
+    async fn connect(&self) -> anyhow::Result<Client> {
         let start = Instant::now();
         loop {
             match Client::connect_with(&self.servers, self.client.clone()).await {
+                // Such a server tells no ring. Its front ends must still report its health, and refuse with its reason.
+                Err(dkvs::Error::Unavailable(_)) if self.has_only_wrong_disks() => {
+                    let (name, _) = self.local.first().context("a process has a server")?;
+                    return Ok(Client::with_servers(single::alone(name)?, self.client.clone()).await?);
+                }
                 Err(dkvs::Error::Unavailable(_)) if start.elapsed() < CONNECT_TIME_MAX => {
                     tokio::time::sleep(self.client.timeout / 10).await;
                 }
-                connected => return connected,
+                connected => return Ok(connected?),
             }
         }
+    }
+
+    fn has_only_wrong_disks(&self) -> bool {
+        let wrong = [HealthState::OlderCopy, HealthState::OtherDisk, HealthState::OtherCluster];
+        self.metrics
+            .iter()
+            .all(|(_, server)| server.health().is_some_and(|health| wrong.contains(&health.state)))
     }
 
     fn hint(&self, protocol: Protocol, address: SocketAddr) -> String {

@@ -146,10 +146,14 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         };
         settings.connections = process.claim(settings.connections);
         let start = async {
-            match servers {
-                Servers::Local(local) => local::start(&local, &settings).await,
-                Servers::Single(single) => single::start(single, &settings).await,
+            let (servers, banner) = match servers {
+                Servers::Local(local) => local::start(&local, &settings).await?,
+                Servers::Single(single) => single::start(single, &settings).await?,
+            };
+            for server in &servers {
+                server.settle_alone().await;
             }
+            anyhow::Ok((servers, banner))
         };
         let (servers, mut banner) = signals::interruptible(Box::pin(start)).await?;
         let names = banner.servers.iter().map(|row| row.name.clone());

@@ -157,6 +157,11 @@ impl Running {
         self.server.local_addr()
     }
 
+    /// See [`Hosted::settle_alone`].
+    pub(crate) async fn settle_alone(&self) {
+        self.server.settle_alone().await;
+    }
+
     /// Gives a joining server its cluster's view.
     pub(crate) async fn join(&self, view: View) -> anyhow::Result<()> {
         let joined = self.server.with(move |server| async move { server.join(&view).await }).await;

@@ -228,7 +228,7 @@ fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerLi
     }
 }
 
-fn alone(name: &ServerName) -> anyhow::Result<ServerList> {
+pub(crate) fn alone(name: &ServerName) -> anyhow::Result<ServerList> {
     Ok(ServerList::new(vec![ServerEntry::new(name.clone(), NODES_ALONE)])?)
 }
 

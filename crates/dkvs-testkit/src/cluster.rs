@@ -215,7 +215,9 @@ impl Cluster {
         }));
         config.is_original = !std::mem::take(&mut member.is_copy);
         (self.plan.configure)(&mut config);
-        member.running = Some(Hosted::start(open, member.store.clone(), start, initial, config).await?);
+        let running = Hosted::start(open, member.store.clone(), start, initial, config).await?;
+        running.settle_alone().await;
+        member.running = Some(running);
         Ok(())
     }
 

@@ -8,14 +8,15 @@
 //!   the client's view is newer   the server will catch up: the client pauses and retries
 //!   same epoch, different rings  these are two clusters: the operation fails
 //! ```
+//! A newer view that shares no disk with the client's may be of an earlier cluster with the same names, or all disks
+//! may have been replaced. The client adopts it only if no server answers for the cluster that it knows.
+//!
 //! The client also fetches the view if N exceeds the servers that it knows, and to learn W before its first put.
 //!
 //! A membership change fails many operations at once. Their fetches are coalesced: one asks, and all use the answer.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dkvs_core::membership::view::View;
@@ -49,7 +50,8 @@ impl<S: Socket> Client<S> {
         // While this is held, no other task replaces the snapshot.
         let _asked = self.asked().lock().await;
         loop {
-            let (snapshot, has_stranger) = (&self.snapshot(), &AtomicBool::default());
+            let snapshot = &self.snapshot();
+            let (stranger, foreign) = (&OnceLock::new(), &OnceLock::new());
             // A server that has left may have started a new cluster, or know only an old ring.
             let ask = |server| async move {
                 let report = self.ask_one_for_ring(snapshot, server, deadline).await?;
@@ -57,7 +59,10 @@ impl<S: Socket> Client<S> {
                 if matches!(outcome, Outcome::Newer | Outcome::Same) {
                     return Ok(outcome);
                 }
-                has_stranger.store(true, Relaxed);
+                stranger.get_or_init(|| server);
+                if outcome == Outcome::Foreign {
+                    foreign.get_or_init(|| report);
+                }
                 Err(OwnerReport::Failed("it is on another ring".into()))
             };
             let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
@@ -66,7 +71,8 @@ impl<S: Socket> Client<S> {
                 // The answer may come from a server that has left. Ask again on the ring that it sent.
                 Ok(Outcome::Newer) => {}
                 Ok(_) => return Ok(()),
-                Err(_) if has_stranger.load(Relaxed) => return Ok(()),
+                Err(_) if foreign.get().is_some_and(|report| self.take_foreign(snapshot, report)) => {}
+                Err(_) if stranger.get().is_some() => return Ok(()),
                 Err(in_vain) => {
                     let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
                     return Err(Error::Unavailable(no_server(in_vain.collect(), start)));
@@ -145,7 +151,12 @@ impl<S: Socket> Client<S> {
         let since = Instant::now();
         let outcome = match self.ask_for_ring(snapshot, Some(refused_by), deadline).await {
             Ok(report) => match self.take(snapshot, &report) {
-                Outcome::Foreign => self.ask_the_others(snapshot, refused_by, deadline).await,
+                Outcome::Foreign => match self.ask_the_others(snapshot, refused_by, deadline).await {
+                    Outcome::Foreign if self.take_foreign(snapshot, &report) => Outcome::Newer,
+                    outcome @ (Outcome::Newer | Outcome::Same | Outcome::Behind | Outcome::Foreign) => {
+                        outcome
+                    }
+                },
                 outcome @ (Outcome::Newer | Outcome::Same | Outcome::Behind) => outcome,
             },
             Err(_) => Outcome::Behind,
@@ -202,8 +213,22 @@ impl<S: Socket> Client<S> {
         hedged(servers, deadline, ask).await
     }
 
-    /// Adopts the view in `report` if it is newer.
+    /// Adopts the view in `report` if it is newer, and shares a disk with the known one.
     fn take(&self, known: &Snapshot, report: &RingReport) -> Outcome {
+        let is_foreign =
+            |ours: &View| View::try_from(&report.view).is_ok_and(|view| view.is_foreign_to(ours));
+        if report.view.epoch > known.epoch && known.view.as_ref().is_some_and(is_foreign) {
+            return Outcome::Foreign;
+        }
+        self.take_newer(known, report)
+    }
+
+    /// Adopts a newer view although it shares no disk with the known one. Returns whether it did.
+    fn take_foreign(&self, known: &Snapshot, report: &RingReport) -> bool {
+        self.take_newer(known, report) == Outcome::Newer
+    }
+
+    fn take_newer(&self, known: &Snapshot, report: &RingReport) -> Outcome {
         let ring =
             View::try_from(&report.view).and_then(|view| Ring::of(&view).map_err(|error| error.to_string()));
         let ring = match ring {

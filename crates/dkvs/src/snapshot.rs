@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dkvs_core::membership::view::View;
 use dkvs_core::quorum::route::RouteReply;
 use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Quorum, QuorumError};
@@ -56,6 +57,8 @@ pub(crate) struct Snapshot {
     pub(crate) ring: Arc<Ring>,
     /// The view's epoch. 0 if the caller supplied the ring.
     pub(crate) epoch: u64,
+    /// The view, unless the caller supplied the ring. Its disks tell the cluster from another one.
+    pub(crate) view: Option<View>,
     addresses: Addresses,
     /// The cluster's default quorum, if known.
     defaults: Option<Quorum>,
@@ -99,6 +102,7 @@ impl Snapshot {
         Self {
             epoch: ring.epoch(),
             ring: Arc::new(ring),
+            view: None,
             addresses,
             defaults,
             is_sloppy: false,
@@ -113,7 +117,8 @@ impl Snapshot {
         let (epoch, is_sloppy) = (report.view.epoch, report.sloppy);
         let suspects_gauge = Gauge::new(ring.servers().len());
         let suspects = Mutex::default();
-        Self { ring: Arc::new(ring), epoch, addresses, defaults, is_sloppy, suspects, suspects_gauge }
+        let view = View::try_from(&report.view).ok();
+        Self { ring: Arc::new(ring), epoch, view, addresses, defaults, is_sloppy, suspects, suspects_gauge }
     }
 
     /// The snapshot for a newer view. Remaining servers keep their addresses, and suspects stay suspects.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Responder, Socket};
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{RegisterAsk, Voting};
+use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::ReplicaError;
@@ -18,7 +18,14 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         let replica = &self.owners.replica;
         match ask {
             RegisterAsk::Votes { count, votes } => {
-                self.registers.vote_all(count, votes, |voted| answer(reply, voted));
+                // Weak, because the replica keeps this closure.
+                let registers = Rc::downgrade(&self.registers);
+                self.registers.vote_all(count, votes, move |mut voted| {
+                    if let Ok(ReplicaAnswer::Voted { count, .. }) = &mut voted {
+                        count.count = registers.upgrade().map_or(0, |all| all.told_to(from, *count).count);
+                    }
+                    answer(reply, voted);
+                });
             }
             RegisterAsk::CountOf(disk) => {
                 answer(reply, Ok(ReplicaAnswer::Count { disk, count: replica.counter_of(disk) }));
@@ -30,8 +37,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 });
             }
             RegisterAsk::Compare(compare) => self.later(reply, async move |dispatcher| {
-                // A server that will never vote needs no registers. It agrees, and so holds up no change.
-                if dispatcher.owners.replica.voting() == Voting::No {
+                // A server that will never vote needs no registers. It agrees, unless a change needs its vote.
+                if dispatcher.membership.is_left_out() {
                     let agreed = if compare == Compare::Done {
                         RepairAnswer::Done
                     } else {

@@ -139,6 +139,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
             return Ok(view.clone());
         }
         check_space(view, &next, &standings)?;
+        self.check_voters(&next, &standings).await?;
         Ok(next)
     }
 

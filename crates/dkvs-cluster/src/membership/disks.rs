@@ -7,7 +7,9 @@
 //! `cluster replace --lost C C` starts the same change by hand. That command is required if a second disk may be lost,
 //! because the old disk may then hold the only copy of an acknowledged write.
 //!
-//! Invariant: a disk enters a view either empty or in epoch 1. So a retired disk cannot resurrect a value.
+//! Invariants:
+//! - A disk enters a view either empty or in epoch 1. So a retired disk cannot resurrect a value.
+//! - A disk serves in one cluster only. So the disks are the cluster's identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -132,7 +134,7 @@ fn disk_of(
     standing: Option<&Standing>,
 ) -> Result<DiskId, String> {
     let known = view.disks.get(name);
-    let is_settled = view.old.has(name) && !view.lost.contains(name);
+    let is_settled = view.is_settled(name);
     // The disk joined in the current change, so it may already hold copies.
     let is_filling = !is_settled && view.goal().has(name);
     let has_known_disk = standing.is_none_or(|standing| known == Some(&standing.disk));
@@ -159,10 +161,19 @@ fn disk_of(
         (Some(Standing { view: theirs, disk, .. }), _) => {
             let is_elsewhere = View::try_from(theirs).is_ok_and(|theirs| {
                 let is_alone = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
+                // A disk that has left one cluster enters no other, and a server never takes a lower epoch.
+                let is_foreign = theirs.is_foreign_to(view) || view.epoch == 0 && theirs.epoch > 0;
+                let was_elsewhere = is_foreign && (!theirs.lists(name) || theirs.epoch > view.epoch);
                 // The `servers.txt` of a member may be outdated.
-                theirs.disks.get(name) == Some(disk) || !is_alone && theirs.epoch == 0 && !view.lists(name)
+                let has_other_list = !is_alone && theirs.epoch == 0 && !view.lists(name);
+                theirs.disks.get(name) == Some(disk) || was_elsewhere || has_other_list
             });
-            if is_elsewhere { Err(format!("{name} is in another cluster")) } else { Ok(*disk) }
+            if is_elsewhere {
+                return Err(format!(
+                    "{name} is in another cluster, or was: a server joins with a new data directory"
+                ));
+            }
+            Ok(*disk)
         }
     }
 }

@@ -2,13 +2,17 @@
 //!
 //! A `WrongRing` refusal shows that one of two servers has a stale view, so they exchange views. A member only pulls:
 //! it accepts a newer view only in reply to its own request to a server of its ring. Members push the view to a new
-//! server, which knows nobody, and to one on the wrong disk, which may know the wrong servers.
+//! server and to a lone one, which know nobody, and to one on the wrong disk, which may know the wrong servers.
+//!
+//! A member of another cluster is a *stranger*, although it has the name of a peer. No view passes between the two, and
+//! neither can stop the other. A server stops by itself if most servers of its ring are strangers.
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport};
 use dkvs_replica::ReplicaError;
@@ -53,12 +57,19 @@ impl<S: Socket, T: Store> Membership<S, T> {
         if is_other_disk {
             peers.has_other_disk(server);
         }
+        if is_stranger(&ours, name, &standing) {
+            if peers.note_stranger(server, true) {
+                self.exclude(Exclusion::OtherCluster);
+            }
+            return Some(standing);
+        }
+        peers.note_stranger(server, false);
         let is_new = known.is_some() && standing.entries == 0 && !ours.is_first_layout();
         // Until the first membership change, all members have the same server list.
         let is_other_list = theirs.is_first_layout() && theirs.old.servers != ours.old.servers;
         let met = if theirs.epoch > ours.epoch && !is_other_disk && !is_other_list {
             self.views.learn(theirs).await.map_err(|error| error.to_string())
-        } else if theirs.epoch < ours.epoch && (is_new || is_other_disk) {
+        } else if theirs.epoch < ours.epoch && (is_new || is_other_disk || theirs.is_alone()) {
             let (began, join) = (peers.begin(), Ask::Join(Box::new(ViewReport::from(&*ours))));
             let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
             if joined.is_ok() && !is_other_disk {
@@ -72,6 +83,16 @@ impl<S: Socket, T: Store> Membership<S, T> {
             tracing::debug!(%name, reason, "cannot exchange views now");
         }
         Some(standing)
+    }
+
+    /// Whether a peer's address has a stranger that has not excluded itself.
+    pub(super) async fn serves_another_cluster(&self, server: ServerIndex, standing: &Standing) -> bool {
+        let peers = &self.owners.peers;
+        is_stranger(&self.views.view(), peers.name(server), standing)
+            && !matches!(
+                peers.ask(server, Ask::Ping, Instant::now() + ANSWER_MAX).await,
+                Err(OwnerAnswer::Refused(Refusal::Storage(_)))
+            )
     }
 
     /// Answers a request for the view. Schedules gossip if the caller's view is newer, or its disk may be empty.
@@ -119,21 +140,32 @@ impl<S: Socket, T: Store> Membership<S, T> {
         if view.epoch <= ours.epoch {
             return Ok(ReplicaAnswer::Alive);
         }
+        let replica = &self.owners.replica;
         if view.disks.get(name) == Some(&disk) {
             if !is_empty {
+                // This disk has stored later views, and has lost them.
+                if ours.is_alone() && view.is_settled(name) {
+                    replica.lose_vote();
+                    self.exclude(Exclusion::OlderCopy);
+                }
                 return Err(invalid("the disk is not empty"));
             }
         } else {
             let shares_server =
                 ours.old.servers.iter().any(|entry| entry.name != *name && view.lists(&entry.name));
-            let is_alone = ours.epoch == 0 && ours.old.servers.len() == 1;
-            if !view.lists(name) || !(shares_server || is_alone) {
+            let is_alone = ours.epoch == 0 && ours.is_alone();
+            let has_no_place = peers.over.is_cancelled() && peers.exclusion.get().is_some();
+            let is_foreign = view.is_foreign_to(&ours) && !has_no_place;
+            if !view.lists(name) || !(shares_server || is_alone) || is_foreign {
                 return Err(invalid("the view is that of another cluster"));
             }
-            let has_no_place = peers.over.is_cancelled() && peers.exclusion.get().is_some();
             if !(has_no_place || is_empty && ours.epoch == 0) {
+                if is_alone {
+                    // So that it waits for the members after a restart, too.
+                    replica.check_disk_anew(true);
+                }
                 // Keep the stored view: the other servers may be the ones on the wrong disks.
-                self.exclude(Exclusion::OtherDisk);
+                self.exclude(if is_alone { Exclusion::OtherCluster } else { Exclusion::OtherDisk });
                 return Err(invalid("the view names another disk"));
             }
         }
@@ -158,4 +190,10 @@ impl<S: Socket, T: Store> Membership<S, T> {
             why.log(&self.views.name);
         }
     }
+}
+
+/// Whether the server that answers as `name` is a member of another cluster.
+fn is_stranger(ours: &View, name: &ServerName, standing: &Standing) -> bool {
+    View::try_from(&standing.view)
+        .is_ok_and(|theirs| theirs.is_foreign_to(ours) && theirs.disks.get(name) == Some(&standing.disk))
 }

@@ -15,7 +15,7 @@
 //! server that is up takes that step. If two servers do so at once, Paxos gives both the same view.
 //!
 //! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
-//! transfers what anti-entropy does not cover.
+//! transfers what anti-entropy does not cover. [`voters`] deals with servers that do not vote on registers.
 
 mod command;
 
@@ -24,6 +24,8 @@ mod disks;
 mod gossip;
 
 mod hand_over;
+
+mod voters;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -99,6 +101,10 @@ pub(crate) struct Membership<S: Socket, T> {
     pub(crate) greeted: Notify,
     /// Whether [`hand_over`] has finished.
     pub(crate) has_handed_over: Cell<bool>,
+    /// Whether the change can end without this server's vote on registers. Known only if it has none.
+    pub(crate) is_dispensable: Cell<bool>,
+    /// The newest view that was known when this ring began.
+    pub(crate) entered: Rc<View>,
 }
 
 impl<S: Socket, T: Store> Membership<S, T> {
@@ -136,7 +142,14 @@ impl<S: Socket, T: Store> Membership<S, T> {
             hand_over::run(&self.owners, &self.views, message_max.min(VOTE_MAX)).await;
             self.has_handed_over.set(true);
         };
-        tokio::join!(meet, hand_over, finish, self.replace_empty_disks(), self.take_up_votes());
+        tokio::join!(
+            meet,
+            hand_over,
+            finish,
+            self.replace_empty_disks(),
+            self.take_up_votes(),
+            self.watch_voters()
+        );
     }
 
     /// Completes Paxos rounds that others started. The only server that knew the outcome may be lost.
@@ -159,11 +172,11 @@ impl<S: Socket, T: Store> Membership<S, T> {
     fn progress(&self) -> (bool, u32) {
         let (peers, replica) = (&self.owners.peers, &self.owners.replica);
         let [old, new] = peers.ring.layouts() else { return (true, 0) };
+        let has_registers = peers.ring.features().has_registers() && !self.is_left_out();
+        let lacks_vote = has_registers && replica.voting() != Voting::Yes;
         if !old.has(peers.me) {
-            return (true, 0);
+            return (!lacks_vote, 0);
         }
-        // A disk that has lost votes counts in no quorum, so the other old owners have all its decided registers.
-        let has_registers = peers.ring.features().has_registers() && replica.voting() != Voting::No;
         let is_open = |&server: &ServerIndex| {
             let is_settled = |anti_entropy: &AntiEntropy| anti_entropy.with(server).is_settled.get();
             !is_settled(&self.anti_entropy) || has_registers && !is_settled(&self.register_anti_entropy)
@@ -172,7 +185,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let left: usize = open.map(|server| self.anti_entropy.with(server).shared.len()).sum();
         // A server that leaves must not take a hint with it.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
-        let is_done = left == 0 && !has_hints && self.has_handed_over.get();
+        let is_done = left == 0 && !has_hints && !lacks_vote && self.has_handed_over.get();
         (is_done && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
     }
 
@@ -329,10 +342,15 @@ impl<S: Socket, T: Store> Membership<S, T> {
             let (is_done, left) = self.progress();
             return MemberState::Follows { is_done, left };
         }
-        let Some(standing) = self.followed(server).await else {
+        let silent = || {
             let (_, since) = peers.shown(server);
-            return MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) };
+            MemberState::Silent { since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX) }
         };
+        let Some(standing) = self.followed(server).await else { return silent() };
+        // The advice for another disk is to empty it, which would destroy the data of a cluster that works.
+        if self.serves_another_cluster(server, &standing).await {
+            return silent();
+        }
         let epoch = standing.view.epoch;
         // A rolled-back disk has the right id, so only its exclusion reveals it.
         let is_older_copy = peers.is_excluded(server) && epoch == view.epoch && standing.entries > 0;

@@ -44,12 +44,26 @@ impl<S: Socket> Peers<S> {
         self.note(server, self.now(), CallEnd::Excluded);
     }
 
+    /// Records whether a member of another cluster has a peer's address. Returns whether that is so for most servers.
+    pub(crate) fn note_stranger(&self, server: ServerIndex, is_stranger: bool) -> bool {
+        let mut strangers = self.strangers.borrow_mut();
+        if !is_stranger {
+            strangers.remove(&server);
+        } else if strangers.insert(server) {
+            tracing::warn!(server = %self.name(server), "a server of another cluster runs under the name of a peer");
+        }
+        2 * strangers.len() > self.others().count() + 1
+    }
+
     /// Whether a peer is running but refuses all work.
     pub(crate) fn is_excluded(&self, server: ServerIndex) -> bool {
         self.detector.borrow().view(server).reason == Reason::Excluded
     }
 
     pub(super) fn note(&self, server: ServerIndex, began: Duration, end: CallEnd) {
+        if matches!(end, CallEnd::Answered | CallEnd::Unanswered) {
+            self.strangers.borrow_mut().remove(&server);
+        }
         let news = self.detector.borrow_mut().learn(server, began, end, self.now());
         match news {
             Some(News::Up { away }) => {
@@ -78,6 +92,7 @@ impl<S: Socket> Peers<S> {
     /// The reason for a peer's state, phrased to follow its name.
     pub(crate) fn in_words(&self, server: ServerIndex, reason: Reason) -> String {
         match self.addresses.current(server) {
+            Ok(_) if self.strangers.borrow().contains(&server) => "belongs to another cluster".into(),
             Ok(_) => reason.to_string(),
             Err(error) => format!("{reason} ({error})"),
         }

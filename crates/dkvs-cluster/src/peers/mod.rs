@@ -49,6 +49,8 @@ pub(crate) struct Peers<S: Socket> {
     elsewhere: RefCell<BTreeSet<ServerIndex>>,
     /// Notified when `elsewhere` grows.
     pub(crate) elsewhere_news: Notify,
+    /// Peers at whose addresses a member of another cluster has answered last.
+    strangers: RefCell<BTreeSet<ServerIndex>>,
     /// Set once this server has moved to another ring.
     next_ring: Cell<Option<RingId>>,
     pub(crate) exclusion: Cell<Option<Exclusion>>,
@@ -77,6 +79,7 @@ impl<S: Socket> Peers<S> {
             work: (0..servers).map(|_| Work::default()).collect(),
             elsewhere: RefCell::default(),
             elsewhere_news: Notify::new(),
+            strangers: RefCell::default(),
             next_ring: Cell::new(None),
             exclusion: Cell::new(None),
             over: CancellationToken::new(),

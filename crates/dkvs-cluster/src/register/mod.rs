@@ -56,6 +56,7 @@ use tokio_util::task::TaskTracker;
 
 use self::metrics::RegisterMetrics;
 use self::queue::Queue;
+use self::rollback::DiskCheck;
 use self::votes::Outbox;
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
@@ -78,6 +79,7 @@ pub(crate) struct Registers<S: Socket, T> {
     queues: RefCell<BTreeMap<Bytes, Queue>>,
     /// Indexed by `ServerIndex`.
     outboxes: Vec<Outbox>,
+    disk_check: DiskCheck,
     start: Instant,
 }
 
@@ -92,7 +94,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
     ) -> Self {
         let outboxes = owners.peers.ring.servers().iter().map(|_| Outbox::default()).collect();
         let (rounds, queues, start) = (RefCell::default(), RefCell::default(), Instant::now());
-        Self { owners, views, config, metrics, clock, tasks, rounds, queues, outboxes, start }
+        let disk_check = DiskCheck::new(&owners.peers.ring, &views.view());
+        Self { owners, views, config, metrics, clock, tasks, rounds, queues, outboxes, disk_check, start }
     }
 
     /// The background work, until dropped.

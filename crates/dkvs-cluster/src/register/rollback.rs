@@ -7,70 +7,89 @@
 //!   all the time:   votes carry the counter, and a server tells it to the others once a second if it has risen
 //!   at the start:   ask the others for it ──> one knows a higher one: this server votes no more
 //! ```
-//! A majority of the servers must answer. If the directory may be a copy, all must. Not detected: a copy that lacks
-//! only votes of which no answering server has heard.
+//! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. It asks the rest when they return, and
+//! tells them no counter before: a new one would overwrite their evidence.
+//!
+//! A lone server has nobody to ask. On a new or copied disk it may be a member that has forgotten its cluster, so it
+//! waits until the members would have [told it](crate::membership).
 
+use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::time::Duration;
 
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::membership::witnesses::{Testimony, is_confirmed};
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
-use dkvs_proto::message::register::{RegisterAsk, Voting};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::{RegisterAsk, VoteCount, Voting};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
-use futures::stream::FuturesUnordered;
-use tokio::time::{sleep, timeout};
+use futures::stream::{self, select_all};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
+/// A witness that is silent for this long counts as down.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
 /// Servers that start together have met by then.
-const WARN_AFTER: Duration = Duration::from_secs(10);
+const OVERDUE_AFTER: Duration = Duration::from_secs(10);
+
+/// The check of this server's disk, on one ring.
+pub(super) struct DiskCheck {
+    /// The servers' disks, indexed by `ServerIndex`.
+    disks: Vec<Option<DiskId>>,
+    /// Indexed by `ServerIndex`.
+    testimonies: RefCell<Vec<Testimony>>,
+    is_overdue: Cell<bool>,
+}
+
+impl DiskCheck {
+    pub(super) fn new(ring: &Ring, view: &View) -> Self {
+        Self {
+            disks: ring.servers().iter().map(|entry| view.disks.get(&entry.name).copied()).collect(),
+            testimonies: RefCell::new(vec![Testimony::Awaited; ring.servers().len()]),
+            is_overdue: Cell::new(false),
+        }
+    }
+}
 
 impl<S: Socket, T: Store> Registers<S, T> {
     /// Returns once this server is an acceptor, which may be never.
     pub(super) async fn confirm_disk(&self) {
         let replica = &self.owners.replica;
-        if replica.voting() == Voting::Checking {
-            let mut heard = pin!(self.heard_by_others());
-            let count = if let Ok(count) = timeout(WARN_AFTER, &mut heard).await {
-                count
-            } else {
-                tracing::warn!(
-                    "this server does not vote on registers before the others have confirmed its disk: start them"
-                );
-                heard.await
-            };
-            replica.confirm_counter(count);
+        if replica.voting() == Voting::Checking && self.owners.peers.others().next().is_none() {
+            self.await_members().await;
+        } else if replica.voting() == Voting::Checking {
+            let mut heard = pin!(self.hear_witnesses());
+            if timeout(OVERDUE_AFTER, &mut heard).await.is_err() {
+                self.disk_check.is_overdue.set(true);
+                heard.await;
+            }
         }
         if replica.voting() != Voting::Yes {
             std::future::pending::<()>().await;
         }
     }
 
-    /// The highest counter that enough other servers know for this disk. One above its own is enough.
-    async fn heard_by_others(&self) -> u64 {
+    /// The witnesses that this server has long been waiting for, without voting.
+    pub(crate) fn overdue_witnesses(&self) -> Vec<ServerName> {
         let peers = &self.owners.peers;
-        let ask = async |server: ServerIndex| loop {
-            let ask = Ask::Register(RegisterAsk::CountOf(self.disk()));
-            match peers.ask(server, ask, self.call_deadline()).await {
-                Ok(ReplicaAnswer::Count { count, .. }) => break count,
-                Ok(_) | Err(_) => sleep(ASK_PAUSE).await,
-            }
-        };
-        let answers: FuturesUnordered<_> = peers.others().map(ask).collect();
-        let others = answers.len();
-        let needed = if self.owners.replica.may_be_copy() { others } else { others.div_ceil(2) };
-        let (mut answers, mut highest) = (answers.take(needed), 0);
-        while highest <= self.owners.replica.vote_counter_due()
-            && let Some(count) = answers.next().await
-        {
-            highest = highest.max(count);
-        }
-        highest
+        let is_overdue = self.disk_check.is_overdue.get() && self.owners.replica.voting() == Voting::Checking;
+        let missing = peers.others().filter(|&server| is_overdue && !self.has_confirmed(server));
+        missing.map(|server| peers.name(server).clone()).collect()
+    }
+
+    /// What a server may hear of this disk's counter: nothing before it has told what it knew.
+    pub(crate) fn told_to(&self, server: ServerIndex, count: VoteCount) -> VoteCount {
+        if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
     }
 
     /// Tells each other server the counter whenever it has risen, until dropped.
@@ -78,15 +97,86 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let peers = &self.owners.peers;
         let tell = async |server| {
             let mut told = 0;
-            loop {
-                let count = self.vote_count();
-                if count.count > told && peers.is_up(server) {
-                    let ask = Ask::Register(RegisterAsk::Count(count));
-                    told = peers.ask(server, ask, self.call_deadline()).await.map_or(told, |_| count.count);
+            while self.owners.replica.voting() == Voting::Yes {
+                if peers.is_up(server) && self.testimony_of(server).await == Testimony::Confirms {
+                    let count = self.vote_count();
+                    if count.count > told {
+                        let ask = Ask::Register(RegisterAsk::Count(count));
+                        told =
+                            peers.ask(server, ask, self.call_deadline()).await.map_or(told, |_| count.count);
+                    }
                 }
                 sleep(self.config.ping_interval).await;
             }
         };
         join_all(peers.others().map(tell)).await;
+    }
+
+    /// The check of a lone server. Members ping each of theirs once in an interval, and then tell it their view.
+    async fn await_members(&self) {
+        let Self { owners, config, .. } = self;
+        if owners.replica.may_be_copy() || owners.replica.vote_counter_due() == 0 {
+            sleep((config.ping_interval * 3 / 2).saturating_sub(owners.peers.now())).await;
+        }
+        if self.check().is_ok() {
+            owners.replica.confirm_lone_disk();
+        }
+    }
+
+    /// Asks all other servers until they have confirmed the disk, or one has shown that it lacks votes.
+    async fn hear_witnesses(&self) {
+        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        let testimonies = &self.disk_check.testimonies;
+        let attempts = |server: ServerIndex| {
+            Box::pin(stream::unfold(None, move |last| async move {
+                match last {
+                    Some(Testimony::Confirms) => return None,
+                    Some(Testimony::Awaited | Testimony::Absent) => sleep(ASK_PAUSE).await,
+                    None => {}
+                }
+                let testimony = self.testimony_of(server).await;
+                testimonies.borrow_mut()[server.as_usize()] = testimony;
+                Some(((), Some(testimony)))
+            }))
+        };
+        let mut attempts = select_all(peers.others().map(attempts));
+        while attempts.next().await.is_some() && replica.voting() == Voting::Checking {
+            let all: Vec<_> = peers.others().map(|server| testimonies.borrow()[server.as_usize()]).collect();
+            if is_confirmed(&all, replica.may_be_copy()) {
+                return replica.confirm_counter(0);
+            }
+        }
+    }
+
+    /// Asks a witness, unless it has confirmed already. Ends this server's vote if the witness knows of lost ones.
+    async fn testimony_of(&self, server: ServerIndex) -> Testimony {
+        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
+        if self.has_confirmed(server) {
+            return Testimony::Confirms;
+        }
+        let ask = async |ask| match peers.ask(server, ask, Instant::now() + ANSWER_MAX).await {
+            Ok(answer) => Ok(answer),
+            Err(OwnerAnswer::Refused(Refusal::Overloaded)) => Err(Testimony::Awaited),
+            Err(_) => Err(Testimony::Absent),
+        };
+        let heard = match ask(Ask::Register(RegisterAsk::CountOf(self.disk()))).await {
+            Ok(ReplicaAnswer::Count { count, .. }) => count,
+            Ok(_) => return Testimony::Absent,
+            Err(testimony) => return testimony,
+        };
+        if heard > replica.vote_counter_due() {
+            replica.lose_vote();
+            return Testimony::Absent;
+        }
+        // Any server tells a counter, but an empty or wrong disk knows none. A ping needs this view and the right disk.
+        if let Err(testimony) = ask(Ask::Ping).await {
+            return testimony;
+        }
+        self.disk_check.disks[server.as_usize()].inspect(|&disk| replica.hear_witness(disk, heard));
+        if self.has_confirmed(server) { Testimony::Confirms } else { Testimony::Absent }
+    }
+
+    fn has_confirmed(&self, server: ServerIndex) -> bool {
+        self.disk_check.disks[server.as_usize()].is_some_and(|disk| self.owners.replica.is_confirmed_by(disk))
     }
 }

@@ -132,7 +132,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     async fn send(&self, to: ServerIndex, Message { len, votes, waiting, .. }: Message) {
         let (outbox, names) = (&self.outboxes[to.as_usize()], votes.iter().map(|vote| vote.name.clone()));
         let names: Vec<Bytes> = names.collect();
-        let ask = Ask::Register(RegisterAsk::Votes { count: self.vote_count(), votes });
+        let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
         let answer = self.owners.peers.ask(to, ask, self.call_deadline()).await;
         outbox.messages.set(outbox.messages.get() - 1);
         outbox.bytes.set(outbox.bytes.get() - len);

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a story that cannot be played has failed")]
 
 mod changes;
+mod clusters;
 
 mod health;
 mod register_clocks;
@@ -13,6 +14,7 @@ mod register_disks;
 mod register_stage;
 mod registers;
 mod requests;
+mod rollbacks;
 mod tombstone_gc;
 mod transactions;
 

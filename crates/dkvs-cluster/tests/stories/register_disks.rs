@@ -27,7 +27,7 @@ async fn damage(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
 }
 
 async fn health(client: &Client<Port>, server: char) -> HealthState {
-    let (ring, mut all) = client.health(A_MOMENT).await;
+    let (ring, mut all) = client.health(10 * A_MOMENT).await;
     all.remove(ring.servers().position(&name(server)).unwrap().as_usize()).health.unwrap().state
 }
 

@@ -15,6 +15,7 @@ use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
+use dkvs_metrics::Source;
 use dkvs_net::{CallOptions, Endpoint, EndpointConfig};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, Put, PutBody};
@@ -114,6 +115,11 @@ impl Stage {
 
     pub(crate) fn link(&self, one: char, others: &str, link: Link) {
         others.chars().for_each(|other| self.network.set(address(one), address(other), link));
+    }
+
+    /// The name of the health state that a server has published last.
+    pub(crate) fn health(&self, server: char) -> &'static str {
+        self.server(server).metrics().health().unwrap().state.name()
     }
 
     /// Those of these servers that have a value of the key.

@@ -19,6 +19,10 @@
 //! disk has lost its acknowledged writes, so it cannot count in the old disk's place. A membership change declares the
 //! old disk *lost*. If its server is also in the new layout, it has a new disk there.
 //!
+//! # Clusters
+//! Names say nothing about a cluster: a new one may reuse them. Its identity is its disks. A disk serves in one cluster
+//! only, so two views that share a disk are of one cluster. Views that share none are *foreign* to each other.
+//!
 //! # Protocols
 //! Two releases run side by side during a rolling upgrade, and a server drops messages that it does not know. So a view
 //! records the newest protocol that all its servers speak. Newer messages are not sent until a view allows them.
@@ -190,6 +194,32 @@ impl View {
     #[must_use]
     pub fn is_first_layout(&self) -> bool {
         (self.epoch <= 1 || self.features().is_first_layout()) && self.new.is_none()
+    }
+
+    /// Whether it has a single server, and no change is under way.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        self.old.servers.len() == 1 && self.new.is_none()
+    }
+
+    /// Whether a server is in the old layout, with the disk that it had there.
+    #[must_use]
+    pub fn is_settled(&self, name: &ServerName) -> bool {
+        self.old.has(name) && !self.lost.contains(name)
+    }
+
+    /// Whether both views name disks, and share none. They are of two clusters, or all disks were replaced in between.
+    #[must_use]
+    pub fn is_foreign_to(&self, other: &Self) -> bool {
+        let is_shared = |(name, disk): (&ServerName, &DiskId)| other.disks.get(name) == Some(disk);
+        !self.disks.is_empty() && !other.disks.is_empty() && !self.disks.iter().any(is_shared)
+    }
+
+    /// Whether a server that comes from this view to `later` has skipped a whole membership change. A change ends only
+    /// when every server has confirmed it, so that server's disk was rolled back.
+    #[must_use]
+    pub fn skips_a_change(&self, later: &Self, name: &ServerName) -> bool {
+        later.is_settled(name) && later.old.servers.iter().any(|entry| !self.lists(&entry.name))
     }
 
     /// Whether the next view must record the servers' disks. A single server does not, so it stays free to join a

@@ -320,6 +320,11 @@ impl Ring {
         self.groups.get_or_init(groups).of(partition)
     }
 
+    /// Whether the servers that `vote` are a quorum for every register, in each layout.
+    pub fn has_quorums(&self, votes: impl Fn(ServerIndex) -> bool) -> bool {
+        self.runs().all(|(run, _)| self.group(Partition::new(*run.start())).is_quorum(&votes))
+    }
+
     /// The ring's digest. Rings with equal ids have equal preference lists.
     #[must_use]
     pub fn id(&self) -> RingId {

@@ -248,3 +248,29 @@ fn a_majority_decides_except_in_epoch_0_and_where_each_vote_is_needed() {
         assert_eq!(fewest, Some(needed), "{servers}, lost: {lost:?}, replaced: {replaced:?}");
     }
 }
+
+#[test]
+fn views_are_of_one_cluster_if_they_share_a_disk() {
+    let first = View::first(layout(3, "ABC"));
+    let with = |bits: [u64; 3]| {
+        let disks = names("ABC").into_iter().zip(bits.map(DiskId::from_bits)).collect();
+        View { epoch: 1, disks, ..first.clone() }
+    };
+    assert!(with([1, 2, 3]).is_foreign_to(&with([4, 5, 6])));
+    assert!(!with([1, 2, 3]).is_foreign_to(&with([4, 5, 3])));
+    assert!(!first.is_foreign_to(&with([1, 2, 3])) && !with([1, 2, 3]).is_foreign_to(&first));
+}
+
+#[test]
+fn only_a_member_of_the_old_layout_can_have_skipped_a_change() {
+    let before = View::first(layout(3, "ABC"));
+    let during = before.changed(layout(3, "ABCD"), &names(""), disks("ABCD")).unwrap();
+    let after = during.finished().unwrap();
+    let replaced = after.changed(layout(3, "ABCD"), &names("A"), disks("ABCD")).unwrap();
+    let skips = |from: &View, to, server| from.skips_a_change(to, names(server).first().unwrap());
+    assert!(!skips(&before, &during, "A") && !skips(&during, &after, "A"));
+    assert!(skips(&before, &after, "A"));
+    assert!(!skips(&before, &replaced, "A"), "its disk is new");
+    let alone = View::first(layout(1, "D"));
+    assert!(!skips(&alone, &during, "D") && skips(&alone, &after, "D"));
+}

@@ -85,6 +85,10 @@ pub enum HealthState {
     NoVote,
     /// Its wall clock differs from those of most other servers. Registers use their time meanwhile.
     ClockOff,
+    /// It does not vote on registers, because too few servers have confirmed its disk for a long time.
+    VoteWithheld,
+    /// Its data is not of the cluster that runs under the same server names.
+    OtherCluster,
 }
 
 impl HealthState {
@@ -96,11 +100,13 @@ impl HealthState {
         Self::ClockOff,
         Self::Db0Differs,
         Self::TcpBlocked,
+        Self::VoteWithheld,
         Self::NoVote,
         Self::CertExpired,
         Self::DiskFull,
         Self::OlderCopy,
         Self::OtherDisk,
+        Self::OtherCluster,
         Self::EmptyDisk,
         Self::DiskHangs,
         Self::StoreFailed,
@@ -117,6 +123,8 @@ impl HealthState {
             Self::ClockOff => "clock_off",
             Self::Db0Differs => "db0_differs",
             Self::NoVote => "no_vote",
+            Self::VoteWithheld => "vote_withheld",
+            Self::OtherCluster => "other_cluster",
             Self::TcpBlocked => "tcp_blocked",
             Self::CertExpired => "cert_expired",
             Self::DiskFull => "disk_full",
@@ -141,6 +149,8 @@ impl HealthState {
             Self::ClockOff => "has a clock that is off",
             Self::Db0Differs => "refuses Redis database 0",
             Self::NoVote => "does not vote on registers",
+            Self::VoteWithheld => "withholds its vote on registers",
+            Self::OtherCluster => "has the data of another cluster",
             Self::TcpBlocked => "cannot reach all servers by TCP",
             Self::CertExpired => "has an expired certificate",
             Self::DiskFull => "has a full disk",
@@ -166,6 +176,11 @@ impl HealthState {
             Self::NoVote => {
                 "Start it on an empty data directory. If half or more of a key's owners are in this state, use \
                  'dkvs-client cluster recover --registers' instead"
+            }
+            Self::VoteWithheld => "Start those servers, or give them up as 'dkvs-client cluster status' says",
+            Self::OtherCluster => {
+                "Delete nothing. To make it a server of the running cluster, move its data directory aside, and start \
+                 it on an empty one. To keep its own, stop that cluster, and restart it"
             }
             Self::TcpBlocked => "Open the servers' ports for TCP as well as UDP",
             Self::DiskFull => "Make space on the disk",
@@ -200,6 +215,7 @@ impl HealthState {
                 | Self::CertExpired
                 | Self::Db0Differs
                 | Self::NoVote
+                | Self::VoteWithheld
         )
     }
 
@@ -218,7 +234,7 @@ impl HealthState {
     /// Whether the server is excluded from its cluster, and so does not serve.
     #[must_use]
     pub fn is_excluded(self) -> bool {
-        matches!(self, Self::OlderCopy | Self::OtherDisk | Self::EmptyDisk | Self::Left)
+        matches!(self, Self::OlderCopy | Self::OtherDisk | Self::OtherCluster | Self::EmptyDisk | Self::Left)
     }
 }
 

@@ -60,6 +60,10 @@ pub(super) struct Registers {
     counter: u64,
     /// The next commit raises the counter to this at least.
     counter_min: u64,
+    /// The vote counter that this run has found on disk. `None` on a new disk, which cannot lack votes.
+    counter_found: Option<u64>,
+    /// The disks whose servers have confirmed that counter.
+    witnesses: BTreeSet<DiskId>,
     heard: BTreeMap<DiskId, u64>,
     totals: Totals,
     /// Whether the note needs a commit, and the last commit that it needed.
@@ -119,6 +123,8 @@ impl Registers {
             recoveries: note.recoveries,
             counter: note.counter,
             counter_min: note.counter,
+            counter_found: (start != Start::New).then_some(note.counter),
+            witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),
             totals: Totals { keys, tombstones, bytes },
             is_note_staged: false,

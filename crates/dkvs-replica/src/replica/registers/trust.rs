@@ -47,17 +47,60 @@ impl<T: Store> Replica<T> {
         self.state.borrow().registers.trust != Trust::Proven
     }
 
-    /// Ends the check at the start. `heard` is the highest counter that the other servers know for this disk.
-    pub fn confirm_counter(&self, heard: u64) {
-        let own = self.vote_counter_due();
-        let state = &mut *self.state.borrow_mut();
+    /// Withholds the vote until the disk is confirmed again. `is_copy`: it has shown itself to be one.
+    pub fn check_disk_anew(&self, is_copy: bool) {
+        let trust = self.state.borrow().registers.trust;
+        if trust != Trust::Lost {
+            self.set_trust(if is_copy { Trust::Unproven } else { trust }, Voting::Checking);
+        }
+    }
+
+    /// Takes the counter that the server of the disk `witness` knows for this one. That server must not have been told
+    /// any counter in this run.
+    pub fn hear_witness(&self, witness: DiskId, heard: u64) {
+        let mut state = self.state.borrow_mut();
         let registers = &mut state.registers;
-        let (trust, voting) = match heard <= own {
-            true => (Trust::Proven, Voting::Yes),
-            false => (Trust::Lost, Voting::No),
-        };
-        registers.voting = voting;
-        if std::mem::replace(&mut registers.trust, trust) != trust {
+        let recovered = u64::from(registers.recoveries.unwrap_or(0)) << COUNTER_BITS;
+        if registers.counter_found.is_none_or(|found| heard <= found.max(recovered)) {
+            registers.witnesses.insert(witness);
+        } else {
+            drop(state);
+            self.lose_vote();
+        }
+    }
+
+    /// Whether the server of the disk `witness` knows of no vote that this disk lacks.
+    pub fn is_confirmed_by(&self, witness: DiskId) -> bool {
+        let registers = &self.state.borrow().registers;
+        registers.counter_found.is_none() || registers.witnesses.contains(&witness)
+    }
+
+    /// Ends the check. `heard` is the highest counter that the other servers know for this disk.
+    pub fn confirm_counter(&self, heard: u64) {
+        if heard <= self.vote_counter_due() {
+            self.set_trust(Trust::Proven, Voting::Yes);
+        } else {
+            self.lose_vote();
+        }
+    }
+
+    /// Ends the check of a server that has no witnesses. Its counter is above 0 from now on.
+    pub fn confirm_lone_disk(&self) {
+        self.set_trust(Trust::Proven, Voting::Yes);
+        if self.vote_counter_due() == 0 {
+            self.stage_vote_note(&mut self.state.borrow_mut());
+        }
+    }
+
+    /// Stops voting until a recovery, because the disk lacks votes.
+    pub fn lose_vote(&self) {
+        self.set_trust(Trust::Lost, Voting::No);
+    }
+
+    fn set_trust(&self, trust: Trust, voting: Voting) {
+        let state = &mut *self.state.borrow_mut();
+        state.registers.voting = voting;
+        if std::mem::replace(&mut state.registers.trust, trust) != trust {
             self.stage_vote_note(state);
         }
     }

@@ -1,0 +1,83 @@
+//! Keeps a membership change from relying on a server whose disk has lost votes on registers.
+//!
+//! Such a server neither hands over registers nor takes any. A change may leave it out only if the servers that do vote
+//! are a quorum of every key's owners, in both layouts. Then one of them has each decided state, and a quorum of the new
+//! owners gets it. Otherwise the command is refused, and a change that is under way waits.
+
+use dkvs_core::membership::view::View;
+use dkvs_core::ring::Ring;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::register::Voting;
+use dkvs_proto::message::{Answer, Request};
+use dkvs_storage::Store;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::disks::Standings;
+use super::{ANSWER_MAX, FINISH_LOOK, Membership};
+
+impl<S: Socket, T: Store> Membership<S, T> {
+    /// Whether this server has lost votes, and no change needs it. It then holds up nothing.
+    pub(crate) fn is_left_out(&self) -> bool {
+        let is_needed = self.owners.peers.ring.is_changing() && !self.is_dispensable.get();
+        self.owners.replica.voting() == Voting::No && !is_needed
+    }
+
+    /// During a change, keeps track of whether the others can do without this server's vote.
+    pub(super) async fn watch_voters(&self) {
+        let (peers, mut has_warned) = (&self.owners.peers, false);
+        while peers.ring.is_changing() && peers.ring.features().has_registers() {
+            if self.owners.replica.voting() == Voting::No {
+                let all = join_all(peers.ring.servers().indices().map(|server| self.voting_of(server))).await;
+                let voting = |server: ServerIndex| all[server.as_usize()];
+                self.is_dispensable.set(peers.ring.has_quorums(|server| voting(server) == Some(Voting::Yes)));
+                if !has_warned && !peers.ring.has_quorums(|server| voting(server) != Some(Voting::No)) {
+                    has_warned = true;
+                    tracing::error!(
+                        "the membership change waits, because too few owners of some registers vote: abort it, or let \
+                         all servers vote with what they hold: dkvs-client cluster recover --registers"
+                    );
+                }
+            }
+            sleep(FINISH_LOOK).await;
+        }
+    }
+
+    /// Checks that the change to `next` can end. One that gives up a disk is always allowed: there is no way back.
+    pub(super) async fn check_voters(&self, next: &View, standings: &Standings) -> Result<(), String> {
+        let peers = &self.owners.peers;
+        if !next.lost.is_empty() || !peers.ring.features().has_registers() {
+            return Ok(());
+        }
+        let without_vote = async |name: &ServerName| {
+            let voting = self.voting_of(peers.ring.servers().position(name)?).await?;
+            (voting == Voting::No).then(|| name.clone())
+        };
+        let silent: Vec<_> =
+            join_all(standings.keys().map(without_vote)).await.into_iter().flatten().collect();
+        let Some(first) = silent.first() else { return Ok(()) };
+        let ring = Ring::of(next).map_err(|error| error.to_string())?;
+        if ring.has_quorums(|server| !silent.contains(&ring.servers()[server].name)) {
+            return Ok(());
+        }
+        Err(format!(
+            "{first} does not vote on registers, and the change would lose some without it: first do what \
+             `dkvs-client status` advises"
+        ))
+    }
+
+    async fn voting_of(&self, server: ServerIndex) -> Option<Voting> {
+        let peers = &self.owners.peers;
+        if server == peers.me {
+            return Some(self.owners.replica.voting());
+        }
+        let (address, request) =
+            (peers.addresses.current(server).ok()?, Request::Admin(AdminRequest::Registers));
+        match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + ANSWER_MAX)).await {
+            Ok(Answer::Admin(AdminAnswer::Registers(report))) => Some(report.voting),
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
