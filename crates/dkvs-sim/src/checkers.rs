@@ -9,6 +9,7 @@
 //! - [`causality`]: do the siblings fit the contexts?
 //! - [`convergence`]: do the disks agree?
 //! - [`clocks`]: which times can a server's clock have shown?
+//! - [`cluster_time`]: which times can a register have used?
 //! - [`memory`]: how would the history look if no server had forgotten a deletion?
 //!
 //! The [`invariants`](crate::invariants) say which promises these answers must meet.
@@ -21,6 +22,7 @@ pub mod evidence;
 
 pub mod causality;
 pub mod clocks;
+pub mod cluster_time;
 pub mod convergence;
 pub mod linearizability;
 pub mod memory;

@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use dkvs::{Client, ClientConfig, Context, Error, ServerName, StandIn};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::VersionVector;
+use dkvs_replica::WallClock;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
 
@@ -48,6 +49,18 @@ pub(crate) struct Recorded {
 impl Recorded {
     /// Starts a client on this machine, the first or a later one.
     pub(crate) async fn start(shared: Arc<Shared>, host: Host, number: u64) -> Result<Arc<Self>, Error> {
+        // It shares the wall clock of some server, so that faults of clocks hit clients too.
+        let clock = wall_clock(&shared.servers[host % shared.servers.len()].clock);
+        Self::with_clock(shared, host, number, clock).await
+    }
+
+    /// Starts a client that dates its changes by `clock`.
+    pub(crate) async fn with_clock(
+        shared: Arc<Shared>,
+        host: Host,
+        number: u64,
+        clock: WallClock,
+    ) -> Result<Arc<Self>, Error> {
         let (network_faults, trace) = (shared.network_faults.clone(), shared.trace.clone());
         let socket = SimSocket::for_calls(shared.ips[host], network_faults, trace).await?;
         // With small limits, a front end would use them up for the probes of its peers.
@@ -62,8 +75,7 @@ impl Recorded {
         let ring = shared.known();
         let addresses = shared.addresses_on(&ring);
         let client = Client::with_socket(socket, ring.as_ref().clone(), addresses, None, config)?;
-        // It shares the wall clock of some server, as a front end does.
-        client.set_wall_clock(wall_clock(&shared.servers[host % shared.servers.len()].clock));
+        client.set_wall_clock(clock);
         Ok(Arc::new(Self { client, host, writes: AtomicU64::new(0), shared }))
     }
 }

@@ -148,7 +148,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             stop.cancel();
             Ok(())
         };
-        try_join(until_stop, front_end::run(&shared, me, server.server.local(), &stop)).await?;
+        try_join(until_stop, front_end::run(&shared, me, &server.server, &stop)).await?;
         let stopped = server.server.stop(GRACE).await;
         if stopped.is_ok() {
             parts.disk.mark_clean();

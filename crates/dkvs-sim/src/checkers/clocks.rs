@@ -5,19 +5,14 @@
 //! all servers, and always include a correct clock. They are slightly too wide, because machines act within a
 //! step of simulated time, and faults between steps.
 
-use std::ops::RangeInclusive;
-
 use dkvs_core::causal::hlc::WallMs;
 
 use crate::history::{ClockState, History, Micros};
 
 /// Longer than any step.
-const STEP_MAX: Micros = 20_000;
+pub(super) const STEP_MAX: Micros = 20_000;
 
-/// After a failover, a value lasts this much longer.
-pub(crate) const GRACE_MS: u64 = 500;
-
-const RIGHT: ClockState = ClockState { from: 0, skew_ms: 0, stands_at_ms: None };
+pub(super) const RIGHT: ClockState = ClockState { from: 0, skew_ms: 0, stands_at_ms: None };
 
 /// Returns the latest time that any server's clock can have shown between two moments.
 #[must_use]
@@ -29,43 +24,6 @@ pub fn latest(history: &History, from: Micros, to: Micros) -> WallMs {
 #[must_use]
 pub fn earliest(history: &History, from: Micros, to: Micros) -> WallMs {
     shown(history, from, to).map(|(earliest, _)| earliest).min().unwrap_or(0)
-}
-
-/// Returns the times that servers can have given a command on a register between two moments.
-#[must_use]
-pub fn decided(history: &History, from: Micros, to: Micros) -> RangeInclusive<WallMs> {
-    let errors = errors_ms(history, to);
-    let earliest = RIGHT.wall_ms(from.saturating_sub(STEP_MAX)).saturating_add_signed(*errors.start());
-    earliest..=RIGHT.wall_ms(to + STEP_MAX).saturating_add_signed(*errors.end())
-}
-
-/// Returns by how much the clocks up to a moment can have shortened a time to live.
-///
-/// The grace after a failover covers clocks that differ. Nothing covers a clock that jumps ahead.
-#[must_use]
-pub fn shortening_ms(history: &History, until: Micros) -> u64 {
-    let errors = errors_ms(history, until);
-    let spread_ms = errors.end().abs_diff(*errors.start());
-    let has_jumped = history.clocks.values().any(|states| {
-        let first = states.iter().rfind(|state| state.from == 0).map_or(0, |state| state.skew_ms);
-        states.iter().any(|state| (1..=until + STEP_MAX).contains(&state.from) && state.skew_ms != first)
-    });
-    STEP_MAX / 1_000 + if has_jumped { spread_ms } else { spread_ms.saturating_sub(GRACE_MS) }
-}
-
-/// Whether some clock was so far ahead that versions may still be ahead of the time when the servers have settled.
-#[must_use]
-pub fn was_far_ahead(history: &History) -> bool {
-    history.clocks.values().flatten().any(|state| state.skew_ms > 1_000)
-}
-
-/// Returns the least and the greatest error of any clock up to a moment.
-///
-/// A clock that stands still has no error here, because its server gets no newer request.
-fn errors_ms(history: &History, until: Micros) -> RangeInclusive<i64> {
-    let states = history.clocks.values().flatten().filter(|state| state.from <= until + STEP_MAX);
-    let errors = states.map(|state| state.skew_ms);
-    errors.clone().fold(0, i64::min)..=errors.fold(0, i64::max)
 }
 
 /// Returns the times that each clock showed at the beginning and end of each of its states.

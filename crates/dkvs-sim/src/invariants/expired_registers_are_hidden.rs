@@ -3,15 +3,15 @@
 //! Not checked: what changes find, since their answers tell no expiry.
 
 use super::Findings;
-use crate::checkers::clocks::{self, GRACE_MS};
+use crate::checkers::cluster_time::{self, GRACE_MS};
 use crate::checkers::evidence::Evidence;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for call in &evidence.history.registers.calls {
         let Some(expires) = call.expires else { continue };
-        let earliest = clocks::earliest(evidence.history, call.operation.called, call.operation.returned);
+        let earliest = cluster_time::passed(evidence.history, call.operation.called, call.operation.returned);
         findings.claim(earliest <= expires.saturating_add(GRACE_MS), || {
-            format!("no clock showed less than {earliest}, but the value was found: {call:?}")
+            format!("{earliest} had passed, but the value was found: {call:?}")
         });
     }
 }

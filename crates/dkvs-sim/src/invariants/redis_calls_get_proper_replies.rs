@@ -4,7 +4,7 @@
 //! Excused are the failures that `register_calls_succeed_after_healing` excuses.
 
 use super::Findings;
-use crate::checkers::clocks;
+use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::history::SETTLE;
 use crate::history::redis::Outcome;
@@ -16,7 +16,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
         let during_faults = registers.redis.iter().filter(|call| call.called <= healed);
         during_faults.map(|call| call.returned).fold(healed, u64::max) + micros(SETTLE)
     });
-    let was_ahead = clocks::was_far_ahead(history);
+    let was_ahead = cluster_time::was_far_ahead(history);
     for call in &registers.redis {
         let may_fail = call.called < settled || registers.stuck.contains(&call.name);
         let is_proper = match call.outcome {

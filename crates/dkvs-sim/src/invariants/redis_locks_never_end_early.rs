@@ -1,13 +1,13 @@
 //! A lock has no second holder, and every call finds the first, until that frees it or its time to live has passed
 //! since it sent its request. A lock that was refused or freed is never found.
 //!
-//! Excused: as much of a lock's time as [`clocks::shortening_ms`] allows; and a register of which a majority of the
+//! Excused: as much of a lock's time as [`cluster_time::shortening_ms`] allows; and a register of which a majority of the
 //! owners has lost votes, from that moment on.
 //!
 //! Not checked: that a lock ends at all. `expired_registers_are_hidden` does that.
 
 use super::Findings;
-use crate::checkers::clocks;
+use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::redis::by_key;
 use crate::history::History;
@@ -56,7 +56,7 @@ impl<'a> Grant<'a> {
 
     /// Whether the lock cannot have ended before `call` ran.
     fn outlasts(&self, history: &History, call: &Call) -> bool {
-        let lasts_ms = || self.ttl_ms.saturating_sub(clocks::shortening_ms(history, call.returned));
+        let lasts_ms = || self.ttl_ms.saturating_sub(cluster_time::shortening_ms(history, call.returned));
         let is_within = |ms: u64| call.returned < self.call.called + ms * 1_000;
         is_within(self.ttl_ms)
             && is_within(lasts_ms())

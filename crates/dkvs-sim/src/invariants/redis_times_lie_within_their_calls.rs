@@ -1,25 +1,28 @@
 //! A script's `TIME` lies between its sending and its reply. So does the time from which a lock's expiry is counted.
 //!
-//! Excused: the errors of clocks, as [`clocks::decided`] bounds them.
+//! Excused: the errors of clocks, as [`cluster_time::seen`] bounds them; and a register of which a majority of the
+//! owners has lost votes, from that moment on.
 
 use super::Findings;
-use crate::checkers::clocks;
+use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
-use crate::history::redis::{Call, Request};
+use crate::checkers::redis::by_key;
+use crate::history::redis::{Call, Kind, Request};
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
-    let calls = &evidence.history.registers.redis;
+    let kinds = [Kind::Journal, Kind::Queue, Kind::Lock];
+    let calls = &kinds.map(|kind| by_key(evidence.history, kind).concat()).concat();
     for call in calls {
         let Some(answer) = call.answer() else { continue };
         if let Some(time_ms) = answer.time_ms {
-            let bounds = clocks::decided(evidence.history, call.called, call.returned);
+            let bounds = cluster_time::seen(evidence.history, call.called, call.returned);
             findings.claim(bounds.contains(&time_ms), || format!("its time is not in {bounds:?}: {call:?}"));
         }
         if let Some(expires) = answer.expires
             && let Some((lock, ttl_ms)) = lock_of(call, calls)
         {
             let returned = if lock.precedes(call) { lock.returned.min(call.returned) } else { call.returned };
-            let bounds = clocks::decided(evidence.history, lock.called, returned);
+            let bounds = cluster_time::seen(evidence.history, lock.called, returned);
             findings.claim(bounds.contains(&expires.saturating_sub(ttl_ms)), || {
                 format!("{lock:?} began outside {bounds:?}, says {call:?}")
             });

@@ -7,7 +7,7 @@
 //! Not checked: calls after the cure, which may empty a disk. The auditor repeats those until they succeed.
 
 use super::Findings;
-use crate::checkers::clocks;
+use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::registers::Outcome;
 use crate::history::SETTLE;
@@ -18,7 +18,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let Some(healed) = history.healed.filter(|_| !registers.is_scarce) else { return };
     let during_faults = registers.calls.iter().filter(|call| call.operation.called <= healed);
     let settled = during_faults.map(|call| call.operation.returned).fold(healed, u64::max) + micros(SETTLE);
-    let was_ahead = clocks::was_far_ahead(history);
+    let was_ahead = cluster_time::was_far_ahead(history);
     for call in &registers.calls {
         let operation = &call.operation;
         if (settled..history.quiet_at).contains(&operation.called) && !registers.stuck.contains(&call.name) {

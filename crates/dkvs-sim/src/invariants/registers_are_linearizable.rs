@@ -1,7 +1,8 @@
 //! Every register is linearizable, and its versions only grow (G6).
 //!
 //! A change with an unknown outcome takes effect once, at any time after its call, or never. A call that did nothing
-//! never does. Calls with one id count once. A value may expire as soon as some clock shows its expiry.
+//! never does. Calls with one id count once. A value lasts for its time to live from its call, less what
+//! [`cluster_time::shortening_ms`] allows.
 //!
 //! Excused: a register of which a majority of the owners has lost votes. It is checked up to that moment. If the
 //! servers then gave up the lost disks, it is checked again from its next plain set on.
@@ -9,14 +10,11 @@
 use std::collections::BTreeMap;
 
 use super::Findings;
-use crate::checkers::clocks;
+use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::checkers::registers::{self, Condition, Operation, Outcome, Request};
 use crate::history::registers::{Call, Name};
 use crate::history::{History, Micros};
-
-/// No run lasts longer.
-const RUN_MAX: Micros = 1 << 40;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let history = evidence.history;
@@ -40,16 +38,15 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     }
 }
 
-/// Gives a set the first moment at which any clock can have shown its expiry.
+/// Gives a set the first moment at which its value can have expired.
 fn with_expiry(history: &History, call: &Call) -> Operation {
     let mut operation = call.operation;
     if let (Request::Set { expires_from, .. }, Some(ttl_ms)) = (&mut operation.request, call.ttl_ms) {
-        let made_by = if operation.outcome == Outcome::Unknown { RUN_MAX } else { operation.returned };
-        let expires = clocks::earliest(history, operation.called, made_by) + ttl_ms;
-        let (mut early, mut late) = (operation.called, RUN_MAX);
+        let expires = operation.called + ttl_ms * 1_000;
+        let (mut early, mut late) = (operation.called, expires);
         while early < late {
             let middle = early.midpoint(late);
-            if clocks::latest(history, operation.called, middle) < expires {
+            if middle + cluster_time::shortening_ms(history, middle) * 1_000 < expires {
                 early = middle + 1;
             } else {
                 late = middle;

@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dkvs_cluster::Server;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::LocalServer;
 use dkvs_redis::Config;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_replica::WallClock;
@@ -21,8 +21,10 @@ use turmoil::net::TcpListener;
 use super::PORT;
 use crate::client::Recorded;
 use crate::clock::wall_clock;
+use crate::disk::store::SimStore;
 use crate::seed;
 use crate::shared::Shared;
+use crate::socket::SimSocket;
 
 /// Pause between two looks at whether the front end must stop.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
@@ -53,15 +55,15 @@ impl Machine for SimMachine {
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     me: ServerIndex,
-    server: LocalServer,
+    server: &Server<SimSocket, SimStore>,
     stop: &CancellationToken,
 ) -> turmoil::Result {
     let host = me.as_usize();
     while shared.plan.redis.front_ends.contains(&host) && !stop.is_cancelled() && !shared.is_redis_done() {
         let number = u64::from(shared.recorder.new_redis_number());
-        let recorded = Recorded::start(shared.clone(), host, number).await?;
+        let recorded = Recorded::with_clock(shared.clone(), host, number, server.cluster_clock()).await?;
         let client = recorded.client().clone();
-        client.link_locally(vec![(shared.ring.servers()[me].name.clone(), server.clone())]).await;
+        client.link_locally(vec![(shared.ring.servers()[me].name.clone(), server.local())]).await;
         let machine = Arc::new(SimMachine {
             clock: wall_clock(&shared.servers[host].clock),
             random: Mutex::new(seed::random(shared.plan.seed, "front end", number)),

@@ -203,7 +203,7 @@ fn a_lock_has_one_holder_until_it_is_freed() {
 }
 
 #[test]
-fn only_clocks_that_jump_or_differ_much_excuse_a_lock_that_ends_early() {
+fn only_small_jumps_or_two_wild_clocks_excuse_a_lock_that_ends_early() {
     let again_at = |at| {
         history(Kind::Lock, &[(0, 500, Lock(1, 3_000), granted()), (at - 50, at, Lock(2, 9), granted())])
     };
@@ -212,6 +212,7 @@ fn only_clocks_that_jump_or_differ_much_excuse_a_lock_that_ends_early() {
     assert_eq!(broken(&with_clock(again_at(2_900), 0, &[(0, -400)])), Some(LOCKS));
     assert_eq!(broken(&with_clock(again_at(2_900), 0, &[(0, -400), (1_000, 0)])), None);
     assert_eq!(broken(&with_clock(again_at(2_500), 0, &[(0, -400), (1_000, 0)])), Some(LOCKS));
+    assert_eq!(broken(&with_clock(again_at(2_900), 0, &[(1_000, 9_000)])), Some(LOCKS));
     let two_are_off = with_clock(with_clock(again_at(2_900), 0, &[(0, 9_000)]), 1, &[(0, 9_000)]);
     assert_eq!(broken(&two_are_off), None);
 }
@@ -235,7 +236,7 @@ fn times_and_expiries_lie_within_their_calls() {
         let verdicts = [900, 1_000, 1_200, 1_300].map(|ms| broken(&history(ms)));
         assert_eq!(verdicts, [Some(TIMES), None, None, Some(TIMES)]);
         assert_eq!(broken(&with_clock(history(900), 0, &[(0, -100)])), None);
-        assert_eq!(broken(&with_clock(history(1_300), 0, &[(0, -100)])), Some(TIMES));
+        assert_eq!(broken(&with_clock(history(900), 0, &[(0, -9_000)])), Some(TIMES));
     }
 }
 

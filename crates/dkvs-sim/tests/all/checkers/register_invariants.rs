@@ -54,13 +54,13 @@ fn a_value_goes_only_by_its_expiry_or_with_a_lost_majority() {
     assert_eq!(broken(&gone), wrong);
     assert_eq!(with(&|history| history.registers.calls[0].ttl_ms = Some(14_000)), NONE);
     assert_eq!(with(&|history| history.registers.calls[0].ttl_ms = Some(16_000)), wrong);
-    let ahead = |history: &mut History| {
+    let ahead = |history: &mut History, servers| {
         history.registers.calls[0].ttl_ms = Some(16_000);
-        history
-            .clocks
-            .insert(ServerIndex::new(0), vec![ClockState { from: 0, skew_ms: 2_000, stands_at_ms: None }]);
+        let states = vec![ClockState { from: 0, skew_ms: 2_000, stands_at_ms: None }];
+        history.clocks.extend((0..servers).map(|server| (ServerIndex::new(server), states.clone())));
     };
-    assert_eq!(with(&ahead), NONE);
+    assert_eq!(with(&|history| ahead(history, 1)), wrong, "one clock is outvoted");
+    assert_eq!(with(&|history| ahead(history, 2)), NONE);
     assert_eq!(with(&|history| _ = history.registers.lost.insert(name(), 7 * SECOND)), NONE);
     assert_eq!(with(&|history| _ = history.registers.lost.insert(name(), 17 * SECOND)), wrong);
 
