@@ -18,7 +18,7 @@ use crate::lua::Script;
 pub use crate::machine::Machine;
 use crate::protocol::{Reply, Version};
 use crate::pubsub::Subscriptions;
-use crate::scripts::{Invocation, TimeUse};
+use crate::scripts::Invocation;
 pub use crate::transport::ByteStream;
 use crate::transport::Transport;
 use crate::{Accepted, machine, serve_all};
@@ -62,5 +62,5 @@ pub fn run_script(
         db: 1,
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
     };
-    Ok(invocation.run(key, slot, &mut TimeUse { is_allowed: true, is_wanted: false })?.reply)
+    Ok(invocation.run(key, slot, &mut false)?.reply)
 }

@@ -5,7 +5,7 @@
 //! changed since. So:
 //!
 //! - A latecomer counts only in a batch that changes the value.
-//! - A latecomer that needs the time waits for the next copy.
+//! - The run of a latecomer that uses the time is thrown away. It runs again on the next copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::reply_memory::VALUES_LEN_MAX;
-use crate::scripts::{Invocation, Returned, TimeUse};
+use crate::scripts::{Invocation, Returned};
 
 /// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
 /// time has passed.
@@ -83,10 +83,16 @@ impl Batch {
             if is_latecomer && self.older_len > 0 && !slot.is_changed {
                 break;
             }
-            let mut time = TimeUse { is_allowed: !is_latecomer, is_wanted: false };
-            let outcome = transaction.run(&self.key, &mut slot, self.version, &mut time);
-            has_used_time |= time.is_wanted;
-            let Some(outcome) = outcome else { break };
+            let mut copy = slot.clone();
+            let mut uses_time = false;
+            let outcome = transaction.run(&self.key, &mut copy, self.version, &mut uses_time);
+            has_used_time |= uses_time;
+            if is_latecomer && uses_time {
+                break;
+            }
+            if outcome.is_ok() {
+                slot = copy;
+            }
             jobs += transaction.jobs.len();
             replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
             outcomes.push(outcome);
@@ -102,29 +108,23 @@ impl Batch {
 }
 
 impl Transaction {
-    /// `version` is that of the slot before any transaction changed it. `None` if it needs the time and may not have it.
-    /// After that or an error, the slot is as it was.
-    fn run(&self, key: &Bytes, slot: &mut Slot, version: u64, time: &mut TimeUse) -> Option<Outcome> {
+    /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its changes.
+    fn run(&self, key: &Bytes, slot: &mut Slot, version: u64, uses_time: &mut bool) -> Outcome {
         if self.watched.is_some_and(|watched| watched != version || slot.is_changed) {
-            return Some(Ok((None, 0)));
+            return Ok((None, 0));
         }
-        let mut copy = slot.clone();
         let mut results = Vec::with_capacity(self.jobs.len());
         let mut replies_len = 0;
         for job in &self.jobs {
-            let (done, len) = job.run(key, &mut copy, time);
-            if time.is_missed() {
-                return None;
-            }
+            let (done, len) = job.run(key, slot, uses_time);
             replies_len += len;
             if replies_len > VALUES_LEN_MAX {
                 let reason = format_args!("its replies have more than {VALUES_LEN_MAX} bytes");
-                return Some(Err(Failure::aborted(reason)));
+                return Err(Failure::aborted(reason));
             }
             results.push(done);
         }
-        *slot = copy;
-        Some(Ok((Some(results), replies_len)))
+        Ok((Some(results), replies_len))
     }
 }
 
@@ -137,17 +137,17 @@ impl Job {
         }
     }
 
-    fn run(&self, key: &Bytes, slot: &mut Slot, time: &mut TimeUse) -> (Done, usize) {
+    fn run(&self, key: &Bytes, slot: &mut Slot, uses_time: &mut bool) -> (Done, usize) {
         match self {
             Self::Command(command, count) => {
-                time.is_wanted |= command.needs_time();
+                *uses_time |= command.needs_time();
                 let reply = command.run(slot);
                 let len = reply.carried_len() * count;
                 (Done::Command(reply), len)
             }
             Self::Script(invocation) => {
                 let mut copy = slot.clone();
-                match invocation.run(key, &mut copy, time) {
+                match invocation.run(key, &mut copy, uses_time) {
                     Ok(returned) => {
                         *slot = copy;
                         let messages = returned.messages.iter().map(|message| message.payload.len());
@@ -183,7 +183,7 @@ mod tests {
 
     // With paused time, no batch ends because the machine is slow.
     #[tokio::test(start_paused = true)]
-    async fn a_latecomer_counts_only_with_a_write_and_never_sees_the_time() {
+    async fn a_latecomer_counts_only_with_a_write_and_never_with_the_time() {
         // The transactions, how many are older than the copy, how many count, and the value afterwards.
         let table: [(&[&[Command]], _, _, _); 7] = [
             (&[&[GET], &[GET], &[INCR]], 1, 1, None),

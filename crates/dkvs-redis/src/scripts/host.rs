@@ -7,7 +7,7 @@ use dkvs_auth::Role;
 use dkvs_commands::Slot;
 use dkvs_proto::message::front_end::Published;
 
-use super::{Invocation, TimeUse};
+use super::Invocation;
 use crate::commands::{self, checked};
 use crate::failure::Failure;
 use crate::protocol::Reply;
@@ -20,7 +20,7 @@ pub(super) struct Host<'a> {
     /// The key of `slot`. `None` in a run that looks for it.
     key: Option<&'a Bytes>,
     slot: &'a mut Slot,
-    time: &'a mut TimeUse,
+    uses_time: &'a mut bool,
     /// The key that such a run has found.
     pub(super) touched: Option<Bytes>,
     pub(super) messages: Vec<Published>,
@@ -34,13 +34,13 @@ impl<'a> Host<'a> {
         invocation: &'a Invocation,
         key: Option<&'a Bytes>,
         slot: &'a mut Slot,
-        time: &'a mut TimeUse,
+        uses_time: &'a mut bool,
     ) -> Self {
         Self {
             invocation,
             key,
             slot,
-            time,
+            uses_time,
             touched: None,
             messages: Vec::new(),
             messages_len: 0,
@@ -53,15 +53,15 @@ impl<'a> Host<'a> {
         if let Some(plan) = spec.planner() {
             let plan = plan(words)?;
             plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
-            if plan.steps.iter().any(|step| step.command.needs_time()) {
-                self.use_time()?;
-            }
+            *self.uses_time |= plan.steps.iter().any(|step| step.command.needs_time());
             let replies: Vec<_> = plan.steps.iter().map(|step| step.command.run(self.slot)).collect();
             return (plan.finish)(&replies);
         }
         match (spec.name, words) {
-            // All scripts on a key see the clock of its proposer.
-            ("time", _) => Ok(commands::time_reply(Duration::from_millis(self.use_time()?))),
+            ("time", _) => {
+                *self.uses_time = true;
+                Ok(commands::time_reply(Duration::from_millis(self.slot.now)))
+            }
             // Nothing is written before the script ends.
             ("wait", _) => Ok(Reply::Integer(0)),
             ("ping", [_]) => Ok(Reply::Status("PONG".into())),
@@ -96,17 +96,6 @@ impl<'a> Host<'a> {
 
     fn may_run(&self, spec: &Spec) -> bool {
         self.invocation.role.is_none_or(|role| role >= spec.role())
-    }
-
-    fn use_time(&mut self) -> Result<u64, Failure> {
-        self.time.is_wanted = true;
-        if self.time.is_missed() {
-            return Err(self
-                .refusal
-                .insert(Failure::fixed("ERR the script runs again, with the time"))
-                .clone());
-        }
-        Ok(self.slot.now)
     }
 
     fn touch(&mut self, key: &Bytes) -> Result<(), Failure> {

@@ -50,20 +50,6 @@ pub(crate) struct Returned {
     pub(crate) messages: Vec<Published>,
 }
 
-/// Whether a run may use its slot's time, and whether it has tried to. A script that may not ends there.
-#[derive(Clone, Copy)]
-pub(crate) struct TimeUse {
-    pub(crate) is_allowed: bool,
-    pub(crate) is_wanted: bool,
-}
-
-impl TimeUse {
-    /// Whether the run is void.
-    pub(crate) fn is_missed(self) -> bool {
-        self.is_wanted && !self.is_allowed
-    }
-}
-
 /// How a run without a key has ended.
 pub(crate) enum Keyless {
     Returned(Returned),
@@ -91,16 +77,22 @@ impl Invocation {
         self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
     }
 
-    /// Runs the script on the value of `key`. After an error, the caller must undo its changes. Only for workers.
-    pub(crate) fn run(&self, key: &Bytes, slot: &mut Slot, time: &mut TimeUse) -> Result<Returned, Failure> {
-        self.run_in(&mut Host::new(self, Some(key), slot, time))
+    /// Runs the script on the value of `key`, and sets `uses_time` if its result depends on the slot's time. After an
+    /// error, the caller must undo its changes. Only for workers.
+    pub(crate) fn run(
+        &self,
+        key: &Bytes,
+        slot: &mut Slot,
+        uses_time: &mut bool,
+    ) -> Result<Returned, Failure> {
+        self.run_in(&mut Host::new(self, Some(key), slot, uses_time))
     }
 
     /// Runs the script until it touches a key. Only for workers.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
         let mut slot = Slot::new(None, time::now().unsigned_abs());
-        let mut time = TimeUse { is_allowed: true, is_wanted: false };
-        let mut host = Host::new(self, None, &mut slot, &mut time);
+        let mut uses_time = false;
+        let mut host = Host::new(self, None, &mut slot, &mut uses_time);
         let returned = self.run_in(&mut host);
         host.touched.map_or(returned.map(Keyless::Returned), |key| Ok(Keyless::Touched(key)))
     }

@@ -15,7 +15,8 @@
 //! | a guess: what this client wrote last | nothing | while no other client changes the register |
 //!
 //! # Invariants
-//! - A basis has the value and the time of a moment after [`Transaction::read`] was called. A guess has no time.
+//! - A basis has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
+//!   client's own time.
 //! - A run that changes nothing counts as of that moment, and so never on a guess.
 //! - A run that changes the value counts as of its commit, which proves that the basis was still current.
 //! - The proposer ends an expiry without grace only if it told the time from which that counts.
@@ -64,7 +65,7 @@ pub struct Basis {
     pub slot: Slot,
     /// The version of the value.
     pub version: u64,
-    /// Whether it is a guess. The run must not use the slot's time then.
+    /// Whether it is a guess. The caller must then throw away a run that has used the slot's time.
     pub is_guess: bool,
 }
 
@@ -149,7 +150,9 @@ impl<S: Socket> Transaction<S> {
     pub async fn read(&mut self) -> Result<Basis, Error> {
         self.register.check()?;
         let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
-            (Source::Guess(value), Some(version)) => (Slot::new(value, 0), Run::new(version, None)),
+            (Source::Guess(value), Some(version)) => {
+                (Slot::new(value, self.register.client.wall_ms()), Run::new(version, None))
+            }
             (Source::Read, _) if self.has_third_protocol() => self.read_directly().await?,
             (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve().await?,
         };
