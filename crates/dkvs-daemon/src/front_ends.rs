@@ -18,10 +18,10 @@ use dkvs_replica::WallClock;
 use dkvs_tls::Tls;
 use tokio_util::sync::CancellationToken;
 
+use crate::alone::alone;
 use crate::config::Config;
 use crate::listen;
 use crate::settings::Settings;
-use crate::single;
 use crate::stderr;
 
 /// The value of `redis` or `http` that disables the front end.
@@ -96,7 +96,7 @@ impl Setup {
                 // Such a server tells no ring. Its front ends must still report its health, and refuse with its reason.
                 Err(dkvs::Error::Unavailable(_)) if self.has_only_wrong_disks() => {
                     let (name, _) = self.local.first().context("a process has a server")?;
-                    return Ok(Client::with_servers(single::alone(name)?, self.client.clone()).await?);
+                    return Ok(Client::with_servers(alone(name)?, self.client.clone()).await?);
                 }
                 Err(dkvs::Error::Unavailable(_)) if start.elapsed() < CONNECT_TIME_MAX => {
                     tokio::time::sleep(self.client.timeout / 10).await;

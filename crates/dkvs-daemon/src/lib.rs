@@ -19,6 +19,7 @@
 //! Exit status: 0 after a clean stop, 1 after a failure, 2 for a usage error, 130 if a second signal cut the stop
 //! short.
 
+mod alone;
 mod args;
 
 mod config;

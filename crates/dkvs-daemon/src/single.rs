@@ -11,9 +11,10 @@ use bytes::Bytes;
 use dkvs_core::membership::view::View;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{self, ServerEntry, ServerIndex, ServerList, ServerName};
+use dkvs_core::ring::servers::{self, ServerIndex, ServerList, ServerName};
 use dkvs_net::Addresses;
 
+use crate::alone::alone;
 use crate::args::{SinglePlan, excerpt};
 use crate::banner::{Banner, Row};
 use crate::config::Config;
@@ -27,8 +28,6 @@ use crate::settings::Settings;
 pub(crate) const RING_FILE_DEFAULT: &str = "servers.txt";
 /// The default parent directory of all data directories.
 const DATA_DIRS_DEFAULT: &str = "./dkvs-data";
-/// A single server owns every key, with any number of virtual nodes.
-const NODES_ALONE: u32 = 1;
 
 pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
     let config = &settings.config;
@@ -226,10 +225,6 @@ fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerLi
         }
         Err(error) => Err(error).with_context(unreadable),
     }
-}
-
-pub(crate) fn alone(name: &ServerName) -> anyhow::Result<ServerList> {
-    Ok(ServerList::new(vec![ServerEntry::new(name.clone(), NODES_ALONE)])?)
 }
 
 fn find(name: &ServerName, ring: &ServerList, source: &Source) -> anyhow::Result<ServerIndex> {

@@ -5,6 +5,7 @@
 //! sees the records on all disks after the faults.
 
 pub mod redis;
+mod register_name;
 pub mod register_operation;
 pub mod registers;
 

@@ -6,7 +6,7 @@
 use dkvs_core::causal::hlc::WallMs;
 
 use super::Micros;
-use super::registers::Name;
+use super::register_name::Name;
 
 /// A value that only one call of the run writes.
 pub type Token = u64;

@@ -1,28 +1,13 @@
 //! The part of the history that is about registers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use dkvs::register::Ballot;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
 
+pub use super::register_name::Name;
 use super::register_operation::{Operation, Time};
-
-/// The name of a register.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
-    /// The database.
-    pub db: u8,
-    /// The key.
-    pub key: String,
-}
-
-impl fmt::Debug for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.db, self.key)
-    }
-}
 
 /// One call of a client. Times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
