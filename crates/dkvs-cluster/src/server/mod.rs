@@ -1,7 +1,9 @@
-//! The life cycle of one server: startup, background tasks, view changes and shutdown.
+//! The life cycle of one server: startup and shutdown. [`parts`] follows the views in between.
 //!
 //! A [`Server`] stays on the thread that started it, inside a `LocalSet`. [`Hosted`](crate::Hosted) gives it a
 //! dedicated thread, and a handle that any thread can use.
+
+mod parts;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -19,34 +21,20 @@ use dkvs_metrics::Level;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::Voting;
-use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Notes, Seat, Views};
-use dkvs_replica::{
-    Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals, WallClock, cleanup, expiry,
-    merkle_rebuild, scrub,
-};
-use dkvs_storage::{Keyspace, Start, Store, StoreError};
+use dkvs_replica::{Clock, Replica, ReplicaConfig, ReplicaError, Target, Terms, Totals, WallClock};
+use dkvs_storage::{Start, Store, StoreError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::{Mutex, Notify};
-use tokio::task::{AbortHandle, JoinSet, spawn_local};
+use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster_clock::ClusterClock;
+use self::parts::{Background, Parts};
 use crate::config::ServerConfig;
-use crate::coordinator::Coordinator;
-use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
-use crate::membership::Membership;
 use crate::metrics::Metrics;
-use crate::owners::Owners;
 use crate::peers::Peers;
-use crate::register::Registers;
-use crate::status::Status;
-use crate::{
-    anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
-};
 
 /// Caps the wait of a lone server's start, whatever the ping interval is.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
@@ -61,235 +49,9 @@ pub struct Server<S: Socket, T: Store> {
     background: Rc<Background>,
 }
 
-/// The background tasks of the current ring. Dropping the set aborts them.
-type Background = RefCell<JoinSet<()>>;
-
-/// The state that survives ring changes.
-struct Parts<T: Store> {
-    config: Rc<ServerConfig>,
-    replica: Rc<Replica<T>>,
-    clock: Rc<Clock>,
-    views: Rc<Views<T>>,
-    metrics: OnceCell<Arc<Metrics>>,
-    scrubs: Rc<Cell<u64>>,
-    /// The number of initial keys.
-    given: u64,
-    random: RefCell<StdRng>,
-    start: Instant,
-}
-
 impl<S: Socket, T: Store> std::fmt::Debug for Server<S, T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Server({})", self.local_addr())
-    }
-}
-
-impl<T: Store> Parts<T> {
-    /// Builds the dispatcher of a ring. `before` is the previous ring's coordinator.
-    fn dispatcher<S: Socket>(
-        &self,
-        peers: Peers<S>,
-        before: Option<&Coordinator<S, T>>,
-    ) -> Rc<Dispatcher<S, T>> {
-        let Self { config, replica, clock, views, scrubs, start, .. } = self;
-        let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
-        let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
-            .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
-        replica.enter_view(&views.view());
-        let metrics = self.metrics.get_or_init(|| {
-            let cluster_clock = ClusterClock::new(config);
-            Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
-        });
-        let peers = Rc::new(peers);
-        let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
-        let membership = Rc::new(Membership {
-            owners: owners.clone(),
-            anti_entropy: anti_entropy.clone(),
-            register_anti_entropy,
-            views: views.clone(),
-            metrics: metrics.clone(),
-            wish: config.wish(),
-            given: self.given,
-            has_handed_over: Cell::new(false),
-            is_dispensable: Cell::new(false),
-            entered: views.view(),
-            greeted: Notify::new(),
-        });
-        let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
-            let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
-            Coordinator::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
-        });
-        let tasks = (coordinator.tasks.clone(), coordinator.stopping.clone());
-        let registers = Rc::new(Registers::new(
-            owners.clone(),
-            views.clone(),
-            config.clone(),
-            metrics.registers.clone(),
-            metrics.clock.clone(),
-            tasks,
-        ));
-        let status = Status {
-            registers: registers.clone(),
-            owners: owners.clone(),
-            anti_entropy: anti_entropy.clone(),
-            membership: membership.clone(),
-            config: config.clone(),
-            scrubs: scrubs.clone(),
-            start: *start,
-            metrics: metrics.clone(),
-        };
-        let (coordinator, metrics) = (Rc::new(coordinator), metrics.clone());
-        Rc::new(Dispatcher { owners, coordinator, registers, anti_entropy, membership, status, metrics })
-    }
-
-    fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {
-        let Self { config, replica, clock, views, scrubs, .. } = self;
-        let (owners, anti_entropy) = (&dispatcher.owners, &dispatcher.anti_entropy);
-        let (ring, me) = (&owners.peers.ring, owners.peers.me);
-        let number = self.random.borrow_mut().next_u64();
-        let message_life = message_life(config.timeout_max);
-        let (scrub_rate, scrub_pause) = (config.scrub_bytes_per_s, config.scrub_pause);
-        let mut background = JoinSet::new();
-        if owners.peers.check().is_err() {
-            // A rolled-back disk must send nothing, on any ring.
-            return background;
-        }
-        background
-            .spawn_local(dispatcher.metrics.clock.clone().follow(owners.peers.clone(), config.ping_interval));
-        background.spawn_local(corruption_repair::run(owners.clone()));
-        background.spawn_local(merkle_rebuild::run(replica.clone()));
-        let peers = owners.peers.clone();
-        background.spawn_local(expiry::run(replica.clone(), clock.clone(), move || {
-            clock_witness::time(peers.clone())
-        }));
-        // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
-        if !views.view().lacks_disks() {
-            let interval = config.reap_interval;
-            background.spawn_local(tombstone_gc::run(
-                owners.clone(),
-                views.clone(),
-                interval,
-                message_life,
-                number,
-            ));
-        }
-        background.spawn_local(scrub::run(
-            replica.clone(),
-            clock.clone(),
-            scrub_rate,
-            scrub_pause,
-            scrubs.clone(),
-        ));
-        background.spawn_local(dispatcher.membership.clone().run(config.timeout_max));
-        if !ring.is_first_layout() {
-            if !ring.is_changing() {
-                background.spawn_local(cleanup::run(replica.clone(), ring.clone(), me));
-            }
-            background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
-        }
-        let mut compared = vec![(anti_entropy.clone(), None)];
-        if ring.features().has_registers() {
-            background.spawn_local(dispatcher.registers.clone().run());
-            compared.push((
-                dispatcher.membership.register_anti_entropy.clone(),
-                Some(dispatcher.registers.clone()),
-            ));
-        }
-        for server in owners.peers.others() {
-            background.spawn_local(owners.peers.clone().watch(server));
-            background.spawn_local(hinted_handoff::run(owners.clone(), server));
-        }
-        for compared in compared {
-            // Anti-entropy exchanges with one peer at a time.
-            let outgoing = Rc::new(Mutex::new(()));
-            for server in owners.peers.others() {
-                let (compared, outgoing) = (compared.clone(), outgoing.clone());
-                background.spawn_local(anti_entropy::run(
-                    owners.clone(),
-                    compared,
-                    outgoing,
-                    server,
-                    config.timeout_max,
-                ));
-            }
-        }
-        background
-    }
-
-    /// Runs rollback detection, opens the dispatcher, and then enters each newer view.
-    async fn follow_views<S: Socket>(
-        self: Rc<Self>,
-        current: Rc<CurrentDispatcher<S, T>>,
-        background: Rc<Background>,
-        start: Start,
-    ) {
-        // A new disk holds no stale data, so its background tasks can start at once.
-        if start == Start::New {
-            background.replace(self.background(&current.dispatcher()));
-        }
-        loop {
-            let dispatcher = current.dispatcher();
-            if dispatcher.owners.peers.check().is_err() {
-                break;
-            }
-            tokio::select! {
-                biased;
-                () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
-                is_latest = rollback_detection::is_latest(&dispatcher.membership, || current.open()) => {
-                    // The replies may have carried a newer view.
-                    self.enter(&current, &background, start == Start::New);
-                    let dispatcher = current.dispatcher();
-                    if !is_latest {
-                        drop(background.take());
-                        dispatcher.membership.exclude(Exclusion::OlderCopy);
-                    } else if start != Start::New {
-                        background.replace(self.background(&dispatcher));
-                    }
-                    break;
-                }
-            }
-        }
-        current.open();
-        loop {
-            self.views.news.notified().await;
-            self.enter(&current, &background, true);
-        }
-    }
-
-    /// Switches to the newest known view. `is_proven` says whether background tasks may start.
-    fn enter<S: Socket>(&self, current: &CurrentDispatcher<S, T>, background: &Background, is_proven: bool) {
-        let (view, dispatcher) = (self.views.view(), current.dispatcher());
-        let before = &dispatcher.owners.peers;
-        if view.epoch == before.ring.epoch() {
-            return;
-        }
-        let Ok(ring) = Ring::of(&view) else { return };
-        drop(background.take());
-        let me = match self.views.place(&view, &ring) {
-            Seat::Member(me) => me,
-            place @ (Seat::OtherDisk | Seat::Outside) => {
-                return dispatcher.membership.leave(place, ring.id());
-            }
-        };
-        // A check without witnesses, or with those of a view that is long gone, has proven nothing.
-        let entered = &dispatcher.membership.entered;
-        let is_copy = entered.skips_a_change(&view, &self.views.name);
-        if is_copy || entered.is_alone() {
-            self.replica.check_disk_anew(is_copy);
-        }
-        let (epoch, servers) = (view.epoch, ring.servers().len());
-        let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
-        let next =
-            self.dispatcher(before.follow(Arc::new(ring), me, addresses), Some(&dispatcher.coordinator));
-        current.replace(next.clone());
-        if is_proven {
-            background.replace(self.background(&next));
-        }
-        if view.is_first_layout() {
-            tracing::info!(epoch, servers, "all servers have met, and know each other's disks");
-        } else {
-            tracing::info!(epoch, servers, is_changing = view.new.is_some(), "the servers have changed");
-        }
     }
 }
 

@@ -1,0 +1,260 @@
+//! Follows the views: builds each ring's dispatcher and background tasks from the parts that outlive a ring.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use dkvs_core::ring::Ring;
+use dkvs_core::tombstone_gc::message_life;
+use dkvs_net::Socket;
+use dkvs_replica::anti_entropy::AntiEntropy;
+use dkvs_replica::membership::{Seat, Views};
+use dkvs_replica::{Clock, Replica, cleanup, expiry, merkle_rebuild, scrub};
+use dkvs_storage::{Keyspace, Start, Store};
+use rand::Rng;
+use rand::rngs::StdRng;
+use tokio::sync::{Mutex, Notify};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::cluster_clock::ClusterClock;
+use crate::config::ServerConfig;
+use crate::coordinator::Coordinator;
+use crate::dispatch::Dispatcher;
+use crate::dispatch::current::CurrentDispatcher;
+use crate::exclusion::Exclusion;
+use crate::membership::Membership;
+use crate::metrics::Metrics;
+use crate::owners::Owners;
+use crate::peers::Peers;
+use crate::register::Registers;
+use crate::status::Status;
+use crate::{
+    anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
+};
+
+/// The background tasks of the current ring. Dropping the set aborts them.
+pub(super) type Background = RefCell<JoinSet<()>>;
+
+/// The state that survives ring changes.
+pub(super) struct Parts<T: Store> {
+    pub(super) config: Rc<ServerConfig>,
+    pub(super) replica: Rc<Replica<T>>,
+    pub(super) clock: Rc<Clock>,
+    pub(super) views: Rc<Views<T>>,
+    pub(super) metrics: OnceCell<Arc<Metrics>>,
+    pub(super) scrubs: Rc<Cell<u64>>,
+    /// The number of initial keys.
+    pub(super) given: u64,
+    pub(super) random: RefCell<StdRng>,
+    pub(super) start: Instant,
+}
+
+impl<T: Store> Parts<T> {
+    /// Builds the dispatcher of a ring. `before` is the previous ring's coordinator.
+    pub(super) fn dispatcher<S: Socket>(
+        &self,
+        peers: Peers<S>,
+        before: Option<&Coordinator<S, T>>,
+    ) -> Rc<Dispatcher<S, T>> {
+        let Self { config, replica, clock, views, scrubs, start, .. } = self;
+        let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
+        let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
+            .map(|keyspace| Rc::new(AntiEntropy::new(keyspace, &peers.ring, peers.me, interval, pace)));
+        replica.enter_view(&views.view());
+        let metrics = self.metrics.get_or_init(|| {
+            let cluster_clock = ClusterClock::new(config);
+            Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
+        });
+        let peers = Rc::new(peers);
+        let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
+        let membership = Rc::new(Membership {
+            owners: owners.clone(),
+            anti_entropy: anti_entropy.clone(),
+            register_anti_entropy,
+            views: views.clone(),
+            metrics: metrics.clone(),
+            wish: config.wish(),
+            given: self.given,
+            has_handed_over: Cell::new(false),
+            is_dispensable: Cell::new(false),
+            entered: views.view(),
+            greeted: Notify::new(),
+        });
+        let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
+            let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
+            Coordinator::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
+        });
+        let tasks = (coordinator.tasks.clone(), coordinator.stopping.clone());
+        let registers = Rc::new(Registers::new(
+            owners.clone(),
+            views.clone(),
+            config.clone(),
+            metrics.registers.clone(),
+            metrics.clock.clone(),
+            tasks,
+        ));
+        let status = Status {
+            registers: registers.clone(),
+            owners: owners.clone(),
+            anti_entropy: anti_entropy.clone(),
+            membership: membership.clone(),
+            config: config.clone(),
+            scrubs: scrubs.clone(),
+            start: *start,
+            metrics: metrics.clone(),
+        };
+        let (coordinator, metrics) = (Rc::new(coordinator), metrics.clone());
+        Rc::new(Dispatcher { owners, coordinator, registers, anti_entropy, membership, status, metrics })
+    }
+
+    fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {
+        let Self { config, replica, clock, views, scrubs, .. } = self;
+        let (owners, anti_entropy) = (&dispatcher.owners, &dispatcher.anti_entropy);
+        let (ring, me) = (&owners.peers.ring, owners.peers.me);
+        let number = self.random.borrow_mut().next_u64();
+        let message_life = message_life(config.timeout_max);
+        let (scrub_rate, scrub_pause) = (config.scrub_bytes_per_s, config.scrub_pause);
+        let mut background = JoinSet::new();
+        if owners.peers.check().is_err() {
+            // A rolled-back disk must send nothing, on any ring.
+            return background;
+        }
+        background
+            .spawn_local(dispatcher.metrics.clock.clone().follow(owners.peers.clone(), config.ping_interval));
+        background.spawn_local(corruption_repair::run(owners.clone()));
+        background.spawn_local(merkle_rebuild::run(replica.clone()));
+        let peers = owners.peers.clone();
+        background.spawn_local(expiry::run(replica.clone(), clock.clone(), move || {
+            clock_witness::time(peers.clone())
+        }));
+        // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
+        if !views.view().lacks_disks() {
+            let interval = config.reap_interval;
+            background.spawn_local(tombstone_gc::run(
+                owners.clone(),
+                views.clone(),
+                interval,
+                message_life,
+                number,
+            ));
+        }
+        background.spawn_local(scrub::run(
+            replica.clone(),
+            clock.clone(),
+            scrub_rate,
+            scrub_pause,
+            scrubs.clone(),
+        ));
+        background.spawn_local(dispatcher.membership.clone().run(config.timeout_max));
+        if !ring.is_first_layout() {
+            if !ring.is_changing() {
+                background.spawn_local(cleanup::run(replica.clone(), ring.clone(), me));
+            }
+            background.spawn_local(hinted_handoff::run_for_absent(owners.clone()));
+        }
+        let mut compared = vec![(anti_entropy.clone(), None)];
+        if ring.features().has_registers() {
+            background.spawn_local(dispatcher.registers.clone().run());
+            compared.push((
+                dispatcher.membership.register_anti_entropy.clone(),
+                Some(dispatcher.registers.clone()),
+            ));
+        }
+        for server in owners.peers.others() {
+            background.spawn_local(owners.peers.clone().watch(server));
+            background.spawn_local(hinted_handoff::run(owners.clone(), server));
+        }
+        for compared in compared {
+            // Anti-entropy exchanges with one peer at a time.
+            let outgoing = Rc::new(Mutex::new(()));
+            for server in owners.peers.others() {
+                let (compared, outgoing) = (compared.clone(), outgoing.clone());
+                background.spawn_local(anti_entropy::run(
+                    owners.clone(),
+                    compared,
+                    outgoing,
+                    server,
+                    config.timeout_max,
+                ));
+            }
+        }
+        background
+    }
+
+    /// Runs rollback detection, opens the dispatcher, and then enters each newer view.
+    pub(super) async fn follow_views<S: Socket>(
+        self: Rc<Self>,
+        current: Rc<CurrentDispatcher<S, T>>,
+        background: Rc<Background>,
+        start: Start,
+    ) {
+        // A new disk holds no stale data, so its background tasks can start at once.
+        if start == Start::New {
+            background.replace(self.background(&current.dispatcher()));
+        }
+        loop {
+            let dispatcher = current.dispatcher();
+            if dispatcher.owners.peers.check().is_err() {
+                break;
+            }
+            tokio::select! {
+                biased;
+                () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
+                is_latest = rollback_detection::is_latest(&dispatcher.membership, || current.open()) => {
+                    // The replies may have carried a newer view.
+                    self.enter(&current, &background, start == Start::New);
+                    let dispatcher = current.dispatcher();
+                    if !is_latest {
+                        drop(background.take());
+                        dispatcher.membership.exclude(Exclusion::OlderCopy);
+                    } else if start != Start::New {
+                        background.replace(self.background(&dispatcher));
+                    }
+                    break;
+                }
+            }
+        }
+        current.open();
+        loop {
+            self.views.news.notified().await;
+            self.enter(&current, &background, true);
+        }
+    }
+
+    /// Switches to the newest known view. `is_proven` says whether background tasks may start.
+    fn enter<S: Socket>(&self, current: &CurrentDispatcher<S, T>, background: &Background, is_proven: bool) {
+        let (view, dispatcher) = (self.views.view(), current.dispatcher());
+        let before = &dispatcher.owners.peers;
+        if view.epoch == before.ring.epoch() {
+            return;
+        }
+        let Ok(ring) = Ring::of(&view) else { return };
+        drop(background.take());
+        let me = match self.views.place(&view, &ring) {
+            Seat::Member(me) => me,
+            place @ (Seat::OtherDisk | Seat::Outside) => {
+                return dispatcher.membership.leave(place, ring.id());
+            }
+        };
+        // A check without witnesses, or with those of a view that is long gone, has proven nothing.
+        let entered = &dispatcher.membership.entered;
+        let is_copy = entered.skips_a_change(&view, &self.views.name);
+        if is_copy || entered.is_alone() {
+            self.replica.check_disk_anew(is_copy);
+        }
+        let (epoch, servers) = (view.epoch, ring.servers().len());
+        let addresses = before.addresses.follow(before.ring.servers(), ring.servers());
+        let next =
+            self.dispatcher(before.follow(Arc::new(ring), me, addresses), Some(&dispatcher.coordinator));
+        current.replace(next.clone());
+        if is_proven {
+            background.replace(self.background(&next));
+        }
+        if view.is_first_layout() {
+            tracing::info!(epoch, servers, "all servers have met, and know each other's disks");
+        } else {
+            tracing::info!(epoch, servers, is_changing = view.new.is_some(), "the servers have changed");
+        }
+    }
+}
