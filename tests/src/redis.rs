@@ -78,6 +78,9 @@ impl RedisFrontEnd {
     }
 }
 
+/// One command may move hundreds of megabytes, in a debug build on a busy machine.
+const REPLY_TIME_MAX: Duration = PATIENCE.saturating_mul(4);
+
 /// A client that sends any bytes, and reads replies as lines.
 pub struct RawClient(BufReader<TcpStream>);
 
@@ -104,7 +107,8 @@ impl RawClient {
     /// When nothing comes in time.
     pub async fn line(&mut self) -> Option<String> {
         let mut line = Vec::new();
-        let read = timeout(PATIENCE, self.0.read_until(b'\n', &mut line)).await.expect("a line in time");
+        let read =
+            timeout(REPLY_TIME_MAX, self.0.read_until(b'\n', &mut line)).await.expect("a line in time");
         let text = String::from_utf8_lossy(&line);
         read.ok().filter(|len| *len > 0).map(|_| text.trim_end_matches(['\r', '\n']).to_owned())
     }
@@ -143,7 +147,8 @@ impl RawClient {
         while parts > 0 {
             let start = reply.len();
             // An error is the end of the connection too.
-            let _ = timeout(PATIENCE, self.0.read_until(b'\n', &mut reply)).await.expect("a reply in time");
+            let _ =
+                timeout(REPLY_TIME_MAX, self.0.read_until(b'\n', &mut reply)).await.expect("a reply in time");
             let Some((kind, rest)) = reply[start..].split_first() else { break };
             let number =
                 std::str::from_utf8(rest).ok().and_then(|text| text.trim_end().parse::<usize>().ok());

@@ -112,7 +112,7 @@ async fn many_readers_and_writers_of_the_longest_values_are_served_some_at_a_tim
     const CLIENTS: usize = 24;
     const RESIDENT_MIB_MAX: u64 = 1_000;
     // Clients must not give up on servers on a busy machine.
-    let config = || ClientConfig { silence_max: PATIENCE, ..config() };
+    let config = || ClientConfig { timeout: 2 * PATIENCE, silence_max: PATIENCE, ..config() };
 
     let directory = RunDirectory::new("longest_values", rand::random());
     let fleet = servers(&directory, "durability = \"memory\"");

@@ -48,7 +48,8 @@ async fn replies_are_those_of_redis_byte_for_byte() {
         return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
-    let _redis = Process::redis(directory.path(), port, &[]);
+    // On a busy machine, any command could enter the slow log.
+    let _redis = Process::redis(directory.path(), port, &["--slowlog-log-slower-than", "-1"]);
     let redis = SocketAddr::from(([127, 0, 0, 1], port));
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
