@@ -1,4 +1,4 @@
-//! The life cycle of one server: startup and shutdown. [`parts`] follows the views in between.
+//! The life cycle of one server: startup and shutdown. `parts` follows the views in between.
 //!
 //! A [`Server`] stays on the thread that started it, inside a `LocalSet`. [`Hosted`](crate::Hosted) gives it a
 //! dedicated thread, and a handle that any thread can use.
