@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use dkvs::ClientConfig;
+use dkvs::{ClientConfig, Error, ErrorKind};
 use futures::{StreamExt, stream};
 
-use crate::{Cluster, SILENCE_MAX, TestClient};
+use crate::{Cluster, SILENCE_MAX, TestClient, eventually};
 
 /// Requests at one time.
 const SIDE_BY_SIDE: usize = 64;
@@ -30,9 +30,7 @@ pub async fn client(cluster: &Cluster) -> TestClient {
 /// # Panics
 /// When two owners of one do not acknowledge it.
 pub async fn put_all(client: &TestClient, numbers: Range<usize>, value: &str) {
-    let puts = numbers.map(|number| client.put(key(number), format!("{value} {number}")).w(2).into_future());
-    let done = |put: Result<_, _>| async { drop(put.expect("two owners are up")) };
-    stream::iter(puts).buffer_unordered(SIDE_BY_SIDE).for_each(done).await;
+    write_all(numbers, |number| client.put(key(number), format!("{value} {number}")).w(2)).await;
 }
 
 /// Deletes these keys.
@@ -40,7 +38,18 @@ pub async fn put_all(client: &TestClient, numbers: Range<usize>, value: &str) {
 /// # Panics
 /// When two owners of one do not acknowledge it.
 pub async fn delete_all(client: &TestClient, numbers: Range<usize>) {
-    let deletes = numbers.map(|number| client.delete(key(number)).w(2).into_future());
-    let done = |delete: Result<_, _>| async { drop(delete.expect("two owners are up")) };
-    stream::iter(deletes).buffer_unordered(SIDE_BY_SIDE).for_each(done).await;
+    write_all(numbers, |number| client.delete(key(number)).w(2)).await;
+}
+
+/// Sends a write for each number. On a slow machine this load meets backpressure, so a write that was shed goes again.
+async fn write_all<T, W>(numbers: Range<usize>, write: impl Fn(usize) -> W)
+where
+    W: IntoFuture<Output = Result<T, Error>>,
+{
+    let admitted = async |number| match write(number).await {
+        Err(error) if error.kind() == ErrorKind::Overloaded => None,
+        written => Some(written.expect("two owners are up")),
+    };
+    let until_admitted = async |number| drop(eventually("capacity for a write", || admitted(number)).await);
+    stream::iter(numbers).for_each_concurrent(SIDE_BY_SIDE, &until_admitted).await;
 }
