@@ -110,6 +110,8 @@ pub struct Shared {
     pub finished: AtomicUsize,
     /// The start of the second rush of Redis clients; the end of time until it is known.
     pub(crate) second_rush: AtomicU64,
+    /// Whether a front end has read the values for a script in that rush.
+    pub(crate) has_script_begun: AtomicBool,
     /// Redis clients that have finished, and one more after the last reads.
     pub(crate) redis_finished: AtomicUsize,
     /// Number of the last sweep that was requested, counted from 1.

@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 
 use super::server;
 use crate::faults::{ClockFault, Fault, Strike};
+use crate::host::Host;
 use crate::plan::Plan;
 use crate::seed::{self, pick};
 use crate::world::World;
@@ -23,6 +24,12 @@ const ONE_CLOCK: f64 = 0.6;
 
 /// Adds the small errors of a run, and may turn its other faults against one clock.
 pub(super) fn vary(plan: &Plan, strikes: &mut Vec<Strike>) {
+    if let Some(server) = plan.redis.slow_timekeeper {
+        // A jump of any clock would excuse a lock that ends early.
+        strikes.retain(|strike| !matches!(strike.fault, Fault::Clock(_)));
+        strikes.push(lasting_error(plan, server, -SPREAD_MS));
+        return;
+    }
     let random = &mut seed::random(plan.seed, "clock errors", 0);
     let victim = random.random_bool(ONE_CLOCK).then(|| server(plan, random));
     for strike in strikes.iter_mut() {
@@ -34,11 +41,15 @@ pub(super) fn vary(plan: &Plan, strikes: &mut Vec<Strike>) {
         let least = random.random_range(-SPREAD_MS..=0);
         for server in 0..usize::from(plan.servers) {
             let ms = least + *pick(&[0, SPREAD_MS, random.random_range(0..=SPREAD_MS)], random);
-            let fault = Fault::Clock(ClockFault::Skew(server, ms));
-            // It ends with all other faults.
-            strikes.push(Strike { at: Duration::ZERO, lasts: 100 * plan.chaos_max(), fault });
+            strikes.push(lasting_error(plan, server, ms));
         }
     }
+}
+
+/// An error from the start of the run. It ends with all other faults.
+fn lasting_error(plan: &Plan, server: Host, ms: i64) -> Strike {
+    let fault = Fault::Clock(ClockFault::Skew(server, ms));
+    Strike { at: Duration::ZERO, lasts: 100 * plan.chaos_max(), fault }
 }
 
 pub(super) fn wrong(plan: &Plan, random: &mut StdRng) -> Option<Fault> {

@@ -20,6 +20,12 @@ pub(crate) const DB: u8 = 2;
 /// Part of the runs with quorum keys that have Redis clients. All runs with registers alone have them.
 const RUNS: f64 = 0.3;
 
+/// Part of these runs with a [slow timekeeper](RedisPlan::slow_timekeeper).
+const SLOW_TIMEKEEPERS: f64 = 0.1;
+
+/// The keys of such a run. With so many, each server is likely to be the proposer of one.
+const LOCKS: usize = 8;
+
 /// Many connections with long pauses, so that new calls arrive at a front end while a fault holds up earlier ones.
 const CONNECTIONS: u16 = 12;
 
@@ -64,6 +70,9 @@ pub struct RedisPlan {
     pub ttl_max: Duration,
     /// The longest time that a script takes.
     pub work_time_max: Duration,
+    /// A server whose clock is a little behind, and which dies while scripts take the first locks of the second rush.
+    /// Their expiries then come from one clock, and end by another.
+    pub slow_timekeeper: Option<Host>,
 }
 
 impl RedisPlan {
@@ -76,7 +85,6 @@ impl RedisPlan {
         let mut front_ends: Vec<Host> = (0..usize::from(plan.servers)).collect();
         front_ends.shuffle(random);
         front_ends.truncate(*pick(&[2, 2, 3], random));
-        let name = |number| Name { db: DB, key: format!("{KEY_PREFIX}{number}") };
         let keys = (0..*pick(&[1, 1, 2, 3], random))
             .map(|number| (name(number), *pick(&[Kind::Journal, Kind::Queue, Kind::Lock], random)))
             .collect();
@@ -86,7 +94,7 @@ impl RedisPlan {
         }
         // On a slow network, a rush needs longer for as many calls.
         let think = Duration::from_millis(200) + 2 * plan.latency.1;
-        Self {
+        let redis = Self {
             front_ends,
             keys,
             connections_per_host: CONNECTIONS.div_ceil(plan.client_hosts),
@@ -98,6 +106,28 @@ impl RedisPlan {
             think,
             ttl_max: think * *pick(&[1, 4], random),
             work_time_max: Duration::from_millis(*pick(&[0, 0, 5, 150], random)),
+            slow_timekeeper: None,
+        };
+        let without_front_end = (0..usize::from(plan.servers)).find(|host| !redis.front_ends.contains(host));
+        match without_front_end {
+            Some(server) if random.random_bool(SLOW_TIMEKEEPERS) => redis.with_slow_timekeeper(server),
+            Some(_) | None => redis,
         }
     }
+
+    /// All keys become locks that scripts take, and that outlast a failover.
+    fn with_slow_timekeeper(self, server: Host) -> Self {
+        Self {
+            keys: (0..LOCKS).map(|number| (name(number), Kind::Lock)).collect(),
+            forms: vec![Form::Script],
+            pipeline_max: LOCKS,
+            ttl_max: self.rush,
+            slow_timekeeper: Some(server),
+            ..self
+        }
+    }
+}
+
+fn name(number: usize) -> Name {
+    Name { db: DB, key: format!("{KEY_PREFIX}{number}") }
 }

@@ -1,6 +1,7 @@
 //! The Redis front end in a server's process. As in `dkvs-server`, it is a client with a local link to that server.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use crate::disk::store::SimStore;
 use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
+use crate::trace::now;
 
 /// Pause between two looks at whether the front end must stop.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
@@ -32,7 +34,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(250);
 struct SimMachine {
     clock: WallClock,
     random: Mutex<StdRng>,
-    work_time_max: Duration,
+    shared: Arc<Shared>,
 }
 
 impl Machine for SimMachine {
@@ -45,9 +47,12 @@ impl Machine for SimMachine {
     }
 
     fn work_time(&self) -> Duration {
+        if now() >= self.shared.second_rush.load(Ordering::Relaxed) {
+            self.shared.has_script_begun.store(true, Ordering::Relaxed);
+        }
         let share: f64 = self.random.lock().expect("nobody panics with the lock").random();
         // Most work is quick.
-        self.work_time_max.mul_f64(share.powi(8))
+        self.shared.plan.redis.work_time_max.mul_f64(share.powi(8))
     }
 }
 
@@ -67,7 +72,7 @@ pub(crate) async fn run(
         let machine = Arc::new(SimMachine {
             clock: wall_clock(&shared.servers[host].clock),
             random: Mutex::new(seed::random(shared.plan.seed, "front end", number)),
-            work_time_max: shared.plan.redis.work_time_max,
+            shared: shared.clone(),
         });
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
         let connections = stream::unfold(listener, |listener| async {

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Run;
+use crate::faults::{Fault, ProcessFault, Strike};
 use crate::nemesis;
 use crate::trace::micros;
 
@@ -20,7 +21,14 @@ impl Run {
         }
         let start = self.world.sim.elapsed() + RECOVERY;
         shared.second_rush.store(micros(start), Ordering::Relaxed);
-        let strikes = nemesis::redis::plan(&shared.plan, start);
-        self.strike_while(strikes, |time| time < start + shared.plan.redis.rush)
+        let lasts = shared.plan.redis.rush;
+        let is_rush = |time| time < start + lasts;
+        let Some(timekeeper) = shared.plan.redis.slow_timekeeper else {
+            return self.strike_while(nemesis::redis::plan(&shared.plan, start), is_rush);
+        };
+        // A random moment would seldom lie between a script's read and its commit.
+        let awaits_script = |time| is_rush(time) && !shared.has_script_begun.load(Ordering::Relaxed);
+        let kill = Strike { at: start, lasts, fault: Fault::Process(ProcessFault::Kill(vec![timekeeper])) };
+        self.strike_while(Vec::new(), awaits_script) && self.strike_while(vec![kill], is_rush)
     }
 }
