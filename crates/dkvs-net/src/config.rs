@@ -43,6 +43,19 @@ pub struct EndpointConfig {
     pub retransmit_max: Duration,
     /// The idle timeout of an inbound TCP connection.
     pub stream_idle_max: Duration,
+    /// When a caller replaces a TCP connection, and so its keys. Only tests change this.
+    #[doc(hidden)]
+    pub stream_key_limits: KeyLimits,
+}
+
+/// How much a pair of keys may be used.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct KeyLimits {
+    /// Calls that are under way then get a third of this to end.
+    pub age_max: Duration,
+    /// In both directions. TLS 1.3 allows a key of AES-GCM about 360 GB.
+    pub bytes_max: u64,
 }
 
 impl Default for EndpointConfig {
@@ -62,6 +75,7 @@ impl Default for EndpointConfig {
             retransmit_min: Duration::from_millis(25),
             retransmit_max: Duration::from_millis(200),
             stream_idle_max: Duration::from_secs(30),
+            stream_key_limits: KeyLimits { age_max: Duration::from_secs(45), bytes_max: 64 << 30 },
         }
     }
 }

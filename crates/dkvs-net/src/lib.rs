@@ -58,7 +58,7 @@ pub mod faults;
 pub mod scripted;
 
 pub use addresses::Addresses;
-pub use config::EndpointConfig;
+pub use config::{EndpointConfig, KeyLimits};
 pub use counters::Counters;
 pub use dkvs_auth::{Credential, Keys, Role, Secrets};
 pub use dkvs_metrics::Level;

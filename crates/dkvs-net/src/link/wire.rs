@@ -55,11 +55,22 @@ pub(crate) struct Wire<T> {
     /// Bytes of `output` that the kernel has.
     sent: usize,
     sealed: u64,
+    /// Bytes of all records, in both directions.
+    pub(crate) carried: u64,
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
     pub(crate) fn new(stream: T, keys: ChannelKeys) -> Self {
-        Self { stream, keys, input: Vec::new(), opened: 0, output: Vec::new(), sent: 0, sealed: 0 }
+        Self {
+            stream,
+            keys,
+            input: Vec::new(),
+            opened: 0,
+            output: Vec::new(),
+            sent: 0,
+            sealed: 0,
+            carried: 0,
+        }
     }
 
     /// Whether part of a record has been read or written.
@@ -87,6 +98,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         length.copy_from_slice(&len.to_be_bytes());
         let tag = self.keys.seal.seal(self.sealed, length, text);
         output.extend_from_slice(&tag);
+        self.carried += output.len() as u64;
         (self.output, self.sent, self.sealed) = (output, 0, self.sealed + 1);
     }
 
@@ -130,6 +142,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
             each(oldest, &frames)?;
             (start, self.opened) = (start + len, self.opened + 1);
         }
+        self.carried += start as u64;
         self.input.drain(..start);
         if self.input.is_empty() {
             give_back(&mut self.input);

@@ -4,7 +4,7 @@
 //!   caller: hello | chunk | chunk ...
 //!   server:       | answer | chunk ...        chunk: length u16 | text | tag
 //! ```
-//! Each connection has its own [handshake](super::handshake), and keeps those keys for life. A chunk's nonce is its
+//! Each connection has its own [handshake](super::handshake), and keeps those keys for life, which its caller limits. A chunk's nonce is its
 //! sequence number, so a dropped, replayed or reordered chunk fails authentication.
 
 use std::io;
@@ -14,8 +14,10 @@ use std::task::{Context, Poll, ready};
 
 use dkvs_proto::datagram::TAG_LEN;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::time::Instant;
 
 use super::handshake::{ANSWER_LEN, CLAIM_END, ChannelKeys, Claim, Hello};
+use crate::config::KeyLimits;
 use crate::tcp::framing::malformed;
 
 /// Size of a chunk's length prefix.
@@ -30,6 +32,7 @@ pub(crate) struct SealedStream<T> {
     pub(crate) session: u64,
     inner: T,
     keys: ChannelKeys,
+    made: Instant,
     incoming: Incoming,
     outgoing: Outgoing,
 }
@@ -57,7 +60,20 @@ struct Outgoing {
 
 impl<T> SealedStream<T> {
     pub(crate) fn new(inner: T, keys: ChannelKeys, session: u64) -> Self {
-        Self { session, inner, keys, incoming: Incoming::default(), outgoing: Outgoing::default() }
+        Self {
+            session,
+            inner,
+            keys,
+            made: Instant::now(),
+            incoming: Incoming::default(),
+            outgoing: Outgoing::default(),
+        }
+    }
+
+    /// Whether its keys must not be used for another call. Each chunk counts as a full one.
+    pub(crate) fn is_worn(&self, limits: KeyLimits) -> bool {
+        let bytes = (self.incoming.counter + self.outgoing.counter) * TEXT_LEN_MAX as u64;
+        self.made.elapsed() >= limits.age_max || bytes >= limits.bytes_max
     }
 
     /// The connection and its keys, before the first chunk.

@@ -108,6 +108,17 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         while self.take_any(to).is_some() {}
     }
 
+    /// Closes the idle connections to a server that `is_worn` names.
+    pub(crate) fn close_worn(&self, to: SocketAddr, is_worn: impl Fn(&T) -> bool) {
+        let kept = &mut *lock(&self.kept);
+        let Some(of_peer) = kept.by_peer.get_mut(&to) else { return };
+        kept.count -= of_peer.extract_if(.., |stream| is_worn(stream)).count();
+        if of_peer.is_empty() {
+            kept.by_peer.remove(&to);
+        }
+        self.gauge.set(kept.count);
+    }
+
     /// Closes idle connections until at most `count_max` are left, starting with the server that has the most.
     pub(crate) fn trim(&self, count_max: usize) {
         let fullest = || {

@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::Pin;
 
+use dkvs_net::KeyLimits;
 use dkvs_proto::message::client::Get;
 use tokio::io::ReadBuf;
 
@@ -173,6 +174,35 @@ async fn hundreds_of_long_calls_are_under_way_on_one_connection_and_each_gets_it
     }
     assert_eq!(linked.service.executed(), Vec::from_iter(0..300));
     assert_eq!(linked.path.connections.load(Ordering::SeqCst), connections);
+}
+
+#[tokio::test]
+async fn connections_with_worn_keys_are_replaced_and_no_call_notices() {
+    let usual = EndpointConfig::default().stream_key_limits;
+    let by_age = KeyLimits { age_max: Duration::from_millis(300), ..usual };
+    let by_bytes = KeyLimits { bytes_max: 1 << 20, ..usual };
+    // The longer values do not fit a link.
+    for (stream_key_limits, len) in
+        [(by_age, 20_000), (by_bytes, 20_000), (by_age, 400_000), (by_bytes, 400_000)]
+    {
+        let service = Counting::new(1);
+        let server = server(service.clone(), EndpointConfig::default()).await;
+        let path = Arc::<Path>::default();
+        let port = OnPath(Port::for_calls(&[server.local_addr()]).unwrap(), path.clone(), 0);
+        let caller = Endpoint::start(port, EndpointConfig { stream_key_limits, ..patient() }, rand::random());
+        let mut calls = 0;
+        // Without renewal there would be a link, and one connection for single calls.
+        let renewing = async {
+            while path.connections.load(Ordering::SeqCst) < 5 {
+                let answer =
+                    caller.call(server.local_addr(), &put(calls, value_of(calls, len)), options()).await;
+                assert!(answered_value(answer) == value_of(calls, len), "{calls}");
+                calls += 1;
+            }
+        };
+        timeout(PATIENCE, renewing).await.expect("new connections");
+        assert_eq!(service.executed(), Vec::from_iter(0..calls));
+    }
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use super::call::Woken;
 use crate::link::queue::SendQueue;
 use crate::seal::channels::Way;
 
-/// The pause between a link's end and the next attempt.
+/// The pause between a link's failure and the next attempt.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// The link to one server, if there is one.
@@ -36,6 +36,8 @@ pub(super) struct Link {
     session: Option<u64>,
     /// Whether the server has answered the first ping.
     pub(super) is_open: bool,
+    /// Whether its keys are worn. It then takes no new calls.
+    pub(super) is_retired: bool,
     pub(super) queue: SendQueue<u64>,
     pub(super) wants_ping: bool,
     /// When a ping was asked for, if no byte has come since.
@@ -56,7 +58,7 @@ impl LinkState {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.link.as_ref().is_some_and(|link| link.is_open)
+        self.link.as_ref().is_some_and(|link| link.is_open && !link.is_retired)
     }
 
     /// Whether a request goes on the link. On TCP it needs the clock of the server's process for its lease.
@@ -65,7 +67,7 @@ impl LinkState {
             None => matches!(body, Body::Message { .. }),
             Some(session) => {
                 let is_same = way.is_some_and(|way| way.session == session);
-                link.is_open && is_same && !is_short && body.len() <= LINK_BODY_LEN_MAX
+                self.is_open() && is_same && !is_short && body.len() <= LINK_BODY_LEN_MAX
             }
         })
     }
@@ -97,8 +99,9 @@ impl LinkState {
     }
 
     pub(super) fn close(&mut self, now: Instant, woken: &mut Woken) {
+        let is_retired = self.link.as_ref().is_some_and(|link| link.is_retired);
         woken.extend(self.link.take().and_then(|link| link.task));
-        self.opens_from = Some(now + REOPEN_PAUSE);
+        self.opens_from = Some(if is_retired { now } else { now + REOPEN_PAUSE });
     }
 
     /// Notes a long call without a link. Returns whether it is time to open one.
@@ -115,6 +118,7 @@ impl LinkState {
             number,
             session,
             is_open: is_local,
+            is_retired: false,
             queue: SendQueue::default(),
             wants_ping: !is_local,
             unanswered_since: None,

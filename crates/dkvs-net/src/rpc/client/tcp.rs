@@ -137,7 +137,7 @@ impl<S: Socket> Shared<S> {
                     let connected = self.connect(to, options.deadline).await;
                     let connected = connected.map_err(|error| copies.not_connected(to, error))?;
                     let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream(0));
-                    stream::connect(connected, hello).await
+                    stream::connect(connected, hello).await.inspect(|_| self.close_when_old(to))
                 }
             };
             let exchanged = match stream {
@@ -155,7 +155,9 @@ impl<S: Socket> Shared<S> {
             };
             match exchanged {
                 Ok((stream, exchanged)) => {
-                    self.idle_streams.keep(to, stream);
+                    if !stream.is_worn(self.config.stream_key_limits) {
+                        self.idle_streams.keep(to, stream);
+                    }
                     return match exchanged {
                         Exchanged::Answered(kind, body) => {
                             Ok(OnStream::Answered(copies.answered(read_answer(kind, &body)?)))
@@ -180,6 +182,17 @@ impl<S: Socket> Shared<S> {
                 Err(_) => has_new_one_broken |= is_new,
             }
         }
+    }
+
+    /// Closes a new connection if it is idle when its keys get too old.
+    fn close_when_old(self: &Arc<Self>, to: SocketAddr) {
+        let (shared, limits) = (Arc::downgrade(self), self.config.stream_key_limits);
+        self.runtime.spawn(async move {
+            sleep(limits.age_max).await;
+            if let Some(shared) = shared.upgrade() {
+                shared.idle_streams.close_worn(to, |stream| stream.is_worn(limits));
+            }
+        });
     }
 
     pub(super) async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {

@@ -82,6 +82,13 @@ impl Peers {
         Ok(())
     }
 
+    /// Keeps new calls off a link. Returns the id of the last call that may use it.
+    fn retire(&mut self, id: LinkId) -> Result<Option<u64>, Gone> {
+        let (peer, _) = self.linked(id)?;
+        peer.link.link.iter_mut().for_each(|link| link.is_retired = true);
+        Ok(peer.calls.keys().next_back().copied())
+    }
+
     fn link_ended(&mut self, id: LinkId) {
         if let Ok((peer, woken)) = self.linked(id) {
             peer.close_link(Instant::now(), woken);

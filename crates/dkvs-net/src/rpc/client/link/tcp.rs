@@ -13,6 +13,7 @@ use dkvs_proto::message::Answer;
 use tokio::time::{Instant, timeout};
 
 use super::{Gone, Leaving, LinkId};
+use crate::config::KeyLimits;
 use crate::event_loop::{Shared, others_first};
 use crate::link::local::{Reply, Said};
 use crate::link::wire::{LINK_INDEX, Wire};
@@ -25,6 +26,9 @@ use crate::udp::datagrams::Datagrams;
 
 /// The time for the connection, its handshake and the first ping.
 const OPENING_MAX: Duration = Duration::from_secs(3);
+
+/// How often a retired link looks whether its calls have ended.
+const RETIRED_LOOK: Duration = Duration::from_millis(2);
 
 struct Task<'a, S: Socket> {
     shared: &'a Shared<S>,
@@ -61,8 +65,8 @@ impl<S: Socket> Shared<S> {
         self.runtime.spawn(async move {
             if let Some(Err(error)) = shared.closed.run_until_cancelled(shared.run_link(id, way)).await {
                 tracing::debug!(%to, %error, "a link has ended");
+                shared.idle_streams.close(to);
             }
-            shared.idle_streams.close(to);
             shared.with(|Datagrams { peers, .. }| peers.link_ended(id));
             drop(permit);
         });
@@ -85,15 +89,34 @@ impl<S: Socket> Shared<S> {
             Ok(task)
         };
         let mut task = timeout(OPENING_MAX, opening).await??;
-        loop {
-            poll_fn(|cx| task.poll_step(cx)).await?;
-            // Callers use their answers while these are in the CPU's cache.
-            others_first().await;
-        }
+        let KeyLimits { age_max, bytes_max } = self.config.stream_key_limits;
+        timeout(age_max, task.carry(bytes_max)).await.unwrap_or(Ok(()))?;
+        // The next long call opens a link with new keys. A call that outlasts this one takes a connection of its own.
+        timeout(age_max / 3, task.retire()).await.unwrap_or(Ok(()))
     }
 }
 
 impl<S: Socket> Task<'_, S> {
+    /// Carries calls until the link has had so many bytes.
+    async fn carry(&mut self, bytes_max: u64) -> io::Result<()> {
+        while self.wire.carried < bytes_max {
+            poll_fn(|cx| self.poll_step(cx)).await?;
+            // Callers use their answers while these are in the CPU's cache.
+            others_first().await;
+        }
+        Ok(())
+    }
+
+    /// Carries only the calls that are under way, until they have ended.
+    async fn retire(&mut self) -> io::Result<()> {
+        let (shared, id) = (self.shared, self.id);
+        let last = shared.with(|Datagrams { peers, .. }| peers.retire(id))?;
+        while Some(shared.with(|Datagrams { peers, .. }| peers.oldest(id.to))) <= last {
+            timeout(RETIRED_LOOK, self.carry(u64::MAX)).await.unwrap_or(Ok(()))?;
+        }
+        Ok(())
+    }
+
     /// Writes all that the kernel takes, and reads once. Ready if bytes have come.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
