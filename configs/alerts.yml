@@ -216,14 +216,14 @@ groups:
       # The second term catches a command's first refusal, before which it has no sample.
       - alert: DkvsRedisCommandsRefused
         expr: >-
-          sum by (command) (increase(dkvs_redis_refused_commands_total[1h]) > 0
+          sum by (command, reason) (increase(dkvs_redis_refused_commands_total[1h]) > 0
           or (dkvs_redis_refused_commands_total unless dkvs_redis_refused_commands_total offset 1h))
         labels: { severity: ticket }
         annotations:
-          summary: "Redis database 0 refuses {{ $labels.command }}"
+          summary: "The Redis front end refuses {{ $labels.command }}"
           description: >-
-            The command needs registers. Many libraries hide the error, so a lock or a rate limit may not work.
-            Point the application at one of the databases 1 to 15, or start all servers with --redis-db0 atomic.
+            Redis would have done the command. Many libraries hide the error, so a lock, a queue or a cache may not
+            work. dkvs-client status names the reason and the cure.
 
       - alert: DkvsDamagedRecords
         expr: min_over_time(dkvs_damaged_records[1h]) > 0

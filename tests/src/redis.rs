@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dkvs::{ClientConfig, ServerIndex};
-use dkvs_redis::Config;
+use dkvs_redis::{Config, Inbox};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -16,6 +16,7 @@ use crate::{Cluster, PATIENCE, SILENCE_MAX, TestClient, WALL_MS};
 /// A Redis front end. It closes when dropped.
 pub struct RedisFrontEnd {
     address: SocketAddr,
+    inbox: Inbox,
     _stop: DropGuard,
 }
 
@@ -52,14 +53,21 @@ impl RedisFrontEnd {
         cluster.servers().into_iter().for_each(|server| cluster.skew_clock(server, skew));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (address, stop) = (listener.local_addr().expect("it is bound"), CancellationToken::new());
+        let inbox = config.inbox.clone();
         tokio::spawn(dkvs_redis::serve(listener, client, config, stop.clone()));
-        Self { address, _stop: stop.drop_guard() }
+        Self { address, inbox, _stop: stop.drop_guard() }
     }
 
     /// The address for clients.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Where its server tells it things.
+    #[must_use]
+    pub fn inbox(&self) -> &Inbox {
+        &self.inbox
     }
 
     /// Connects a client to a database.

@@ -152,7 +152,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     client.read_to_end(&mut Vec::new()).unwrap();
     let status = || http(front_ends[0], "GET /v1/status", &[], b"").json()["servers"].to_string();
     let start = std::time::Instant::now();
-    while !status().to_lowercase().contains(r#"[{"command":"incr","count":1}]"#) {
+    while !status().to_lowercase().contains(r#"[{"command":"incr","count":1,"reason":"quorum_keys"}]"#) {
         assert!(start.elapsed() < dkvs_tests::PATIENCE, "no refused command in {}", status());
     }
     let metrics = metrics(front_ends[0], "");

@@ -223,6 +223,60 @@ async fn quorum_keys_count_what_they_refuse() {
 }
 
 #[tokio::test]
+async fn every_refusal_of_what_redis_does_is_counted() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let config = Config::default();
+    let metrics = Arc::clone(&config.metrics);
+    let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
+    let long = |len: usize| "x".repeat(len);
+    let (value, key, huge) = (long(VALUE_LEN_MAX + 1), long(40_000), long(9 << 20));
+    let (text, both) = (long(5_000), "redis.call('SET',KEYS[1],1)redis.call('SET',KEYS[2],1)");
+    let table = [
+        (format!("EVAL {both} 2 a b"), "EVAL/several_keys"),
+        ("LMOVE a b LEFT LEFT".into(), "LMOVE/several_keys"),
+        ("BITOP NOT a b".into(), "BITOP/several_keys"),
+        ("SORT a GET x*".into(), "SORT/several_keys"),
+        ("MSETNX a 1 b 2".into(), "MSETNX/several_keys"),
+        ("SELECT 0; WATCH a b".into(), "WATCH/several_keys"),
+        ("WATCH a; MULTI; SET b 1; EXEC".into(), "EXEC/several_keys"),
+        ("FLUSHDB".into(), "FLUSHDB/flush_off"),
+        (format!("SET a {value}"), "SET/limit"),
+        (format!("MULTI; GET a; SETEX a 9 {value}; EXEC"), "SETEX/limit"),
+        (format!("EVAL_RO return(redis.call('GET',KEYS[1])) 1 {key}"), "EVAL_RO/limit"),
+        (format!("SELECT 0; PSETEX a 9 {huge}"), "PSETEX/limit"),
+        (format!("HSET h a {value}"), "HSET/limit"),
+        (format!("PUBLISH a {huge}"), "PUBLISH/limit"),
+        (format!("SCRIPT LOAD {value}"), "SCRIPT LOAD/limit"),
+        (format!("SET l {text}; LCS l l"), "LCS/limit"),
+        ("EVAL ::a 0; EVAL repeat\tuntil(false) 0".into(), "EVAL/limit"),
+        ("SELECT 0; MULTI; BLPOP a 0".into(), "BLPOP/unsupported"),
+        ("XADD a * b 1".into(), "XADD/unsupported"),
+        ("pfadd a 1".into(), "PFADD/unsupported"),
+        ("FUNCTION LOAD x".into(), "FUNCTION LOAD/unsupported"),
+        ("EVAL redis.call('PFADD',KEYS[1]) 1 a".into(), "EVAL/unsupported"),
+        ("CLIENT TRACKING ON".into(), "CLIENT TRACKING/unsupported"),
+        ("CONFIG SET maxmemory 1".into(), "CONFIG SET/unsupported"),
+        // Redis refuses these too.
+        ("SET s x; INCR s; LPUSH s 1; GET; GETT a; CLIENT NONSENSE".into(), ""),
+    ];
+    for (commands, label) in table {
+        let (mut client, before) = (front_end.select(1).await, metrics.refusals());
+        for command in commands.split("; ") {
+            let words: Vec<_> =
+                command.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+            client.send(format!("*{}\r\n{}", words.len(), words.concat())).await;
+            client.reply().await;
+        }
+        let new: Vec<_> =
+            metrics.refusals().into_iter().filter(|refusal| !before.contains(refusal)).collect();
+        let expected = Vec::from_iter((!label.is_empty()).then(|| (label.to_owned(), 1)));
+        assert_eq!(new, expected, "{commands:.60}");
+    }
+    let advice = "ERR BLMOVE is not supported: DKVS cannot wait for a key to change. Poll with LPOP or RPOP…";
+    front_end.select(1).await.check(&[("BLMOVE a b LEFT LEFT 0", advice)]).await;
+}
+
+#[tokio::test]
 async fn a_new_cluster_has_the_database_0_of_its_flag_from_the_first_command() {
     for (mode, expected, refusals) in [("atomic", "nil", 0), ("quorum", "ERR GETDEL needs", 2)] {
         let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);

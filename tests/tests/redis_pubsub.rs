@@ -2,9 +2,12 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dkvs::{Health, HealthState};
 use dkvs_net::faults::Faults;
+use dkvs_net::metrics::{Metric, Source};
 use dkvs_redis::Config;
 use dkvs_tests::processes::Process;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
@@ -136,7 +139,7 @@ async fn a_slow_subscriber_is_closed_and_an_idle_one_is_not() {
 }
 
 #[tokio::test]
-async fn a_sentinel_names_itself_unless_it_is_cut_off_and_tells_of_a_failover() {
+async fn a_sentinel_names_itself_also_as_the_last_server_and_tells_of_a_failover() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let front_ends = front_ends(&cluster, Duration::from_secs(5)).await;
     let [own, first, second] = [0, 1, 2].map(|server| front_ends[server].address().port());
@@ -167,11 +170,63 @@ async fn a_sentinel_names_itself_unless_it_is_cut_off_and_tells_of_a_failover() 
     assert_eq!([client.ask("PUBLISH a b").await, survivor.reply().await], ["1", "[message, a, b]"]);
 
     cluster.kill(cluster.servers()[2]);
-    answers("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "nil").await;
-    answers("SENTINEL MASTERS", "flags, s_down").await;
-    cluster.restart(cluster.servers()[2]).await;
-    answers("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", &own.to_string()).await;
-    assert_eq!(switches.ask("PING").await, "[pong, ]", "a sentinel that is cut off tells of no failover");
+    let switch = format!("[message, +switch-master, mymaster 127.0.0.1 {second} 127.0.0.1 {own}]");
+    assert_eq!(switches.reply().await, switch, "closed ports show that no other server is better");
+    client.check(&table).await;
+}
+
+/// A server whose health the test decides.
+#[derive(Debug, Default)]
+struct Patient(Mutex<HealthState>);
+
+impl Source for Patient {
+    fn metrics(&self) -> Vec<Metric> {
+        Vec::new()
+    }
+
+    fn health(&self) -> Option<Health> {
+        Some(Health::new(*self.0.lock().unwrap(), ""))
+    }
+}
+
+#[tokio::test]
+async fn an_unfit_server_sends_its_clients_away_until_no_other_is_better() {
+    let cluster = Cluster::start(Plan::of(2)).await;
+    let front_ends = front_ends(&cluster, PATIENCE).await;
+    let servers = [0, 1].map(|server| {
+        let patient = Arc::<Patient>::default();
+        front_ends[server].inbox().watch(vec![patient.clone()]);
+        patient
+    });
+    let ask = async |server: usize, command: &str| {
+        let mut client = front_ends[server].connect().await;
+        client.send(format!("{command}\r\n")).await;
+        String::from_utf8(client.reply_bytes().await).unwrap()
+    };
+    let knows_the_first = async || ask(1, "SENTINEL SENTINELS mymaster").await.contains("port").then_some(());
+    eventually("the front ends to meet", knows_the_first).await;
+    let mut switches = listener(&front_ends[1], "SUBSCRIBE +switch-master").await;
+    let mut subscriber = listener(&front_ends[0], "SUBSCRIBE news").await;
+
+    *servers[0].0.lock().unwrap() = HealthState::DiskHangs;
+    assert_eq!(subscriber.line().await, None, "its connection is closed");
+    assert_eq!(ask(0, "PING").await, "-MASTERDOWN this server has a disk that hangs: use another one\r\n");
+    for question in
+        ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "SENTINEL MASTER mymaster", "SENTINEL MASTERS", "ROLE"]
+    {
+        assert_eq!(ask(0, question).await, "", "{question}");
+    }
+    assert_eq!(ask(0, "SET color green").await, "+OK\r\n", "a client that comes back is served");
+    assert!(switches.reply().await.ends_with(&format!("{}]", front_ends[1].address().port())));
+
+    *servers[1].0.lock().unwrap() = HealthState::DiskFull;
+    eventually("the first to take clients", async || (ask(0, "PING").await == "+PONG\r\n").then_some(()))
+        .await;
+    assert_eq!(switches.ask("PING").await, "[pong, ]");
+
+    *servers[0].0.lock().unwrap() = HealthState::Left;
+    let is_refused = async || ask(0, "SUBSCRIBE news").await.starts_with("-MASTERDOWN").then_some(());
+    eventually("a server that gets no messages to say so", is_refused).await;
 }
 
 /// Each line begins with the connection that sends it: a subscriber or a publisher.

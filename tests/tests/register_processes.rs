@@ -275,7 +275,10 @@ async fn a_founder_on_a_copy_from_its_single_days_tells_its_redis_clients_why_it
     fs::rename(backup, founder.data(0)).unwrap();
     founder.start(&[0]);
     eventually("a refusal with the reason", async || {
-        RawClient::connect(redis).await.ask("GET k").await.contains("older copy").then_some(())
+        // The server closes its connections once, when it finds out.
+        let mut client = RawClient::connect(redis).await;
+        client.send("GET k\r\n").await;
+        String::from_utf8_lossy(&client.reply_bytes().await).contains("older copy").then_some(())
     })
     .await;
 }

@@ -198,7 +198,7 @@ impl Settings {
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
             certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
             redis_db0: self.config.redis_db0.map(Into::into),
-            refused_commands: Arc::new(move || redis_metrics.refused_commands()),
+            refused_commands: Arc::new(move || redis_metrics.refusals()),
             front_end: Some(Arc::new(move |ask| inbox.ask(ask))),
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })

@@ -24,7 +24,7 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
 
 fn status_json(status: &RegisterStatus) -> Value {
     let refused =
-        status.refused_commands.iter().map(|(command, count)| json!({ "command": command, "count": count }));
+        status.refusals.iter().map(|refusal| json!({ "command": refusal.command, "reason": refusal.reason.name(), "count": refusal.count }));
     json!({
         "voting": status.voting.name(),
         "registers": status.registers,

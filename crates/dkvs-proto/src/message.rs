@@ -8,6 +8,7 @@ pub mod client;
 pub mod front_end;
 pub mod health;
 pub mod reap;
+pub mod refused;
 pub mod register;
 pub mod repair;
 pub mod replica;

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use dkvs::{Error, QuorumKind, QuorumReport};
+use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
 use dkvs_commands::{CommandError, ParseError};
 use dkvs_metrics::Outcome;
 
@@ -85,6 +85,10 @@ impl Failure {
         }
     }
 
+    pub(crate) fn text(&self) -> &str {
+        &self.0
+    }
+
     pub(crate) fn into_text(self) -> Cow<'static, str> {
         self.0
     }
@@ -120,11 +124,14 @@ impl From<&Error> for Failure {
             Error::Unknown(report) => format!("{UNKNOWN} {report}: it may take effect"),
             Error::Unavailable(report) => unavailable(report),
             Error::Connect { .. } => format!("TRYAGAIN {error}"),
-            Error::Usage(_)
-            | Error::WrongRing { .. }
-            | Error::Refused { .. }
-            | Error::Siblings(_)
-            | Error::TooManySiblings { .. } => format!("ERR {error}"),
+            Error::WrongRing { server, .. } => format!(
+                "TRYAGAIN {server} is on another ring. That passes when a membership change has reached it; if not, see \
+                 'dkvs-client status'"
+            ),
+            Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => format!("TRYAGAIN {error}"),
+            Error::Usage(_) | Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => {
+                format!("ERR {error}")
+            }
         };
         Self(text.into())
     }
@@ -136,5 +143,16 @@ fn unavailable(report: &QuorumReport) -> String {
         _ if report.has_full_disk() => format!("OOM {report}"),
         QuorumKind::Read => format!("CLUSTERDOWN {report}"),
         QuorumKind::Write | QuorumKind::Coordinator | QuorumKind::NotSent => format!("TRYAGAIN {report}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_on_another_ring_is_a_reason_to_try_again() {
+        let error = Error::WrongRing { server: "a:1".parse().unwrap(), theirs: "1".into(), ours: "2".into() };
+        assert!(Failure::from(error).text().starts_with("TRYAGAIN a:1 is on another ring"));
     }
 }

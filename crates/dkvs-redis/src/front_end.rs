@@ -9,6 +9,7 @@ use dkvs::{Client, Socket};
 use dkvs_auth::Keys;
 use dkvs_metrics::Budget;
 use dkvs_proto::message::front_end::Published;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_tls::Tls;
 use tokio::time::Instant;
 
@@ -17,11 +18,13 @@ use crate::backpressure::Backpressure;
 use crate::clients::Clients;
 use crate::coalesce::{Reads, Writes};
 use crate::databases::Databases;
+use crate::drain::Drain;
 use crate::failure::Failure;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::peers::inbox::Inbox;
 use crate::pubsub::Subscriptions;
+use crate::refusals;
 use crate::registers::Registers;
 use crate::scripts::Cache;
 use crate::store::{Cluster, Store};
@@ -85,6 +88,7 @@ pub(crate) struct FrontEnd {
     pub(crate) workers: Arc<Workers>,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) drain: Drain,
     /// The registers of each database, as `INFO` has last counted them.
     pub(crate) register_counts: [AtomicU64; DATABASES as usize],
     /// Held while they are counted.
@@ -110,7 +114,7 @@ impl FrontEnd {
         let registers =
             Registers::new(Arc::new(client.clone()), backpressure.clone(), budget.clone(), workers.clone());
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
-        let peers = Peers::new(Arc::new(client.clone()), subscriptions.clone());
+        let peers = Peers::new(Arc::new(client.clone()), subscriptions.clone(), config.inbox.clone());
         let store: Arc<dyn Store> = Arc::new(Cluster::new(client, backpressure));
         let reads = Reads::new(store.clone(), budget.clone());
         Self {
@@ -123,6 +127,7 @@ impl FrontEnd {
             workers,
             subscriptions,
             peers,
+            drain: Drain::default(),
             register_counts: Default::default(),
             counting: Arc::default(),
             budget,
@@ -138,7 +143,7 @@ impl FrontEnd {
 
     /// Refuses a command that quorum keys cannot run. Many libraries swallow errors, so it is counted and logged too.
     pub(crate) fn refuse(&self, command: &str) -> Failure {
-        if self.config.metrics.count_refusals(command, 1) == 1 {
+        if self.config.metrics.count_refusals(RefusalReason::QuorumKeys, command, 1) == 1 {
             tracing::warn!(
                 command,
                 "Redis database 0 refuses a command that needs atomic keys: let the client use one of the databases 1 \
@@ -146,6 +151,32 @@ impl FrontEnd {
             );
         }
         Failure::needs_register(command)
+    }
+
+    /// Counts the failure of a command, named as in the table, if Redis would have done it.
+    pub(crate) fn note_failure(&self, command: &str, failure: &Failure) {
+        if let Some(reason) = refusals::reason(failure.text()) {
+            self.note_refusal(&command.to_uppercase().replace('|', " "), reason);
+        }
+    }
+
+    /// The log has no text of the error, which may quote keys.
+    pub(crate) fn note_refusal(&self, command: &str, reason: RefusalReason) {
+        if self.config.metrics.count_refusals(reason, command, 1) == 1 {
+            let (reason, advice) = (reason.name(), reason.advice());
+            tracing::warn!(
+                command,
+                reason,
+                "the Redis front end refuses a command that Redis does: {advice}"
+            );
+        }
+    }
+
+    /// Looks whether clients would be better off elsewhere. Returns whether all connections must close now.
+    pub(crate) fn follow_drain(&self) -> bool {
+        let must_close = self.drain.follow(self.peers.drain_reason(), Instant::now());
+        self.config.metrics.set_draining(self.drain.reason().is_some());
+        must_close
     }
 
     /// Sends a message to the subscribers of all servers. The result is their number.

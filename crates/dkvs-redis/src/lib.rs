@@ -24,6 +24,7 @@ mod coalesce;
 mod commands;
 mod connection;
 mod databases;
+mod drain;
 mod failure;
 mod footprint;
 mod front_end;
@@ -35,6 +36,7 @@ mod plan;
 pub mod protocol;
 mod pubsub;
 mod queue;
+mod refusals;
 mod registers;
 mod reply_memory;
 mod scripts;
@@ -55,6 +57,7 @@ use std::time::Duration;
 pub use address::Address;
 use dkvs::{Client, Socket};
 use dkvs_commands::glob;
+use dkvs_proto::message::refused::RefusalReason;
 pub use front_end::Config;
 use futures::stream::{self, BoxStream, StreamExt};
 pub use metrics::Metrics;
@@ -127,7 +130,7 @@ async fn serve_all(
     stop: CancellationToken,
 ) {
     for command in commands::refused_by_quorum_keys() {
-        front_end.config.metrics.count_refusals(&command, 0);
+        front_end.config.metrics.count_refusals(RefusalReason::QuorumKeys, &command, 0);
     }
     let front_end = Arc::new(front_end);
     // Its task ends when the set is dropped.
@@ -140,6 +143,9 @@ async fn serve_all(
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
+    let mut look = interval(drain::LOOK_INTERVAL);
+    // Ends the connections that are open now.
+    let mut closing = stop.child_token();
     let mut key_changes = front_end.config.credentials.changes();
     loop {
         tokio::select! {
@@ -147,11 +153,14 @@ async fn serve_all(
             () = stop.cancelled() => break,
             () = key_changes.next() => front_end.clients.close_refused(&front_end.config.credentials),
             _ = tick.tick() => front_end.tick(),
+            _ = look.tick() => if front_end.follow_drain() {
+                std::mem::replace(&mut closing, stop.child_token()).cancel();
+            },
             Some(_) = connections.join_next() => {}
             Some(accepted) = accepted.next() => match accepted {
                 Ok(Accepted { stream, address, local }) => match open(&front_end, address, local) {
                     Some(session) => {
-                        connections.spawn(connection::serve(stream, session, stop.clone()));
+                        connections.spawn(connection::serve(stream, session, closing.clone()));
                     }
                     None => refuse(stream),
                 },

@@ -1,12 +1,13 @@
 //! Metrics of the Redis front end.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dkvs::Operation;
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
+use dkvs_proto::message::refused::RefusalReason;
 
 /// The value of the metric label `door`.
 const FRONT_END: &str = "redis";
@@ -19,8 +20,9 @@ pub struct Metrics {
     /// Set when the front end starts.
     pub(crate) reply_bytes: OnceLock<Budget>,
     evicted: AtomicU64,
-    /// How often quorum keys have refused each command.
-    refused: Mutex<BTreeMap<String, u64>>,
+    is_draining: AtomicBool,
+    /// How often each command was refused. The names are those of Redis, so their number is bounded.
+    refused: Mutex<BTreeMap<(RefusalReason, String), u64>>,
 }
 
 impl Default for Metrics {
@@ -32,6 +34,7 @@ impl Default for Metrics {
             connections: Budget::new(usize::MAX),
             reply_bytes: OnceLock::new(),
             evicted: AtomicU64::new(0),
+            is_draining: AtomicBool::new(false),
             refused: Mutex::default(),
         }
     }
@@ -41,17 +44,32 @@ impl Metrics {
     /// The commands that database 0 has refused because it has quorum keys, each with how often.
     #[must_use]
     pub fn refused_commands(&self) -> Vec<(String, u64)> {
+        self.refusals_for(|reason| reason == RefusalReason::QuorumKeys)
+    }
+
+    /// All refusals of what Redis would have done, by their [labels](RefusalReason::label), each with how often.
+    #[must_use]
+    pub fn refusals(&self) -> Vec<(String, u64)> {
+        self.refusals_for(|_| true)
+    }
+
+    fn refusals_for(&self, is_wanted: impl Fn(RefusalReason) -> bool) -> Vec<(String, u64)> {
         let refused = self.refused();
-        refused.iter().filter(|(_, count)| **count > 0).map(|(name, count)| (name.clone(), *count)).collect()
+        let wanted = refused.iter().filter(|((reason, _), count)| **count > 0 && is_wanted(*reason));
+        wanted.map(|((reason, command), count)| (reason.label(command), *count)).collect()
     }
 
     /// Adds `count` refusals of a command, and returns their number. Adding none makes the series appear, so that a
     /// monitor sees the first refusal as an increase.
-    pub(crate) fn count_refusals(&self, command: &str, count: u64) -> u64 {
-        *self.refused().entry(command.to_owned()).and_modify(|sum| *sum += count).or_insert(count)
+    pub(crate) fn count_refusals(&self, reason: RefusalReason, command: &str, count: u64) -> u64 {
+        *self.refused().entry((reason, command.to_owned())).and_modify(|sum| *sum += count).or_insert(count)
     }
 
-    fn refused(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::Relaxed);
+    }
+
+    fn refused(&self) -> MutexGuard<'_, BTreeMap<(RefusalReason, String), u64>> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,10 +104,15 @@ impl Source for Metrics {
         ));
         let help = "Redis clients that were disconnected, because they did not read their replies.";
         metrics.push(Metric::new("redis_evicted_clients", help, Value::count(&self.evicted)));
-        let help = "Commands that Redis database 0 has refused, because they need atomic keys.";
-        metrics.extend(self.refused().iter().map(|(command, count)| {
-            Metric::new("redis_refused_commands", help, Value::Counter(to_f64(*count)))
-                .label("command", command)
+        let help = "1 while the Redis front end sends its clients to other servers.";
+        let is_draining = Value::Gauge(self.is_draining.load(Ordering::Relaxed).into());
+        metrics.push(Metric::new("redis_draining", help, is_draining));
+        let help =
+            "Refused commands that Redis would have done. Without a reason, database 0 has quorum keys.";
+        metrics.extend(self.refused().iter().map(|((reason, command), count)| {
+            let metric = Metric::new("redis_refused_commands", help, Value::Counter(to_f64(*count)));
+            let metric = metric.label("command", command);
+            if *reason == RefusalReason::QuorumKeys { metric } else { metric.label("reason", reason.name()) }
         }));
         metrics
     }

@@ -1,11 +1,13 @@
 //! Calls from one Redis front end to those of other servers. They are not part of the public API.
 
+use std::io;
+
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use dkvs_proto::message::{Answer, Request};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -45,5 +47,15 @@ impl<S: Socket> Client<S> {
         }
         snapshot.look_again(server);
         None
+    }
+
+    /// Whether a server's machine refuses connections to its port, so that it is known not to run.
+    #[doc(hidden)]
+    pub async fn has_stopped(&self, server: &ServerName) -> bool {
+        let snapshot = self.snapshot();
+        let address = snapshot.ring.servers().position(server).and_then(|at| snapshot.address_of(at).ok());
+        let Some(address) = address else { return false };
+        let connected = timeout(self.timeout(), self.endpoint().probe_tcp(address)).await;
+        matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use dkvs::register::{Db0, RegisterStatus, Voting};
+use dkvs::register::{Db0, RedisRefusal, RefusalReason, RegisterStatus, Voting};
 use dkvs::{Client, HealthState, Ring, ServerHealth};
 use futures::future::join_all;
 use serde::Serialize;
@@ -43,13 +43,15 @@ pub(super) struct RegistersJson {
 #[derive(Serialize)]
 struct RefusedJson {
     command: String,
+    reason: &'static str,
     count: u64,
 }
 
 impl RegistersJson {
     pub(super) fn of(status: RegisterStatus) -> Self {
-        let refused =
-            status.refused_commands.into_iter().map(|(command, count)| RefusedJson { command, count });
+        let refused = status.refusals.into_iter().map(|RedisRefusal { command, reason, count, .. }| {
+            RefusedJson { command, reason: reason.name(), count }
+        });
         Self {
             voting: status.voting.name(),
             registers: status.registers,
@@ -144,19 +146,22 @@ pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> O
     })
 }
 
-/// Names the commands that Redis database 0 has refused. Many libraries swallow those errors, so nobody else may tell.
-pub(super) fn refusals(statuses: &[Option<RegisterStatus>], db0: Db0) -> Option<String> {
-    let mut counts = BTreeMap::<&str, u64>::new();
-    for (command, count) in statuses.iter().flatten().flat_map(|status| &status.refused_commands) {
-        *counts.entry(command).or_default() += count;
+/// Names the refused Redis commands, by their reasons. Many libraries swallow those errors, so nobody else may tell.
+pub(super) fn refusals(statuses: &[Option<RegisterStatus>], db0: Db0) -> Vec<String> {
+    let mut counts = BTreeMap::<RefusalReason, BTreeMap<&str, u64>>::new();
+    for refusal in statuses.iter().flatten().flat_map(|status| &status.refusals) {
+        *counts.entry(refusal.reason).or_default().entry(&refusal.command).or_default() += refusal.count;
     }
-    let named: Vec<_> =
-        counts.iter().map(|(command, count)| format!("{} ({count})", one_line(command))).collect();
-    (db0 == Db0::Quorum && !named.is_empty()).then(|| {
-        format!(
-            "Redis database 0 has quorum keys, and has refused {}: let the program select one of the databases 1 to \
-             15, or start all servers with --redis-db0 atomic",
-            named.join(", ")
-        )
-    })
+    counts.retain(|reason, _| *reason != RefusalReason::QuorumKeys || db0 == Db0::Quorum);
+    let remark = |(reason, commands): (RefusalReason, BTreeMap<&str, u64>)| {
+        let named: Vec<_> =
+            commands.iter().map(|(command, count)| format!("{} ({count})", one_line(command))).collect();
+        let refuser = if reason == RefusalReason::QuorumKeys {
+            "Redis database 0 has quorum keys, and has"
+        } else {
+            "the Redis front ends have"
+        };
+        format!("{refuser} refused {}: {}", named.join(", "), reason.advice())
+    };
+    counts.into_iter().map(remark).collect()
 }

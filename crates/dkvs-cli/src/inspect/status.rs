@@ -139,8 +139,8 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
             out.finish()?;
             rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
             warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-            let remarks = [registers::unconfirmed(&ring, &registers), registers::refusals(&registers, db0)];
-            remarks.iter().flatten().for_each(|remark| note(remark));
+            let remarks = registers::unconfirmed(&ring, &registers).into_iter();
+            remarks.chain(registers::refusals(&registers, db0)).for_each(|remark| note(&remark));
             if let Some(change) = change {
                 note(&format!("{change}; 'dkvs-client cluster status' shows more"));
             }

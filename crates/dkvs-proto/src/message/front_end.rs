@@ -23,7 +23,7 @@ pub enum FrontEndAsk {
 /// A front end's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrontEndAnswer {
-    /// The server has no Redis front end.
+    /// The server has no Redis front end. To [`FrontEndAsk::Address`] also: the server is unfit for clients.
     Absent,
     /// To [`FrontEndAsk::Address`].
     Address {

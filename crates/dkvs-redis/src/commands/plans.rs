@@ -62,15 +62,20 @@ pub(super) fn mpop(arguments: &[Bytes]) -> Result<Plan, Failure> {
 /// `BLPOP` and its kin.
 pub(super) fn blocking(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
+    let advice = match &*name {
+        "BLMOVE" | "BRPOPLPUSH" => {
+            "LPOP or RPOP, and then push the element. A crash between these two steps loses it".into()
+        }
+        name => format!("{}, one key at a time", name.strip_prefix('B').unwrap_or(name)),
+    };
     Err(Failure::other(format_args!(
-        "{name} is not supported: DKVS cannot wait for a key to change. Poll with {}",
-        name.strip_prefix('B').unwrap_or(&name)
+        "{name} is not supported: DKVS cannot wait for a key to change. Poll with {advice}"
     )))
 }
 
 /// `BITOP operation destination key [key …]`
 pub(super) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
-    Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot read one key and write another in one step"))
+    Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot reach several keys in one step"))
 }
 
 /// `XADD` and its kin.

@@ -2,7 +2,7 @@
 //!
 //! Such a client has a list of sentinels, asks the first that answers for the master, and asks again when its
 //! connection breaks. Every server takes writes, so each front end is a sentinel that names itself. There is no
-//! election. One that is cut off from most servers names no master, so that clients ask the next.
+//! election. One that [drains](crate::drain) does not get here: it closes the connection, so that clients ask the next.
 
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
@@ -16,7 +16,7 @@ use crate::spec::Answer;
 
 /// `SENTINEL GET-MASTER-ADDR-BY-NAME name`
 pub(super) fn master_address(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    if check_name(front_end, arguments).is_err() || front_end.peers.is_cut_off() {
+    if check_name(front_end, arguments).is_err() {
         return Ok(Reply::NullArray);
     }
     let Address { host, port } = &session.client.announced;
@@ -37,7 +37,7 @@ pub(super) fn masters(session: &mut Session, front_end: &FrontEnd, _: &[Bytes]) 
 pub(super) fn sentinels(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
     check_name(front_end, arguments)?;
     let described = front_end.peers.all().into_iter().filter_map(|peer| {
-        let flags = if peer.is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
+        let flags = if peer.takes_clients() { "sentinel" } else { "s_down,sentinel,disconnected" };
         peer.address.map(|address| describe(&id(&address), &address, flags, &[]))
     });
     Ok(Reply::Array(described.collect()))
@@ -60,7 +60,6 @@ fn check_name(front_end: &FrontEnd, arguments: &[Bytes]) -> Result<(), Failure> 
 
 fn describe_master(session: &Session, front_end: &FrontEnd) -> Reply {
     let others = front_end.peers.all().iter().filter(|peer| peer.address.is_some()).count();
-    let flags = if front_end.peers.is_cut_off() { "s_down,o_down,master" } else { "master" };
     let more = [
         ("role-reported", "master"),
         ("config-epoch", "0"),
@@ -68,7 +67,7 @@ fn describe_master(session: &Session, front_end: &FrontEnd) -> Reply {
         ("num-other-sentinels", &others.to_string()),
         ("quorum", "1"),
     ];
-    describe(&front_end.config.master_name, &session.client.announced, flags, &more)
+    describe(&front_end.config.master_name, &session.client.announced, "master", &more)
 }
 
 fn describe(name: &str, address: &Address, flags: &str, more: &[(&str, &str)]) -> Reply {

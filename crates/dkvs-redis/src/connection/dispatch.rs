@@ -1,6 +1,7 @@
 //! Checks a command, and then starts it, answers it, or queues it for `EXEC`.
 
 use bytes::Bytes;
+use dkvs_proto::message::refused::RefusalReason;
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
@@ -8,10 +9,12 @@ use super::pipeline::UnderWay;
 use super::{Connection, End};
 use crate::commands::{COMMANDS, begin, begin_in_line, checked, eval, parse_eval};
 use crate::databases::Keyspace;
+use crate::drain::Verdict;
 use crate::failure::Failure;
 use crate::footprint::Footprint;
 use crate::protocol::Reply;
 use crate::queue::Queue;
+use crate::refusals;
 use crate::session::Replies;
 use crate::spec::{Access, Answer, Handler, Run, Running, Spec};
 
@@ -27,8 +30,22 @@ impl Connection {
         }
         let spec = match checked(&arguments) {
             Ok(spec) => spec,
-            Err((spec, failure)) => return self.reject(spec, failure).await,
+            Err((spec, failure)) => {
+                if spec.is_none()
+                    && !self.session.is_strangers()
+                    && let Some(command) = refusals::missing(&arguments)
+                {
+                    self.session.keys.front_end.note_refusal(command, RefusalReason::Unsupported);
+                }
+                return self.reject(spec, failure).await;
+            }
         };
+        // Before the credential, which a proxy's health check does not have.
+        match self.session.keys.front_end.drain.reason().map(|reason| reason.verdict(spec)) {
+            None | Some(Verdict::Serve) => {}
+            Some(Verdict::Refuse(failure)) => return self.reject(Some(spec), failure).await,
+            Some(Verdict::Close) => return Err(End::Asked),
+        }
         if let Err(failure) = spec.check(&self.session) {
             return self.reject(Some(spec), failure).await;
         }
@@ -60,7 +77,10 @@ impl Connection {
     async fn enqueue(&mut self, spec: &'static Spec, db: u8, arguments: Vec<Bytes>) -> Result<(), End> {
         match self.keyspace_of(spec, db).await {
             Ok(Keyspace::Quorum) if spec.needs_register() => {
-                let failure = self.session.keys.front_end.refuse(&spec.name.to_uppercase());
+                // Another database would not cure what the plan refuses.
+                let failure = spec.planner().and_then(|plan| plan(&arguments).err());
+                let failure =
+                    failure.unwrap_or_else(|| self.session.keys.front_end.refuse(&spec.name.to_uppercase()));
                 return self.reject(Some(spec), failure).await;
             }
             Ok(_) => {}
@@ -75,6 +95,9 @@ impl Connection {
 
     /// Rejects a command. Inside `MULTI`, that also makes `EXEC` abort.
     async fn reject(&mut self, spec: Option<&'static Spec>, failure: Failure) -> Result<(), End> {
+        if let Some(spec) = spec {
+            self.session.keys.front_end.note_failure(spec.name, &failure);
+        }
         let is_exec = spec.is_some_and(|spec| matches!(spec.run, Run::Exec));
         let failure = match &mut self.queue {
             _ if is_exec => {
@@ -126,7 +149,7 @@ impl Connection {
                 self.settle().await?;
                 let front_end = self.session.keys.front_end.clone();
                 let answer = run(&mut self.session, &front_end, &arguments);
-                self.answer(answer).await
+                self.answer_to(spec.name, answer).await
             }
             Run::Commands(run) => self.answer(run(&COMMANDS, &arguments)).await,
             Run::Subcommand => self.answer(Err(Failure::arity(spec.name))).await,
@@ -148,7 +171,7 @@ impl Connection {
             Run::Watch => {
                 self.settle().await?;
                 let answer = Box::pin(self.watch(&arguments[1..])).await;
-                self.answer(answer).await
+                self.answer_to(spec.name, answer).await
             }
             Run::Exec => Box::pin(self.exec()).await,
         }
@@ -192,7 +215,7 @@ impl Connection {
         self.make_way(&mut Footprint::of(Access::Read, None)).await?;
         let invocation = match parse_eval(&self.session, db, spec, arguments).await {
             Ok(invocation) => invocation,
-            Err(failure) => return self.answer(Err(failure)).await,
+            Err(failure) => return self.answer_to(spec.name, Err(failure)).await,
         };
         let keyspace = if invocation.has_keys() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) };
         let key = invocation.only_key().filter(|_| matches!(keyspace, Ok(Keyspace::Atomic(_))));
@@ -213,6 +236,14 @@ impl Connection {
         let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
         let version = self.wants_reply().then_some(self.session.version);
         self.under_way.push_back(UnderWay { spec, footprint, running, begun, version });
+    }
+
+    /// Like [`Self::answer`], for a reply that may be a refusal.
+    pub(super) async fn answer_to(&mut self, command: &str, answer: Answer) -> Result<(), End> {
+        if let Err(failure) = &answer {
+            self.session.keys.front_end.note_failure(command, failure);
+        }
+        self.answer(answer).await
     }
 
     /// Appends a reply that is ready.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use dkvs_metrics::Permit;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_tls::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::Decoder as _;
@@ -64,7 +65,7 @@ enum End {
     Closed,
     /// The client violated the protocol or a size limit.
     Protocol(ProtocolError),
-    /// The client asked for it.
+    /// The client has asked for it, or is sent away. It gets its earlier replies.
     Asked,
 }
 
@@ -115,6 +116,9 @@ impl Connection {
     /// Answers with the error after all other replies.
     async fn refuse(&mut self, error: &ProtocolError) -> bool {
         tracing::debug!(client = %self.session.client.address, %error, "closing a connection");
+        if matches!(error, ProtocolError::TooBig(_)) && !self.session.is_strangers() {
+            self.session.keys.front_end.note_refusal("(request)", RefusalReason::Limit);
+        }
         if self.settle().await.is_err() {
             return false;
         }

@@ -79,6 +79,9 @@ impl Connection {
         if let Some(operation) = spec.operation() {
             self.session.keys.front_end.config.metrics.answered(operation, outcome(&answer), begun.elapsed());
         }
+        if let Err(failure) = &answer {
+            self.session.keys.front_end.note_failure(spec.name, failure);
+        }
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.len().max(self.value_len - self.value_len / 8);
         if let Some(version) = version {

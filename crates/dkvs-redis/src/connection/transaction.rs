@@ -22,6 +22,9 @@ use crate::registers::{Job, Name};
 use crate::session::Watch;
 use crate::spec::{Answer, Run};
 
+const SEVERAL_KEYS: Failure =
+    Failure::fixed("ERR WATCH takes one key here: DKVS cannot check several keys in one step");
+
 /// What a queued command does.
 enum Part {
     /// It works on this register. A command comes with the finish of its plan.
@@ -52,6 +55,9 @@ impl Connection {
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
         let keyspace = self.keyspace(self.session.db).await;
         if keyspace == Ok(Keyspace::Quorum) {
+            if keys.iter().any(|key| *key != keys[0]) {
+                return Err(SEVERAL_KEYS);
+            }
             return Err(self.session.keys.front_end.refuse("WATCH"));
         }
         // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
@@ -68,11 +74,7 @@ impl Connection {
             Some(Watch::Failed { is_told: false }) => {
                 return Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"));
             }
-            None | Some(Watch::Key(..) | Watch::Failed { .. }) => {
-                return Err(Failure::fixed(
-                    "ERR WATCH takes one key here: DKVS cannot check several keys in one step",
-                ));
-            }
+            None | Some(Watch::Key(..) | Watch::Failed { .. }) => return Err(SEVERAL_KEYS),
         };
         self.session.watch = Some(Box::new(Watch::Key(name, version)));
         Ok(Reply::OK)
@@ -108,7 +110,7 @@ impl Connection {
             None if watched.is_some() => {
                 let reason = "after WATCH all commands must have the watched key and no other: DKVS cannot change \
                               several keys in one step";
-                self.answer(Err(Failure::aborted(reason))).await
+                self.answer_to("exec", Err(Failure::aborted(reason))).await
             }
             None | Some(_) => self.batch(parts).await,
         }
@@ -192,6 +194,7 @@ impl Connection {
             Ok((Some(results), charge)) => (results, charge),
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
             Err(failure) => {
+                front_end.note_failure("exec", &failure);
                 let answer = Err(failure);
                 parts.iter().for_each(|(_, queued)| count(queued, &answer));
                 for _ in 0..if is_whole { 1 } else { parts.len() } {
@@ -219,7 +222,7 @@ impl Connection {
                 }
             };
             count(&queued, &answer);
-            self.answer(answer).await?;
+            self.answer_to(queued.spec.name, answer).await?;
         }
         self.settle().await
     }

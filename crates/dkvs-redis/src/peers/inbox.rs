@@ -2,11 +2,14 @@
 
 use std::sync::{Arc, OnceLock};
 
+use dkvs::HealthState;
+use dkvs_metrics::Source;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
+use crate::drain::is_unfit;
 use crate::pubsub::Subscriptions;
 
 /// Most requests that wait. Each other front end has one with messages under way.
@@ -16,41 +19,61 @@ type Request = (FrontEndAsk, oneshot::Sender<FrontEndAnswer>);
 
 /// The way from a server to a front end. Its clones serve one front end.
 #[derive(Clone, Debug, Default)]
-pub struct Inbox(Arc<OnceLock<mpsc::Sender<Request>>>);
+pub struct Inbox {
+    requests: Arc<OnceLock<mpsc::Sender<Request>>>,
+    servers: Arc<OnceLock<Vec<Arc<dyn Source>>>>,
+}
 
 impl Inbox {
     /// Queues a request. The result is `None` if the front end is overloaded, or has stopped.
     pub fn ask(&self, ask: FrontEndAsk) -> BoxFuture<'static, Option<FrontEndAnswer>> {
-        let Some(requests) = self.0.get() else { return Box::pin(async { Some(FrontEndAnswer::Absent) }) };
+        let Some(requests) = self.requests.get() else {
+            return Box::pin(async { Some(FrontEndAnswer::Absent) });
+        };
         let (caller, answer) = oneshot::channel();
         // A request that does not fit is dropped, which ends the wait.
         let _ = requests.try_send((ask, caller));
         Box::pin(async { answer.await.ok() })
     }
 
+    /// Lets the front end follow the health of the servers in its process, so that it sends clients away when they are
+    /// unfit. Only the first call counts.
+    pub fn watch(&self, servers: Vec<Arc<dyn Source>>) {
+        self.servers.get_or_init(|| servers);
+    }
+
+    /// The health of these servers. One that is fit is enough.
+    pub(crate) fn health(&self) -> HealthState {
+        let states = self.servers.get().into_iter().flatten().filter_map(|server| server.health());
+        states.map(|health| health.state).min_by_key(|state| is_unfit(*state)).unwrap_or_default()
+    }
+
     /// Answers requests until it is dropped. An empty host in `address` stands for that of the server.
     pub(crate) async fn serve(self, subscriptions: Arc<Subscriptions>, address: Address) {
         let (sender, mut requests) = mpsc::channel(WAITING_MAX);
-        if self.0.set(sender).is_err() {
+        if self.requests.set(sender).is_err() {
             return;
         }
         while let Some((ask, caller)) = requests.recv().await {
             // The server may have stopped.
-            let _ = caller.send(answer(&subscriptions, &address, ask));
+            let _ = caller.send(self.answer(&subscriptions, &address, ask));
         }
     }
-}
 
-fn answer(subscriptions: &Subscriptions, address: &Address, ask: FrontEndAsk) -> FrontEndAnswer {
-    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    match ask {
-        FrontEndAsk::Address => FrontEndAnswer::Address { host: address.host.clone(), port: address.port },
-        FrontEndAsk::Publish(messages) => FrontEndAnswer::Counts(
-            messages.into_iter().map(|message| number(subscriptions.deliver(message))).collect(),
-        ),
-        FrontEndAsk::Subscribers(topics) => FrontEndAnswer::Counts(
-            topics.iter().map(|topic| number(subscriptions.subscribers(topic))).collect(),
-        ),
-        FrontEndAsk::Topics(pattern) => FrontEndAnswer::Topics(subscriptions.topics(&pattern)),
+    fn answer(&self, subscriptions: &Subscriptions, address: &Address, ask: FrontEndAsk) -> FrontEndAnswer {
+        let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        match ask {
+            FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
+            FrontEndAsk::Address => {
+                FrontEndAnswer::Address { host: address.host.clone(), port: address.port }
+            }
+            FrontEndAsk::Publish(messages) => FrontEndAnswer::Counts(
+                messages.into_iter().map(|message| number(subscriptions.deliver(message))).collect(),
+            ),
+            FrontEndAsk::Subscribers(topics) => FrontEndAnswer::Counts(
+                topics.iter().map(|topic| number(subscriptions.subscribers(topic))).collect(),
+            ),
+            FrontEndAsk::Topics(pattern) => FrontEndAnswer::Topics(subscriptions.topics(&pattern)),
+        }
     }
 }

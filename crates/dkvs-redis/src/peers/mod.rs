@@ -14,9 +14,11 @@ use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
 use futures::future::{BoxFuture, join_all};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::inbox::Inbox;
 use self::outbox::Outbox;
-pub(crate) use self::outbox::Peer;
+pub(crate) use self::outbox::{Peer, Reach};
 use crate::address::Address;
+use crate::drain::{Reason, is_unfit};
 use crate::failure::Failure;
 use crate::pubsub::Subscriptions;
 
@@ -31,19 +33,27 @@ pub(crate) trait Servers: Send + Sync + 'static {
     fn await_ready(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>>;
+
+    fn has_stopped<'a>(&'a self, server: &'a ServerName) -> BoxFuture<'a, bool>;
 }
 
 pub(crate) struct Peers {
     servers: Arc<dyn Servers>,
     /// Told when a front end goes down.
     subscriptions: Arc<Subscriptions>,
+    /// Knows the health of this front end's own server.
+    inbox: Inbox,
     /// The guard ends the outbox's task.
     outboxes: Mutex<BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>>,
 }
 
 impl Peers {
-    pub(crate) fn new(servers: Arc<dyn Servers>, subscriptions: Arc<Subscriptions>) -> Arc<Self> {
-        Arc::new(Self { servers, subscriptions, outboxes: Mutex::default() })
+    pub(crate) fn new(
+        servers: Arc<dyn Servers>,
+        subscriptions: Arc<Subscriptions>,
+        inbox: Inbox,
+    ) -> Arc<Self> {
+        Arc::new(Self { servers, subscriptions, inbox, outboxes: Mutex::default() })
     }
 
     /// Fails while a server may be too old for pub/sub.
@@ -59,8 +69,14 @@ impl Peers {
     /// Opens and closes outboxes to match the client's ring, and returns them.
     pub(crate) fn follow_ring(self: &Arc<Self>) -> Vec<Arc<Outbox>> {
         let remote = if self.servers.is_ready() { self.servers.remote().0 } else { Vec::new() };
+        let mut left = Vec::new();
+        self.lock().retain(|name, (outbox, _)| {
+            let stays = remote.contains(name);
+            left.extend((!stays).then(|| outbox.peer()).filter(Peer::takes_clients));
+            stays
+        });
+        left.iter().filter_map(|peer| peer.address.as_ref()).for_each(|address| self.went_down(address));
         let mut outboxes = self.lock();
-        outboxes.retain(|name, _| remote.contains(name));
         let open = |name: &ServerName| {
             let (outbox, closed) = (Arc::new(Outbox::new(name.clone())), CancellationToken::new());
             let peers = Arc::downgrade(self);
@@ -79,7 +95,7 @@ impl Peers {
         message: &Published,
     ) -> Result<impl Future<Output = usize> + use<>, Failure> {
         let outboxes = self.follow_ring();
-        if outboxes.iter().any(|outbox| outbox.is_full() && outbox.peer().is_up) {
+        if outboxes.iter().any(|outbox| outbox.is_full() && outbox.peer().is_up()) {
             return Err(Failure::fixed("TRYAGAIN messages come faster than another server takes them"));
         }
         let counts = join_all(outboxes.iter().filter_map(|outbox| outbox.push(message.clone())));
@@ -89,7 +105,7 @@ impl Peers {
     /// The answers of the servers that are up.
     pub(crate) async fn ask_all(self: &Arc<Self>, ask: &FrontEndAsk) -> Vec<FrontEndAnswer> {
         let outboxes = self.follow_ring();
-        let up = outboxes.iter().filter(|outbox| outbox.peer().is_up);
+        let up = outboxes.iter().filter(|outbox| outbox.peer().is_up());
         let answers = join_all(up.map(|outbox| self.servers.ask(&outbox.server, ask.clone()))).await;
         answers.into_iter().flatten().collect()
     }
@@ -98,15 +114,14 @@ impl Peers {
         self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
     }
 
-    /// Whether fewer than half of the servers answer, so that clients are better off elsewhere.
-    pub(crate) fn is_cut_off(self: &Arc<Self>) -> bool {
-        let (peers, local) = (self.all(), self.servers.remote().1);
-        peers.iter().filter(|peer| !peer.is_up).count() * 2 > peers.len() + local
+    /// Why clients would be better off at another server.
+    pub(crate) fn drain_reason(self: &Arc<Self>) -> Option<Reason> {
+        Reason::of(self.inbox.health(), &self.all(), self.servers.remote().1)
     }
 
-    /// Some clients follow any sentinel that tells of a failover, so one that is cut off must stay silent.
+    /// Some clients follow any sentinel that tells of a failover, so one that does not want them must stay silent.
     fn went_down(self: &Arc<Self>, address: &Address) {
-        if !self.is_cut_off() {
+        if self.drain_reason().is_none() && !is_unfit(self.inbox.health()) {
             self.subscriptions.tell_failover(address);
         }
     }
@@ -131,5 +146,9 @@ impl<S: Socket> Servers for Client<S> {
 
     fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>> {
         Box::pin(self.ask_front_end(server, ask))
+    }
+
+    fn has_stopped<'a>(&'a self, server: &'a ServerName) -> BoxFuture<'a, bool> {
+        Box::pin(self.has_stopped(server))
     }
 }

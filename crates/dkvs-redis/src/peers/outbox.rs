@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dkvs::ServerName;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
+use futures::future::join;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -37,10 +38,32 @@ pub(crate) struct Outbox {
 /// What is known about another server.
 #[derive(Clone)]
 pub(crate) struct Peer {
-    /// Whether it has answered the last request, or none has ended yet.
-    pub(crate) is_up: bool,
-    /// Where clients reach its front end, if it has one.
+    pub(crate) reach: Reach,
+    /// Where clients reach its front end, if it has ever had one.
     pub(crate) address: Option<Address>,
+}
+
+/// How the last request to a server has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// It has answered, or no request has ended yet.
+    Fit,
+    /// It has answered, but has no front end that wants clients.
+    Unfit,
+    /// It has not answered, and may be running.
+    Silent,
+    /// Its port is closed.
+    Stopped,
+}
+
+impl Peer {
+    pub(crate) fn is_up(&self) -> bool {
+        matches!(self.reach, Reach::Fit | Reach::Unfit)
+    }
+
+    pub(crate) fn takes_clients(&self) -> bool {
+        self.reach == Reach::Fit && self.address.is_some()
+    }
 }
 
 struct State {
@@ -54,8 +77,11 @@ type Waiting = (Published, Option<oneshot::Sender<u32>>);
 
 impl Outbox {
     pub(super) fn new(server: ServerName) -> Self {
-        let state =
-            State { peer: Peer { is_up: true, address: None }, waiting: VecDeque::new(), waiting_len: 0 };
+        let state = State {
+            peer: Peer { reach: Reach::Fit, address: None },
+            waiting: VecDeque::new(),
+            waiting_len: 0,
+        };
         Self { server, state: Mutex::new(state), has_messages: Notify::new() }
     }
 
@@ -70,50 +96,62 @@ impl Outbox {
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, message: Published) -> Option<oneshot::Receiver<u32>> {
         let mut state = Some(self.lock()).filter(|state| state.waiting_len < WAITING_LEN_MAX)?;
-        let (publisher, count) = state.peer.is_up.then(oneshot::channel).unzip();
+        let (publisher, count) = state.peer.is_up().then(oneshot::channel).unzip();
         state.waiting_len += message_len(&message);
         state.waiting.push_back((message, publisher));
         self.has_messages.notify_one();
         count
     }
 
-    /// Sends messages and probes. It never returns. `went_down` gets the address of a front end that has failed.
+    /// Sends messages and probes. It never returns. `went_down` gets the address of a front end that has failed, or
+    /// sends its clients away.
     pub(super) async fn run(self: Arc<Self>, servers: Arc<dyn Servers>, went_down: impl Fn(Address)) {
         let (mut next_probe, mut failures) = (Instant::now(), 0_u32);
         loop {
-            let is_up = if Instant::now() >= next_probe {
-                let is_up = self.probe(&*servers).await;
+            let before = self.peer();
+            let reach = if Instant::now() >= next_probe {
+                let reach = self.probe(&*servers, before.is_up()).await;
                 next_probe = Instant::now() + PROBE_INTERVAL;
-                is_up
+                reach
             } else if let Some(batch) = self.take() {
-                self.send(&*servers, batch).await
+                match (self.send(&*servers, batch).await, before.reach) {
+                    (true, Reach::Silent | Reach::Stopped) => Reach::Fit,
+                    (false, Reach::Fit | Reach::Unfit) => Reach::Silent,
+                    (_, same) => same,
+                }
             } else {
                 let _ = timeout_at(next_probe, self.has_messages.notified()).await;
                 continue;
             };
-            self.note(is_up);
-            failures = if is_up { 0 } else { failures.saturating_add(1) };
-            match failures {
-                0 => continue,
-                1 => next_probe = Instant::now(),
-                // By now the other outboxes know whether it is this server that is cut off, or was paused.
-                2 => self.peer().address.into_iter().for_each(&went_down),
-                _ => {}
+            self.note(reach);
+            failures = if self.peer().is_up() { 0 } else { failures.saturating_add(1) };
+            let has_turned_unfit = before.takes_clients() && reach == Reach::Unfit;
+            // After the second failure, the other outboxes know whether it is this server that is cut off, or was paused.
+            if failures == 2 || has_turned_unfit {
+                before.address.into_iter().for_each(&went_down);
             }
-            sleep(RETRY_PAUSE).await;
+            if failures == 1 {
+                next_probe = Instant::now();
+            }
+            if failures > 0 {
+                sleep(RETRY_PAUSE).await;
+            }
         }
     }
 
-    async fn probe(&self, servers: &dyn Servers) -> bool {
-        let Some(answer) = servers.ask(&self.server, FrontEndAsk::Address).await else { return false };
-        self.lock().peer.address = match answer {
-            FrontEndAnswer::Address { host, port } if host.is_empty() => {
-                Some(Address { host: self.server.host().to_string(), port })
+    async fn probe(&self, servers: &dyn Servers, was_up: bool) -> Reach {
+        let has_stopped = async { !was_up && servers.has_stopped(&self.server).await };
+        let (host, port) = match join(servers.ask(&self.server, FrontEndAsk::Address), has_stopped).await {
+            (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
+            (Some(FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_)), _) => {
+                return Reach::Unfit;
             }
-            FrontEndAnswer::Address { host, port } => Some(Address { host, port }),
-            FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_) => None,
+            (None, true) => return Reach::Stopped,
+            (None, false) => return Reach::Silent,
         };
-        true
+        let host = if host.is_empty() { self.server.host().to_string() } else { host };
+        self.lock().peer.address = Some(Address { host, port });
+        Reach::Fit
     }
 
     async fn send(&self, servers: &dyn Servers, batch: Vec<Waiting>) -> bool {
@@ -141,10 +179,10 @@ impl Outbox {
     }
 
     /// Records how a request has ended.
-    fn note(&self, is_up: bool) {
+    fn note(&self, reach: Reach) {
         let mut state = self.lock();
-        state.peer.is_up = is_up;
-        if !is_up {
+        state.peer.reach = reach;
+        if !state.peer.is_up() {
             (state.waiting, state.waiting_len) = (VecDeque::new(), 0);
         }
     }

@@ -81,8 +81,9 @@ pub(crate) async fn run(
         });
         let local = SocketAddr::new(shared.ips[host], PORT);
         let end = stop.child_token();
-        let serving =
-            testing::serve(machine, local, connections.boxed(), client, Config::default(), end.clone());
+        let config = Config::default();
+        config.inbox.watch(vec![server.metrics()]);
+        let serving = testing::serve(machine, local, connections.boxed(), client, config, end.clone());
         let watching = end.run_until_cancelled(async {
             while !shared.is_redis_done() && !recorded.is_stranded() {
                 sleep(LOOK_PAUSE).await;

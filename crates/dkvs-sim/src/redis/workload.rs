@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::{Connection, Words};
 use super::requests::Order;
+use crate::history::SETTLE;
 use crate::history::redis::{Call, Kind, Outcome, Request, Token};
 use crate::history::registers::Name;
 use crate::host::Host;
@@ -53,12 +54,12 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
     let front_end = *pick(&shared.plan.redis.front_ends, &mut random);
     let mut worker =
         Worker { shared: shared.clone(), random, front_end, connection: None, locks: BTreeMap::new() };
-    let mut is_healed = false;
+    let mut has_settled = false;
     while worker.think().await {
-        if shared.is_healed() && !is_healed {
-            // A connection may have broken unnoticed, which is no failure of the healed cluster.
+        if !has_settled && let Some(healed) = shared.recorder.with(|history| history.healed) {
+            // A connection may have broken or been drained unnoticed, which is no failure of the healed cluster.
             worker.connection = None;
-            is_healed = true;
+            has_settled = now() >= healed + micros(SETTLE);
         }
         worker.step().await;
     }

@@ -8,7 +8,8 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use dkvs_proto::message::register::{RegisterReport, RegistersReport, Voting};
+use dkvs_proto::message::refused::RefusalReason;
+use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::Client;
@@ -49,14 +50,33 @@ pub struct RegisterStatus {
     pub redis_db0: Option<Db0>,
     /// The commands that its Redis front end has refused in database 0, because they need registers, and how often.
     pub refused_commands: Vec<(String, u64)>,
+    /// All that its Redis front end has refused, and Redis would have done.
+    pub refusals: Vec<RedisRefusal>,
+}
+
+/// The refusals of one Redis command for one reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisRefusal {
+    /// The command, in upper case.
+    pub command: String,
+    /// Why it was refused.
+    pub reason: RefusalReason,
+    /// How often, since the server's start.
+    pub count: u64,
 }
 
 impl RegisterStatus {
     fn of(report: RegistersReport) -> Self {
         let RegistersReport { voting, registers, tombstones, bytes, done, not_done, unknown, .. } = report;
         let RegistersReport { conflicts, refused_rounds, redis_db0, refused_commands, .. } = report;
-        let refused_commands =
-            refused_commands.into_iter().map(|refused| (refused.name, refused.count)).collect();
+        let refusal = |refused: &RefusedCommand| {
+            let (command, reason) = refused.command_and_reason();
+            RedisRefusal { command: command.into(), reason, count: refused.count }
+        };
+        let refusals: Vec<_> = refused_commands.iter().map(refusal).collect();
+        let of_db0 = refusals.iter().filter(|refusal| refusal.reason == RefusalReason::QuorumKeys);
+        let refused_commands = of_db0.map(|refusal| (refusal.command.clone(), refusal.count)).collect();
         Self {
             voting,
             registers,
@@ -69,6 +89,7 @@ impl RegisterStatus {
             refused_rounds,
             redis_db0,
             refused_commands,
+            refusals,
         }
     }
 }

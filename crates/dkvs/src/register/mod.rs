@@ -53,9 +53,10 @@ use dkvs_core::register::name_of;
 use dkvs_core::register::state::Condition;
 pub use dkvs_core::register::{Ballot, DATABASES, Kind, Round, VALUE_LEN_MAX, Value};
 use dkvs_net::{Port, Socket};
+pub use dkvs_proto::message::refused::RefusalReason;
 pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
 
-pub use self::admin::RegisterStatus;
+pub use self::admin::{RedisRefusal, RegisterStatus};
 pub use self::change::{Change, Changed};
 pub use self::id::OperationId;
 use self::shared::Hint;
