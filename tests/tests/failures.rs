@@ -126,6 +126,27 @@ async fn a_server_may_lose_its_address_and_return_under_another() {
     after.put("k", "4").w(3).timeout(PATIENCE).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_whose_name_leads_to_another_is_down_until_it_calls() {
+    let entry = |number| ServerEntry::new(name(&format!("server-{number}.test"), 1234), 16);
+    let mut cluster = Cluster::start(Plan::with((1..=3).map(entry).collect())).await;
+    let [moving, steady, other] = cluster.owners("k", 3)[..] else { panic!("three owners") };
+    cluster.kill(moving);
+    cluster.mislead(moving, cluster.address(other));
+    let client = cluster.client().await;
+    let taken = "another server has taken over its address";
+    assert!(client.status(moving).await.unwrap_err().to_string().ends_with(taken));
+    assert!(client.explain(moving, "k").await.unwrap_err().to_string().ends_with(taken));
+    assert!(client.health(PATIENCE).await.1[moving.as_usize()].health.is_err());
+    let seen =
+        async || client.status(steady).await.ok()?.peers.into_iter().find(|peer| peer.server == moving);
+    eventually("a peer to notice", async || seen().await.filter(|peer| peer.reason.contains(taken))).await;
+
+    cluster.restart_behind_stale_name(moving, cluster.address(other)).await;
+    let is_up = |peer: &Peer| peer.liveness == Liveness::Up;
+    eventually("a peer to find it", async || seen().await.filter(is_up)).await;
+}
+
 #[tokio::test]
 async fn with_all_servers_down_a_read_is_unavailable_and_a_write_unknown() {
     let mut cluster = Cluster::start(Plan::of(3)).await;

@@ -13,7 +13,7 @@ use anyhow::{Context, anyhow, bail};
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
-use dkvs_net::LocalServer;
+use dkvs_net::{Addresses, LocalServer};
 use dkvs_replica::WallClock;
 use dkvs_tls::Tls;
 use tokio_util::sync::CancellationToken;
@@ -65,13 +65,16 @@ pub(crate) struct OwnServer {
     pub(crate) metrics: Arc<dyn Source>,
     /// The cluster's time, as this server knows it.
     pub(crate) clock: WallClock,
+    /// Where it finds the other servers.
+    pub(crate) addresses: Addresses,
 }
 
 /// What a front end needs to start.
 #[derive(Clone)]
 struct Setup {
     /// The addresses of the servers in this process.
-    servers: String,
+    servers: Vec<(ServerName, SocketAddr)>,
+    addresses: Option<Addresses>,
     client: ClientConfig,
     /// The keys that verify clients' credentials.
     credentials: Keys,
@@ -91,8 +94,9 @@ impl Setup {
     /// Connects to the servers of this process. On a busy machine, their first answer can outlast a request.
     async fn connect(&self) -> anyhow::Result<Client> {
         let start = Instant::now();
+        let seeds: Vec<_> = self.servers.iter().map(|(_, address)| address.to_string()).collect();
         loop {
-            match Client::connect_with(&self.servers, self.client.clone()).await {
+            match Client::connect_with(&seeds.join(","), self.client.clone()).await {
                 // Such a server tells no ring. Its front ends must still report its health, and refuse with its reason.
                 Err(dkvs::Error::Unavailable(_)) if self.has_only_wrong_disks() => {
                     let (name, _) = self.local.first().context("a process has a server")?;
@@ -169,7 +173,9 @@ impl Ports {
         let local = servers.iter().map(|server| (server.name.clone(), server.local.clone())).collect();
         let metrics = servers.iter().map(|server| (server.name.clone(), server.metrics.clone())).collect();
         let clock = servers.first().map(|server| server.clock.clone());
-        let servers: Vec<_> = servers.iter().map(|server| reachable(server.address).to_string()).collect();
+        let addresses = servers.first().map(|server| server.addresses.clone());
+        settings.redis_inbox.watch(servers.iter().map(|server| server.metrics.clone()).collect());
+        let servers = servers.iter().map(|server| (server.name.clone(), reachable(server.address))).collect();
         let endpoint = EndpointConfig {
             keys: settings.front_end_keys(),
             outgoing_streams_max: settings.connections.outgoing,
@@ -182,7 +188,8 @@ impl Ports {
             other_metrics.push(redis.metrics.clone());
         }
         let setup = Setup {
-            servers: servers.join(","),
+            servers,
+            addresses,
             client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
             credentials: settings.keys().clone(),
             tls: settings.tls.clone(),
@@ -227,6 +234,9 @@ impl FrontEnd {
                 let opened = async {
                     let listener = tokio::net::TcpListener::from_std(listener)?;
                     let client = setup.connect().await?;
+                    if let Some(addresses) = &setup.addresses {
+                        client.share_addresses(addresses, &setup.servers);
+                    }
                     client.link_locally(setup.local.clone()).await;
                     if let Some(clock) = setup.clock.clone() {
                         client.set_wall_clock(clock);

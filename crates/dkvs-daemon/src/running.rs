@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::{Bound, Port};
+use dkvs_net::{Addresses, Bound, Port};
 use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -113,6 +113,7 @@ pub(crate) struct Running {
     server: Hosted<Port, AnyStore>,
     /// Holds the directory's lock. `None` in memory.
     dir: Option<DataDir>,
+    addresses: Addresses,
 }
 
 impl Running {
@@ -150,7 +151,7 @@ impl Running {
         if is_copy {
             mark_running();
         }
-        Ok(Self { server, dir })
+        Ok(Self { server, dir, addresses: config.addresses })
     }
 
     pub(crate) fn local_addr(&self) -> SocketAddr {
@@ -170,12 +171,13 @@ impl Running {
 
     pub(crate) fn for_front_ends(&self, name: ServerName) -> OwnServer {
         let (local, metrics) = (self.server.local().clone(), self.server.metrics().clone());
-        OwnServer { name, address: self.local_addr(), local, metrics, clock: self.server.cluster_clock() }
+        let (clock, addresses) = (self.server.cluster_clock(), self.addresses.clone());
+        OwnServer { name, address: self.local_addr(), local, metrics, clock, addresses }
     }
 
     /// Stops the server. After `Ok`, all acknowledged writes are on disk, and the directory is marked clean.
     async fn stop(self, grace: Duration) -> anyhow::Result<()> {
-        let (address, Self { server, dir }) = (self.local_addr(), self);
+        let (address, Self { server, dir, .. }) = (self.local_addr(), self);
         let stopped = server.stop(grace).await;
         stopped.map_err(|error| anyhow!("{address} could not write all data to disk: {error}"))?;
         drop(server);

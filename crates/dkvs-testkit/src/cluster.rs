@@ -288,6 +288,21 @@ impl Cluster {
         self.run(server, port, Start::Unclean).await;
     }
 
+    /// Starts a killed server on another port. Its name leads to `stale` from now on, as in a DNS cache.
+    pub async fn restart_behind_stale_name(&mut self, server: ServerIndex, stale: SocketAddr) {
+        let port = free_port();
+        self.addresses[server.as_usize()] = port.local_addr();
+        self.mislead(server, stale);
+        self.members[server.as_usize()].store.reopen();
+        self.run(server, port, Start::Unclean).await;
+    }
+
+    /// Makes a server's host name lead to this address.
+    pub fn mislead(&self, server: ServerIndex, address: SocketAddr) {
+        let name = self.ring.servers()[server].name.clone();
+        self.names.lock().expect("no panic while it is held").insert(name, address);
+    }
+
     /// All that a server has stored.
     #[must_use]
     pub fn backup(&self, server: ServerIndex) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {

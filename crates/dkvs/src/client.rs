@@ -12,15 +12,14 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
 use dkvs_net::{Addresses, CallError, CallOptions, Endpoint, Port, Socket};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
-use dkvs_proto::message::{Answer, Refusal, Request};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::{Answer, Request};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
 use crate::config::ClientConfig;
-use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words, long_answer, no_server};
+use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, long_answer, no_server};
 use crate::read::batch::Batching;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
@@ -410,40 +409,6 @@ impl<S: Socket> Client<S> {
             End::NotDone => Error::Unavailable(attempts.report()),
             End::MaybeDone | End::MayBegin => Error::Unknown(attempts.report()),
         })
-    }
-
-    /// Sends an admin request to one server, over TCP if `by_stream` is set.
-    pub(crate) async fn ask_admin(
-        &self,
-        snapshot: &Snapshot,
-        server: ServerIndex,
-        request: AdminRequest,
-        by_stream: bool,
-    ) -> Result<AdminAnswer, Error> {
-        if !snapshot.knows(server) {
-            return Err(Error::Usage(format!("there is no server {server}")));
-        }
-        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
-        let no_answer = |reason: String| {
-            snapshot.look_again(server);
-            failed(reason)
-        };
-        let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
-        let options = CallOptions::until(Instant::now() + self.inner.config.timeout);
-        let request = Request::Admin(request);
-        let answer = if by_stream {
-            self.inner.endpoint.call_by_stream(to, &request, options).await
-        } else {
-            self.inner.endpoint.call(to, &request, options).await
-        };
-        match answer.map_err(|error| no_answer(error.to_string()))? {
-            Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {
-                Err(snapshot.failed(server, QuorumKind::Read, Failure::Refused(refusal)).1)
-            }
-            Answer::Admin(AdminAnswer::Refused(refusal)) => Err(failed(in_words(&refusal))),
-            Answer::Admin(answer) => Ok(answer),
-            Answer::Client(_) | Answer::Replica(_) => Err(failed(NONSENSE.into())),
-        }
     }
 }
 

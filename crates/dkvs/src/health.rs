@@ -15,6 +15,7 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
+use crate::admin::has_met_another;
 use crate::client::{Client, NONSENSE};
 use crate::error::Error;
 use crate::inspect::Status;
@@ -86,6 +87,7 @@ fn judge(
     status: &Result<Status, Error>,
 ) -> Result<Health, Error> {
     let health = match (answer, status) {
+        (_, Err(error)) if has_met_another(error) => return Err(error.clone()),
         (Ok(Ok(health)), _) => health,
         (Ok(Err(refusal)), Ok(status)) => of_older_release(ring, refusal, status),
         (Ok(Err(_)) | Err(_), Err(error)) => return Err(error.clone()),

@@ -72,6 +72,7 @@
 //! Servers may join and leave while clients read and write. The client notices, fetches the new ring and retries the
 //! operation. At least one server that it knows must remain. [`cluster`] has the commands that change membership.
 
+mod admin;
 mod client;
 pub mod cluster;
 mod config;

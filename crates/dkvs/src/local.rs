@@ -1,13 +1,22 @@
 //! Servers that run in the client's own process, as for the front ends of `dkvs-server`.
 
+use std::net::SocketAddr;
+
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{LocalServer, Socket, resolve};
+use dkvs_net::{Addresses, LocalServer, Socket, resolve};
 use smallvec::SmallVec;
 
 use crate::client::Client;
 use crate::snapshot::Snapshot;
 
 impl<S: Socket> Client<S> {
+    /// Shares the addresses that a server of this process learns. See [`Addresses::shared`]. Call it first.
+    #[doc(hidden)]
+    pub fn share_addresses(&self, server: &Addresses, own: &[(ServerName, SocketAddr)]) {
+        let snapshot = self.snapshot();
+        self.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
+    }
+
     /// Reaches these servers of this process without the network. A get then takes its values from one of them if that
     /// is an owner, and only digests from the others. Quorums, timeouts and errors stay the same.
     ///
@@ -16,9 +25,10 @@ impl<S: Socket> Client<S> {
         let (snapshot, mut names, mut links) = (self.snapshot(), Vec::new(), Vec::new());
         for (name, server) in servers {
             // A server that is about to join is not in the ring yet.
-            let address = match snapshot.ring.servers().position(&name) {
-                Some(index) => snapshot.address_of(index).ok(),
-                None => resolve(&name.host().to_string(), name.port()).await.ok(),
+            let address = match (snapshot.ring.servers().position(&name), snapshot.addresses.own(&name)) {
+                (Some(index), _) => snapshot.address_of(index).ok(),
+                (None, Some(address)) => Some(address),
+                (None, None) => resolve(&name.host().to_string(), name.port()).await.ok(),
             };
             if let Some(address) = address {
                 names.push(name);

@@ -59,7 +59,7 @@ pub(crate) struct Snapshot {
     pub(crate) epoch: u64,
     /// The view, unless the caller supplied the ring. Its disks tell the cluster from another one.
     pub(crate) view: Option<View>,
-    addresses: Addresses,
+    pub(crate) addresses: Addresses,
     /// The cluster's default quorum, if known.
     defaults: Option<Quorum>,
     /// Whether requests are sloppy by default.
@@ -129,6 +129,13 @@ impl Snapshot {
             |(server, until): (&ServerIndex, &Instant)| Some((now.position(&before[*server].name)?, *until));
         let suspects = self.suspects().iter().filter_map(still).collect();
         Self { suspects: Mutex::new(suspects), ..Self::told(ring, addresses, report) }
+    }
+
+    /// The same cluster with other addresses, which are in the ring's order.
+    pub(crate) fn at(&self, addresses: Addresses) -> Self {
+        let (ring, view) = (self.ring.clone(), self.view.clone());
+        let suspects_gauge = Gauge::new(ring.servers().len());
+        Self { ring, view, addresses, suspects: Mutex::default(), suspects_gauge, ..*self }
     }
 
     // ---------------------------------------------------------------------------------------------- quorums

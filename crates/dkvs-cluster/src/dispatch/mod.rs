@@ -296,10 +296,13 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         reply: Responder,
     ) {
         let ReplicaRequest { ring, from, to, ask } = request;
-        if !ask.is_for_any_ring()
-            && let Err(refusal) = self.check_servers(ring, from, to)
-        {
-            return answer(reply, Err(refusal));
+        if !ask.is_for_any_ring() {
+            if let Err(refusal) = self.check_servers(ring, from, to) {
+                return answer(reply, Err(refusal));
+            }
+            if let Some(source) = reply.datagram_source() {
+                self.owners.peers.has_called(from, source);
+            }
         }
         let replica = &self.owners.replica;
         match ask {

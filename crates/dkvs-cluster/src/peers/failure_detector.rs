@@ -98,8 +98,13 @@ impl<S: Socket> Peers<S> {
         }
     }
 
-    /// Pings a server whenever it has been silent for an interval, until dropped.
+    /// Follows a server's liveness and address, until dropped.
     pub(crate) async fn watch(self: Rc<Self>, server: ServerIndex) {
+        tokio::join!(biased; self.ping(server), self.watch_name(server));
+    }
+
+    /// Pings a server whenever it has been silent for an interval.
+    async fn ping(&self, server: ServerIndex) {
         loop {
             let heard = self.detector.borrow().view(server).heard;
             let due = self.start + heard + self.ping_interval;

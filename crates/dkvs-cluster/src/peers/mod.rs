@@ -2,6 +2,7 @@
 //!
 //! A [`Peers`] belongs to one ring. A new view replaces it, and [`Peers::over`] tells its remaining users.
 
+mod addresses;
 mod failure_detector;
 
 use std::cell::{Cell, RefCell};
@@ -172,14 +173,15 @@ impl<S: Socket> Peers<S> {
         let began = self.now();
         let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
-        let answer = match self.addresses.current(to) {
-            Ok(address) => self
+        let address = self.addresses.current(to).ok();
+        let answer = match address {
+            Some(address) => self
                 .endpoint
                 .ask_owned(address, request, CallOptions::until(deadline))
                 .await
                 .map(|answered| answered.answer),
             // A server without an address counts as a silent one.
-            Err(_) => {
+            None => {
                 sleep_until(deadline).await;
                 Err(CallError::TimedOut)
             }
@@ -187,6 +189,7 @@ impl<S: Socket> Peers<S> {
         if let Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::AnotherServer))) = answer {
             // Another server has taken over the address, so the intended one did not reply.
             self.learn(to, began, Some(&CallError::TimedOut));
+            address.into_iter().for_each(|address| self.addresses.is_not_at(to, address));
             self.addresses.look_again(to);
             return Err(OwnerAnswer::Refused(Refusal::AnotherServer));
         }

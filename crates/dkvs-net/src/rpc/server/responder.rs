@@ -96,6 +96,12 @@ impl Responder {
         }
     }
 
+    /// The caller's own port, if the request came as a datagram. A TCP connection comes from any port.
+    #[must_use]
+    pub fn datagram_source(&self) -> Option<SocketAddr> {
+        if let Some(Caller::Datagram(from, _)) = &self.caller { Some(*from) } else { None }
+    }
+
     /// Whether the request may have been executed before, because the server was short of memory for sessions.
     #[must_use]
     pub fn may_be_repeated(&self) -> bool {

@@ -14,28 +14,28 @@
 //! - a failed lookup never removes a known address;
 //! - a name is looked up by one thread at a time, and at most every 3 s.
 //!
-//! A name is looked up again only when its server is silent. If another server of the ring has taken over both address
-//! and port by then, it answers instead, and the change goes unnoticed.
+//! A name is looked up again only when its server is silent. Meanwhile a server learns from its peers where they are,
+//! and where they are not ([`Addresses::is_at`]).
 
+mod host_name;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use self::host_name::HostName;
 use crate::lock;
 use crate::port::preferred;
 
 /// Finds the address of a server, and may block.
 pub type Resolver = Arc<dyn Fn(&ServerName) -> io::Result<SocketAddr> + Send + Sync>;
-
-/// Minimum interval between lookups of one name.
-const PAUSE: Duration = Duration::from_secs(3);
 
 /// How long startup waits for the first lookups. Resolvers retry a lost query after 5 s, so more would rarely help.
 const FIRST_MAX: Duration = Duration::from_secs(2);
@@ -45,32 +45,28 @@ const FIRST_MAX: Duration = Duration::from_secs(2);
 pub struct Addresses {
     places: Arc<[AddressSlot]>,
     /// For servers that join later.
-    resolver: Resolver,
+    names: Arc<Names>,
+    /// Servers of this process, whose host names need no lookup.
+    own: Arc<[(ServerName, SocketAddr)]>,
 }
 
 #[derive(Clone)]
 enum AddressSlot {
     Fixed(SocketAddr),
-    Named(Arc<Named>),
+    Named(Arc<HostName>),
 }
 
-struct Named {
-    name: ServerName,
+/// The host names in use. All lists that stem from one share them.
+struct Names {
     resolver: Resolver,
-    state: Mutex<State>,
-}
-
-struct State {
-    found: Result<SocketAddr, Arc<io::Error>>,
-    is_looked_up: bool,
-    again_at: Instant,
+    known: Mutex<BTreeMap<ServerName, Weak<HostName>>>,
 }
 
 /// Fixed addresses, for servers whose names are not meant to be resolved.
 impl From<Vec<SocketAddr>> for Addresses {
     fn from(addresses: Vec<SocketAddr>) -> Self {
         let places = addresses.into_iter().map(AddressSlot::Fixed).collect();
-        Self { places, resolver: Arc::new(system_resolver) }
+        Self { places, ..Self::none(Arc::new(system_resolver)) }
     }
 }
 
@@ -90,28 +86,39 @@ impl Addresses {
     /// [`Addresses::look_up`] with another resolver.
     pub async fn look_up_with(servers: &ServerList, resolver: Resolver) -> Self {
         let now = Instant::now();
-        let places: Arc<[AddressSlot]> =
-            servers.iter().map(|ServerEntry { name, .. }| AddressSlot::new(name, &resolver)).collect();
+        let none = Self::none(resolver);
+        let places: Arc<[AddressSlot]> = servers.iter().map(|entry| none.slot(&entry.name)).collect();
         let lookups: Vec<_> = places.iter().filter_map(AddressSlot::look_up).collect();
         for ended in lookups {
             let _ = timeout_at(now + FIRST_MAX, ended).await;
         }
-        Self { places, resolver }
+        Self { places, ..none }
+    }
+
+    /// The addresses for a client in this server's process. It shares what the server learns about host names, and
+    /// finds the `own` servers of the process where they listen.
+    #[must_use]
+    pub fn shared(&self, servers: &ServerList, own: &[(ServerName, SocketAddr)]) -> Self {
+        let own = own.iter().filter(|(name, _)| name.ip().is_none()).cloned().collect();
+        let shared = Self { own, ..self.clone() };
+        Self { places: servers.iter().map(|entry| shared.resolving(&entry.name)).collect(), ..shared }
+    }
+
+    /// The address of a server with a host name that was given to [`Addresses::shared`].
+    #[must_use]
+    pub fn own(&self, server: &ServerName) -> Option<SocketAddr> {
+        self.own.iter().find(|(name, _)| name == server).map(|(_, address)| *address)
     }
 
     /// Applies a membership change from `before`, which `self` must match, to `now`. Servers in both lists keep their
     /// addresses. New names are resolved in the background.
     #[must_use]
     pub fn follow(&self, before: &ServerList, now: &ServerList) -> Self {
-        let place = |ServerEntry { name, .. }: &ServerEntry| {
-            if let Some(known) = before.position(name) {
-                return self.places[known.as_usize()].clone();
-            }
-            let place = AddressSlot::new(name, &self.resolver);
-            drop(place.look_up());
-            place
+        let place = |ServerEntry { name, .. }: &ServerEntry| match before.position(name) {
+            Some(known) => self.places[known.as_usize()].clone(),
+            None => self.resolving(name),
         };
-        Self { places: now.iter().map(place).collect(), resolver: self.resolver.clone() }
+        Self { places: now.iter().map(place).collect(), ..self.clone() }
     }
 
     /// How many servers there are.
@@ -133,73 +140,69 @@ impl Addresses {
     pub fn look_again(&self, server: ServerIndex) {
         drop(self.places[server.as_usize()].look_up());
     }
+
+    /// Records that a server with a host name has proved to be at this address. It is reached there from now on.
+    pub fn is_at(&self, server: ServerIndex, address: SocketAddr) {
+        self.host_name(server).iter().for_each(|name| name.is_at(address));
+    }
+
+    /// Records that another server has answered at this address. A server with a host name then has none, until its
+    /// name resolves differently, or it [is found](Addresses::is_at).
+    pub fn is_not_at(&self, server: ServerIndex, address: SocketAddr) {
+        self.host_name(server).iter().for_each(|name| name.is_not_at(address));
+    }
+
+    /// The address of a server's name, if that is not in use. The caller should try it now and then.
+    #[must_use]
+    pub fn doubted(&self, server: ServerIndex) -> Option<SocketAddr> {
+        self.host_name(server)?.doubted()
+    }
+
+    fn none(resolver: Resolver) -> Self {
+        let names = Arc::new(Names { resolver, known: Mutex::default() });
+        Self { places: Arc::default(), names, own: Arc::default() }
+    }
+
+    fn host_name(&self, server: ServerIndex) -> Option<&HostName> {
+        if let AddressSlot::Named(name) = &self.places[server.as_usize()] { Some(name) } else { None }
+    }
+
+    fn slot(&self, name: &ServerName) -> AddressSlot {
+        let fixed = name.ip().map(|ip| SocketAddr::new(ip, name.port())).or_else(|| self.own(name));
+        fixed.map_or_else(|| AddressSlot::Named(self.names.get(name)), AddressSlot::Fixed)
+    }
+
+    /// A slot whose name is looked up in the background.
+    fn resolving(&self, name: &ServerName) -> AddressSlot {
+        let slot = self.slot(name);
+        drop(slot.look_up());
+        slot
+    }
+}
+
+impl Names {
+    fn get(&self, name: &ServerName) -> Arc<HostName> {
+        let mut known = lock(&self.known);
+        known.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let new = HostName::new(name.clone(), self.resolver.clone());
+            known.retain(|_, other| other.strong_count() > 0);
+            known.insert(name.clone(), Arc::downgrade(&new));
+            new
+        })
+    }
 }
 
 impl AddressSlot {
-    /// A host name starts out unresolved.
-    fn new(name: &ServerName, resolver: &Resolver) -> Self {
-        if let Some(ip) = name.ip() {
-            return Self::Fixed(SocketAddr::new(ip, name.port()));
-        }
-        let found = Err(Arc::new(no_address(name, "the resolver has not answered yet")));
-        let state = Mutex::new(State { found, is_looked_up: false, again_at: Instant::now() });
-        Self::Named(Arc::new(Named { name: name.clone(), resolver: resolver.clone(), state }))
-    }
-
     fn current(&self) -> Result<SocketAddr, Arc<io::Error>> {
         match self {
             Self::Fixed(address) => Ok(*address),
-            Self::Named(named) => lock(&named.state).found.clone(),
+            Self::Named(name) => name.current(),
         }
     }
 
-    /// Starts a lookup if one is due. The receiver completes when the lookup ends.
     fn look_up(&self) -> Option<oneshot::Receiver<()>> {
-        let Self::Named(named) = self else { return None };
-        let now = Instant::now();
-        let mut state = lock(&named.state);
-        if state.is_looked_up || now < state.again_at {
-            return None;
-        }
-        (state.is_looked_up, state.again_at) = (true, now + PAUSE);
-        drop(state);
-        let (ending, ended) = oneshot::channel();
-        let in_thread = named.clone();
-        // Not Tokio's blocking pool, which would delay the program's exit.
-        let started = thread::Builder::new().name("dkvs-resolver".into()).spawn(move || {
-            in_thread.learn((in_thread.resolver)(&in_thread.name));
-            // The caller may have stopped waiting.
-            let _ = ending.send(());
-        });
-        if let Err(error) = started {
-            named.learn(Err(error));
-        }
-        Some(ended)
+        if let Self::Named(name) = self { name.look_up() } else { None }
     }
-}
-
-impl Named {
-    /// Records the result of a lookup.
-    fn learn(&self, found: io::Result<SocketAddr>) {
-        let mut state = lock(&self.state);
-        state.is_looked_up = false;
-        match (found, &state.found) {
-            (Ok(address), before) => {
-                if let Ok(before) = before
-                    && *before != address
-                {
-                    tracing::info!(server = %self.name, %before, %address, "a server has a new address");
-                }
-                state.found = Ok(address);
-            }
-            (Err(_), Ok(_)) => {}
-            (Err(error), Err(_)) => state.found = Err(Arc::new(no_address(&self.name, &error.to_string()))),
-        }
-    }
-}
-
-fn no_address(name: &ServerName, reason: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("no address for {}: {reason}", name.host()))
 }
 
 fn system_resolver(name: &ServerName) -> io::Result<SocketAddr> {
@@ -209,9 +212,11 @@ fn system_resolver(name: &ServerName) -> io::Result<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
+    use std::thread;
 
     use dkvs_core::ring::servers::parse;
 
+    use super::host_name::PAUSE;
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -264,7 +269,10 @@ mod tests {
         let list = |text| parse(text, "test").unwrap();
         let before = list("a.test 1 1\n192.0.2.1 1 1\n");
         let resolver = |name: &ServerName| Ok(SocketAddr::from(([127, 0, 0, 1], name.port())));
-        let addresses = Addresses { resolver: Arc::new(resolver), ..vec![place(7), place(8)].into() };
+        let addresses = Addresses {
+            places: [place(7), place(8)].map(AddressSlot::Fixed).into(),
+            ..Addresses::none(Arc::new(resolver))
+        };
         let now = list("192.0.2.2 5 1\na.test 1 1\nb.test 6 1\n");
         let followed = addresses.follow(&before, &now);
         while followed.places.iter().any(|place| place.current().is_err()) {
@@ -272,6 +280,27 @@ mod tests {
         }
         let found: Vec<_> = now.indices().map(|server| followed.current(server).unwrap()).collect();
         assert_eq!(found, ["192.0.2.2:5".parse().unwrap(), place(8), place(6)]);
+    }
+
+    #[tokio::test]
+    async fn a_front_end_shares_where_its_server_has_found_a_peer() {
+        let servers = parse("own.test 1 1\npeer.test 2 1\n", "test").unwrap();
+        let [own, peer] = servers.indices().collect::<Vec<_>>()[..] else { panic!("two servers") };
+        let resolver = |name: &ServerName| Ok(place(name.port()));
+        let server = Addresses::look_up_with(&servers, Arc::new(resolver)).await;
+        let front_end = server.shared(&servers, &[(servers[own].name.clone(), place(9))]);
+        while server.current(peer).is_err() {
+            thread::yield_now();
+        }
+        let found = || (front_end.current(peer).ok(), server.doubted(peer));
+        assert_eq!(front_end.current(own).unwrap(), place(9));
+        server.is_not_at(peer, place(2));
+        assert_eq!(found(), (None, Some(place(2))));
+        server.is_at(peer, place(3));
+        server.is_not_at(peer, place(2));
+        assert_eq!(found(), (Some(place(3)), Some(place(2))), "a late refusal is of the old address");
+        server.is_at(peer, place(2));
+        assert_eq!(found(), (Some(place(2)), None));
     }
 
     fn place(port: u16) -> SocketAddr {

@@ -1,0 +1,47 @@
+//! Finds a peer whose host name has a stale address, as after a container has moved.
+//!
+//! A peer that is silent, but calls from elsewhere, is reached there. Its call has passed the checks of key, role and
+//! ring. The address of its name is preferred as soon as the peer answers there, since a call may have come through NAT.
+
+use std::net::SocketAddr;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::{Answer, Request};
+use tokio::time::{Instant, sleep_until};
+
+use super::Peers;
+
+impl<S: Socket> Peers<S> {
+    /// Records that a peer has sent a datagram from this address.
+    pub(crate) fn has_called(&self, server: ServerIndex, from: SocketAddr) {
+        match self.addresses.current(server) {
+            Ok(current) if current == from || self.answers(server) => {}
+            Ok(_) | Err(_) => self.addresses.is_at(server, from),
+        }
+    }
+
+    /// Tries the address of a peer's host name while that is not in use, until dropped.
+    pub(super) async fn watch_name(&self, server: ServerIndex) {
+        while self.name(server).ip().is_none() {
+            let next = Instant::now() + self.ping_interval;
+            if let Some(address) = self.addresses.doubted(server) {
+                self.addresses.look_again(server);
+                let ping = ReplicaRequest { ring: self.ring.id(), from: self.me, to: server, ask: Ask::Ping };
+                let answer =
+                    self.endpoint.call(address, &Request::Replica(ping), CallOptions::until(next)).await;
+                if matches!(answer, Ok(Answer::Replica(ReplicaAnswer::Alive))) {
+                    self.addresses.is_at(server, address);
+                }
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    /// Whether the peer itself answers at its address. A server of another ring there only keeps it up.
+    fn answers(&self, server: ServerIndex) -> bool {
+        let heard = self.detector.borrow().view(server).heard;
+        self.is_up(server) && self.now() < heard + 2 * self.ping_interval
+    }
+}

@@ -1,0 +1,126 @@
+//! The address of one server that has a host name.
+//!
+//! It is the resolver's latest answer, unless the server has shown that to be stale: DNS caches keep the address of a
+//! container for half a minute after it has moved.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use dkvs_core::ring::servers::ServerName;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Resolver;
+use crate::lock;
+
+/// Minimum interval between lookups of one name.
+pub(super) const PAUSE: Duration = Duration::from_secs(3);
+
+pub(super) struct HostName {
+    name: ServerName,
+    resolver: Resolver,
+    state: Mutex<State>,
+}
+
+struct State {
+    resolved: Result<SocketAddr, Arc<io::Error>>,
+    /// Why the resolved address is not in use.
+    stale: Option<Stale>,
+    is_looked_up: bool,
+    again_at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stale {
+    /// The server was silent, and has called from here.
+    Moved(SocketAddr),
+    /// Another server has answered.
+    Taken,
+}
+
+impl HostName {
+    /// A name starts out unresolved.
+    pub(super) fn new(name: ServerName, resolver: Resolver) -> Arc<Self> {
+        let resolved = Err(no_address(&name, "the resolver has not answered yet"));
+        let state = State { resolved, stale: None, is_looked_up: false, again_at: Instant::now() };
+        Arc::new(Self { name, resolver, state: Mutex::new(state) })
+    }
+
+    pub(super) fn current(&self) -> Result<SocketAddr, Arc<io::Error>> {
+        let state = lock(&self.state);
+        match state.stale {
+            None => state.resolved.clone(),
+            Some(Stale::Moved(address)) => Ok(address),
+            Some(Stale::Taken) => Err(no_address(&self.name, "another server has taken over its address")),
+        }
+    }
+
+    pub(super) fn doubted(&self) -> Option<SocketAddr> {
+        let state = lock(&self.state);
+        state.stale.and(state.resolved.clone().ok())
+    }
+
+    pub(super) fn is_at(&self, address: SocketAddr) {
+        let mut state = lock(&self.state);
+        let stale = (state.resolved.as_ref().ok() != Some(&address)).then_some(Stale::Moved(address));
+        if std::mem::replace(&mut state.stale, stale) != stale && stale.is_some() {
+            tracing::info!(server = %self.name, %address, "a server calls from another address than its name has");
+        }
+    }
+
+    pub(super) fn is_not_at(&self, address: SocketAddr) {
+        if self.current().ok() == Some(address) {
+            lock(&self.state).stale = Some(Stale::Taken);
+        }
+    }
+
+    /// Starts a lookup if one is due. The receiver completes when the lookup ends.
+    pub(super) fn look_up(self: &Arc<Self>) -> Option<oneshot::Receiver<()>> {
+        let now = Instant::now();
+        let mut state = lock(&self.state);
+        if state.is_looked_up || now < state.again_at {
+            return None;
+        }
+        (state.is_looked_up, state.again_at) = (true, now + PAUSE);
+        drop(state);
+        let (ending, ended) = oneshot::channel();
+        let in_thread = self.clone();
+        // Not Tokio's blocking pool, which would delay the program's exit.
+        let started = thread::Builder::new().name("dkvs-resolver".into()).spawn(move || {
+            in_thread.learn((in_thread.resolver)(&in_thread.name));
+            // The caller may have stopped waiting.
+            let _ = ending.send(());
+        });
+        if let Err(error) = started {
+            self.learn(Err(error));
+        }
+        Some(ended)
+    }
+
+    /// Records the result of a lookup.
+    fn learn(&self, found: io::Result<SocketAddr>) {
+        let state = &mut *lock(&self.state);
+        state.is_looked_up = false;
+        match (found, &state.resolved) {
+            (Ok(address), before) => {
+                if let Ok(before) = before
+                    && *before != address
+                {
+                    tracing::info!(server = %self.name, %before, %address, "a server has a new address");
+                    state.stale.take_if(|stale| *stale == Stale::Taken);
+                }
+                state.stale.take_if(|stale| *stale == Stale::Moved(address));
+                state.resolved = Ok(address);
+            }
+            (Err(_), Ok(_)) => {}
+            (Err(error), Err(_)) => state.resolved = Err(no_address(&self.name, &error.to_string())),
+        }
+    }
+}
+
+fn no_address(name: &ServerName, reason: &str) -> Arc<io::Error> {
+    Arc::new(io::Error::new(io::ErrorKind::NotFound, format!("no address for {}: {reason}", name.host())))
+}

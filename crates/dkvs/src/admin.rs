@@ -1,0 +1,94 @@
+//! Sends an admin request to one server, and makes sure that the answer is of that server.
+//!
+//! Admin requests name no addressee, and a stale host name may lead to another server of the ring. A status tells whose
+//! it is, because it lists all servers but its own.
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::client::Failure;
+use dkvs_proto::message::{Answer, Refusal, Request};
+use futures::future::join;
+use tokio::time::Instant;
+
+use crate::client::{Client, NONSENSE};
+use crate::error::{Error, QuorumKind, in_words};
+use crate::snapshot::Snapshot;
+
+/// Whether a request has failed because another server has answered it.
+pub(crate) fn has_met_another(error: &Error) -> bool {
+    matches!(error, Error::Connect { reason, .. } if *reason == in_words(&Refusal::AnotherServer))
+}
+
+impl<S: Socket> Client<S> {
+    /// Sends an admin request to one server, over TCP if `by_stream` is set.
+    pub(crate) async fn ask_admin(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        request: AdminRequest,
+        by_stream: bool,
+    ) -> Result<AdminAnswer, Error> {
+        if !snapshot.knows(server) {
+            return Err(Error::Usage(format!("there is no server {server}")));
+        }
+        let may_be_another = snapshot.name(server).ip().is_none() && asks_for_own_data(&request);
+        let answer = self.call_admin(snapshot, server, request, by_stream);
+        if !may_be_another {
+            return answer.await;
+        }
+        match join(answer, self.call_admin(snapshot, server, AdminRequest::Status, false)).await {
+            (_, Err(error)) if has_met_another(&error) => Err(error),
+            (answer, _) => answer,
+        }
+    }
+
+    async fn call_admin(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        request: AdminRequest,
+        by_stream: bool,
+    ) -> Result<AdminAnswer, Error> {
+        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
+        let no_answer = |reason: String| {
+            snapshot.look_again(server);
+            failed(reason)
+        };
+        let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
+        let options = CallOptions::until(Instant::now() + self.config().timeout);
+        let request = Request::Admin(request);
+        let answer = if by_stream {
+            self.endpoint().call_by_stream(to, &request, options).await
+        } else {
+            self.endpoint().call(to, &request, options).await
+        };
+        match answer.map_err(|error| no_answer(error.to_string()))? {
+            Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {
+                Err(snapshot.failed(server, QuorumKind::Read, Failure::Refused(refusal)).1)
+            }
+            Answer::Admin(AdminAnswer::Refused(refusal)) => Err(failed(in_words(&refusal))),
+            Answer::Admin(AdminAnswer::Status(status))
+                if status.ring == snapshot.ring.id()
+                    && status.peers.iter().any(|peer| peer.server == server) =>
+            {
+                Err(no_answer(in_words(&Refusal::AnotherServer)))
+            }
+            Answer::Admin(answer) => Ok(answer),
+            Answer::Client(_) | Answer::Replica(_) => Err(failed(NONSENSE.into())),
+        }
+    }
+}
+
+fn asks_for_own_data(request: &AdminRequest) -> bool {
+    match request {
+        AdminRequest::Scan { after, .. } => after.is_none(),
+        AdminRequest::Explain { .. } | AdminRequest::ExplainRegister { .. } | AdminRequest::Registers => true,
+        AdminRequest::Ring
+        | AdminRequest::Status
+        | AdminRequest::Cluster
+        | AdminRequest::Change(_)
+        | AdminRequest::Recover { .. }
+        | AdminRequest::RecoverRegisters { .. } => false,
+    }
+}
