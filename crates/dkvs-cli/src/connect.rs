@@ -14,12 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::Db0;
 use dkvs::{
-    Client, ClientConfig, Context, Credential, Durability, Get, KeyPage, Keys, OwnerReport, Partition, Put,
-    Quorum, QuorumKind, ServerList, servers,
+    Client, ClientConfig, Context, Durability, Get, KeyPage, Keys, OwnerReport, Partition, Put, Quorum,
+    QuorumKind, ServerList, servers,
 };
 use dkvs_core::limits::RECORD_LEN_MAX;
 
 use crate::args::Common;
+use crate::credential;
 use crate::failure::Failure;
 use crate::input::check_path;
 use crate::output::note;
@@ -116,17 +117,11 @@ pub(crate) fn config(common: &Common) -> ClientConfig {
     ClientConfig { n, r, w, timeout, sloppy: common.sloppy(), ..ClientConfig::default() }
 }
 
-/// The environment variable with the credential of this client.
-const CREDENTIAL: &str = "DKVS_CREDENTIAL";
-
-/// The library's configuration, with the credential from the environment. There is no option for it, because other
-/// users can see a process's arguments.
+/// The library's configuration, with the credential.
 fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
     // A backup has values as long as its servers allowed, so the limit is theirs to check.
     let mut config = ClientConfig { value_len_max: RECORD_LEN_MAX, ..config(common) };
-    if let Some(line) = std::env::var_os(CREDENTIAL).filter(|line| !line.is_empty()) {
-        let credential: Result<Credential, _> = line.to_string_lossy().parse();
-        let credential = credential.map_err(|error| Failure::Usage(format!("{CREDENTIAL}: {error}")))?;
+    if let Some(credential) = credential::find(common)? {
         config.endpoint.keys = Keys::client(credential);
     }
     Ok(config)

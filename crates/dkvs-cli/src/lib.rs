@@ -14,6 +14,8 @@ mod input;
 
 mod connect;
 
+mod credential;
+
 mod ops;
 
 mod register;
@@ -35,6 +37,8 @@ mod interrupt;
 mod failure;
 
 mod output;
+
+mod table;
 
 mod printable;
 
@@ -101,5 +105,8 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
     });
     // A DNS lookup may still be running. It cannot be interrupted, so do not wait for it.
     runtime.shutdown_background();
+    if matches!(ended, Err(Failure::NobodyAnswered)) && !common.json {
+        output::note(&credential::doubt(common));
+    }
     ended.map_err(|failure| connect::with_source(failure, &args.common))
 }

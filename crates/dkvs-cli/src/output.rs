@@ -25,6 +25,7 @@ use serde::Serialize;
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
 use crate::printable::{counted, for_terminal, text_or_hex};
+use crate::table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -231,9 +232,14 @@ impl<W: Write> Output<W> {
         self.stdout.write_fmt(text).map_err(Failure::Stdout)
     }
 
-    /// Writes a table, [aligned].
+    /// Writes a table whose first row is its heading. The columns in `numbers` are aligned on the right.
     pub(crate) fn table(&mut self, rows: &[Vec<String>], numbers: &[usize]) -> Result<(), Failure> {
-        aligned(rows, numbers).try_for_each(|line| self.text(format_args!("{line}\n")))
+        table::stacked(rows, numbers).iter().try_for_each(|line| self.text(format_args!("{line}\n")))
+    }
+
+    /// Writes a table without a heading.
+    pub(crate) fn rows(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
+        table::wrapped(rows).iter().try_for_each(|line| self.text(format_args!("{line}\n")))
     }
 
     /// Writes a JSON object and a newline.
@@ -278,22 +284,6 @@ impl<W: Write> Output<W> {
             note(&format!("context: {context}"));
         }
     }
-}
-
-/// The lines of a table with two spaces between columns. The columns in `numbers` are aligned on the right.
-pub(crate) fn aligned(rows: &[Vec<String>], numbers: &[usize]) -> impl Iterator<Item = String> {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    rows.iter().map(move |row| {
-        let cell = |(column, cell): (usize, &String)| {
-            let width = widths[column];
-            if numbers.contains(&column) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
-        };
-        row.iter().enumerate().map(cell).collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    })
 }
 
 /// Mentions that the key has siblings. `of` names the key if the answer is about several keys.

@@ -219,7 +219,7 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
     let ran = cluster.run("explain color");
     let lines: Vec<&str> = ran.text().lines().collect();
     assert!(ran.code == 0 && ran.stderr.is_empty() && !ran.text().contains("secret"), "{ran:?}");
-    assert!(lines.iter().all(|line| line.len() <= 100), "{ran:?}");
+    assert!(lines.iter().all(|line| line.len() <= 80), "{ran:?}");
     assert_eq!(
         lines[0],
         format!("position {}, partition {}", position(b"color"), dkvs::Partition::of_key(b"color"))
@@ -228,8 +228,9 @@ fn explain_shows_what_each_owner_holds_of_a_key_and_not_the_values() {
     for name in &cluster.names {
         assert!(ran.text().contains(&format!("\n{name}: record ")), "{ran:?}");
     }
-    let values: Vec<_> = lines.iter().filter(|line| line.starts_with("  value ")).collect();
-    assert!(values.len() == 3 && values.iter().all(|line| line.contains(" 6 B  expires 2")), "{ran:?}");
+    let values: Vec<_> = lines.windows(2).filter(|two| two[0].starts_with("  value ")).collect();
+    let is_whole = |two: &&[&str]| two[0].ends_with(" 6 B") && two[1].trim_start().starts_with("expires 2");
+    assert!(values.len() == 3 && values.iter().all(is_whole), "{ran:?}");
     cluster.advance_clocks(3_600_000);
     assert_eq!(cluster.run("explain color").text().matches("expired 2").count(), 3);
 

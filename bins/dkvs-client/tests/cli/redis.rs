@@ -1,5 +1,6 @@
 //! Importing from a running Redis.
 
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -262,6 +263,22 @@ fn an_error_of_redis_is_no_deleted_key() {
     assert!(ran.code == 4 && ran.stderr.contains("allow this user MULTI and EXEC"), "{ran:?}");
 }
 
+/// Returns a port that leads each connection to the next of `ports`.
+fn balancer(ports: [u16; 3]) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("it is bound").port();
+    let copy = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
+    std::thread::spawn(move || {
+        for (near, port) in listener.incoming().flatten().zip(ports.into_iter().cycle()) {
+            let far = TcpStream::connect(("127.0.0.1", port)).expect("the node listens");
+            for (mut from, mut to) in [(copy(&near), copy(&far)), (far, near)] {
+                std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    port
+}
+
 #[test]
 fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     let node = || {
@@ -311,6 +328,12 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
         "{checked}"
     );
     assert!(checked["commands"]["atomic"].to_string().contains("hmset"), "{checked}");
+
+    for ports in [[first.port, second.port, third.port], [first.port, first.port, second.port]] {
+        let empty = Cluster::start_with(1, 1, Vec::new());
+        let ran = empty.run(&format!("import --db 1 redis://:secret@127.0.0.1:{}", balancer(ports)));
+        assert!(ran.code == 0 && ran.text().starts_with("OK 3 keys"), "behind a load balancer: {ran:?}");
+    }
 
     first.ask("ACL SETUSER ann on >pass ~* +@all -cluster -info");
     fails(&format!("redis://ann:pass@127.0.0.1:{}", first.port), "one node of a Redis Cluster");

@@ -120,7 +120,7 @@ fn an_increment_with_an_unknown_outcome_counts_once_when_it_is_repeated() {
 #[test]
 fn status_and_explain_show_registers_once_they_are_in_use() {
     let mut cluster = Cluster::start_configured(3, 3, Vec::new(), |config| {
-        config.refused_commands = Arc::new(|| vec![("incr\x1b".into(), 2)]);
+        config.refused_commands = Arc::new(|| vec![("incr\x1b".into(), 2), ("FLUSHDB/flush_off".into(), 1)]);
     });
     let quiet = until(&cluster, "status", |ran| ran.code == 0 && ran.stderr.contains("incr\\x1b (6)"));
     assert_eq!(quiet.text().lines().count(), 4, "{quiet:?}");
@@ -128,6 +128,8 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
         quiet.stderr.contains("databases 1 to 15") && quiet.stderr.contains("--redis-db0 atomic"),
         "{quiet:?}"
     );
+
+    assert!(quiet.stderr.contains("have refused FLUSHDB (3): no key was deleted"), "{quiet:?}");
 
     let token = version(&cluster.run("register set lock secret"));
     assert_eq!(cluster.run("register set --if-absent lock other").code, 5);
@@ -140,6 +142,10 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
     let rows: Vec<Vec<&str>> = status.text().lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows[5][..4], ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES"], "{status:?}");
     assert!(rows[6..9].iter().all(|row| row[1..4] == ["yes", "1", "0"]), "{status:?}");
+    assert!(
+        [&status, &explained].iter().flat_map(|ran| ran.text().lines()).all(|line| line.len() <= 80),
+        "{status:?}"
+    );
     let json = cluster.run("status --json").json();
     let sum = |field| (0..3).filter_map(|at| json["servers"][at]["registers"][field].as_u64()).sum::<u64>();
     assert_eq!((sum("registers"), sum("conflicts"), &json["redis_db0"]), (3, 1, &json!("quorum")), "{json}");
@@ -196,6 +202,7 @@ fn status_tells_an_atomic_database_0_and_a_cluster_without_registers() {
         until(&atomic, status, |ran| ran.text().ends_with("Redis database 0: atomic\n"));
     }
     atomic.run("register add --db 0 visits").is(0, "OK 1\n", "");
+    atomic.run_with_stdin("import -", br#"{"key":"k","value":"v"}"#).says(0, "Redis clients will not see");
 
     let old = Cluster::start_configured(2, 2, Vec::new(), |config| config.protocol = 1);
     let json = until(&old, "status --json", |ran| ran.code == 0).json();

@@ -1,6 +1,7 @@
 //! Operations that change the servers of a cluster.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Subcommand;
@@ -16,6 +17,8 @@ Clients read and write meanwhile. A change begins at once, and takes as long as 
 their new owners: 'dkvs-client cluster status --wait' shows how far it is.
 
 Another command may come before the change has ended. It changes the goal.
+
+A server is IP PORT, as in servers.txt, or HOST:PORT, as status prints it.
 
 Examples:
   dkvs-client cluster add 10.0.0.4 4000 --zone b
@@ -160,6 +163,42 @@ pub(crate) fn name(ip: &str, port: &str) -> Result<ServerName, Failure> {
     ServerName::from_fields(ip, port).map_err(|error| Failure::Usage(error.to_string()))
 }
 
+/// Turns each `HOST:PORT` among the arguments of a cluster command into the two words that the command takes.
+pub(super) fn split_names(
+    words: impl IntoIterator<Item = OsString>,
+    program: &clap::Command,
+) -> Vec<OsString> {
+    let takes_value = |word: &str| {
+        let is_it = |option: &clap::Arg| {
+            let names = [
+                option.get_long().map(|long| format!("--{long}")),
+                option.get_short().map(|short| format!("-{short}")),
+            ];
+            names.iter().flatten().any(|name| name == word)
+        };
+        program.get_arguments().any(|option| is_it(option) && option.get_action().takes_values())
+    };
+    // The program's name, the operation and the command, as far as they have come.
+    let mut path: Vec<String> = Vec::new();
+    let (mut split, mut is_value) = (Vec::new(), false);
+    for word in words {
+        let text = word.to_string_lossy().into_owned();
+        let is_argument = !is_value && !text.starts_with('-');
+        is_value = !is_value && takes_value(&text);
+        let takes_servers = matches!(&path[..], [_, op, command] if op == "cluster" && command != "set");
+        match text.parse::<ServerName>() {
+            Ok(name) if is_argument && takes_servers => {
+                split.extend([name.host().to_string().into(), name.port().to_string().into()]);
+            }
+            Ok(_) | Err(_) => split.push(word),
+        }
+        if is_argument && path.len() < 3 {
+            path.push(text);
+        }
+    }
+    split
+}
+
 /// The names in a list of `IP PORT IP PORT...`.
 pub(crate) fn names(fields: &[String]) -> Result<BTreeSet<ServerName>, Failure> {
     fields.chunks_exact(2).map(|pair| name(&pair[0], &pair[1])).collect()
@@ -189,5 +228,30 @@ impl ClusterOp {
             | ClusterCommand::Set { .. }
             | ClusterCommand::Abort => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::args::Args;
+
+    fn op(line: &str) -> String {
+        let words = ["dkvs-client"].into_iter().chain(line.split(' ')).map(Into::into);
+        let args = Args::read(words).unwrap_or_else(|error| panic!("{line}: {error}"));
+        format!("{:?} {:?}", args.op, args.common.connect)
+    }
+
+    #[test]
+    fn a_server_may_be_named_as_status_prints_it() {
+        let table = [
+            ("--connect a:1 cluster add b:2 --zone z", "--connect a:1 cluster add b 2 --zone z"),
+            ("cluster zone --connect a:1 b:2 z", "cluster zone --connect=a:1 b 2 z"),
+            ("cluster replace --lost [::1]:2 c 3", "cluster replace --lost ::1 2 c 3"),
+            ("cluster recover --lost a:1 --lost b:2 --yes", "cluster recover --lost a 1 --lost b 2 --yes"),
+        ];
+        for (short, long) in table {
+            assert_eq!(op(short), op(long));
+        }
+        assert!(op("put cluster a:1").contains("a:1") && op("cluster set a:1").contains("a:1"));
     }
 }

@@ -50,7 +50,7 @@ The client finds the cluster through the first of these that is given:
   3. servers.txt in the working directory
   4. a server at 127.0.0.1:1234
 
-If the cluster has a key, the client needs a credential in the environment variable DKVS_CREDENTIAL.
+If the cluster has a key, the client needs a credential in the environment variable DKVS_CREDENTIAL, or in the file that --credential-file or DKVS_CREDENTIAL_FILE names.
 
 Success prints OK, OK VALUE or OK INDEX. Failure prints FAIL, and the reason on stderr.
 
@@ -103,6 +103,10 @@ pub(crate) struct Common {
     /// Ask these servers for the list of servers; one answer is enough
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub(crate) connect: Option<OsString>,
+
+    /// Read the credential from this file. With the cluster's key in it, the role is admin
+    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub(crate) credential_file: Option<std::path::PathBuf>,
 
     /// Longest time for each read or write: 500ms, 1s, 2m, or seconds without a unit
     #[arg(long, global = true, value_name = "D", default_value = "1s", value_parser = timeout)]
@@ -302,7 +306,7 @@ impl Common {
 impl Args {
     /// Reads a command line. The first word is the name of the program.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut matches = command().try_get_matches_from(words)?;
+        let mut matches = command().try_get_matches_from(cluster::split_names(words, &command()))?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
     }
 

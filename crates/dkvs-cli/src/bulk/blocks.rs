@@ -20,6 +20,9 @@ const BLOCK_LEN: usize = 1 << 20;
 /// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
 const LINE_LEN_MAX: usize = 256 << 20;
 
+/// The least by which a block grows for the rest of its last line.
+const LINE_REST_LEN: usize = 4 << 10;
+
 /// Whole lines of the file.
 pub(super) struct Block {
     pub(super) lines: Vec<u8>,
@@ -98,7 +101,14 @@ fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut lines = reader.fill_buf()?.to_vec();
     reader.consume(lines.len());
     if !lines.ends_with(b"\n") {
-        reader.take(LINE_LEN_MAX as u64).read_until(b'\n', &mut lines)?;
+        // A vector that doubles would ask for twice the limit.
+        let mut is_within_line = true;
+        while is_within_line && lines.len() <= LINE_LEN_MAX {
+            let more = (lines.len() / 2).clamp(LINE_REST_LEN, LINE_LEN_MAX / 8);
+            lines.reserve_exact(more);
+            is_within_line =
+                reader.take(more as u64).read_until(b'\n', &mut lines)? > 0 && !lines.ends_with(b"\n");
+        }
         if lines.len() > LINE_LEN_MAX {
             return Err(io::Error::other(format!("a line has more than {LINE_LEN_MAX} bytes")));
         }

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::time::Instant;
 
+use dkvs::register::Db0;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::Serialize;
@@ -10,6 +11,7 @@ use tokio::sync::mpsc;
 
 use super::add::{Restored, restore, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
+use super::has_db0;
 use super::line::{Holds, Line};
 use super::window::Window;
 use super::{REFUSED_SHOWN, now_ms};
@@ -18,6 +20,7 @@ use crate::args::bulk::Source;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
+use crate::output::note;
 use crate::output::{Format, Output};
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
@@ -40,6 +43,9 @@ struct Imported {
     deleted: u64,
     refused: u64,
     seconds: f64,
+    /// The modes of Redis database 0 that would show some of the file's keys.
+    #[serde(skip)]
+    db0_modes: Vec<Db0>,
 }
 
 pub(super) async fn run(
@@ -60,6 +66,7 @@ pub(super) async fn run(
         imported = import(&cluster, &name, size, blocks) => imported?,
         () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
+    note_hidden(&cluster, &imported.db0_modes).await;
     match out.format() {
         Format::Text | Format::Raw => out.text(format_args!("OK {}\n", imported.in_words()))?,
         Format::Json => out.json(&imported)?,
@@ -114,6 +121,7 @@ async fn import(
                     Err(reason) => break 'file Some((number, reason)),
                 },
             };
+            imported.saw(&holds);
             window.saw(line.len());
             while !window.has_capacity(under_way.len())
                 && let Some(restored) = under_way.next().await
@@ -165,7 +173,31 @@ async fn restore_key(
     (key, restored)
 }
 
+/// Says so if the mode of Redis database 0 hides keys of the file from Redis clients.
+async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
+    for &mode in modes {
+        let (keys, other) = match mode {
+            Db0::Quorum => ("quorum keys", Db0::Atomic),
+            Db0::Atomic => ("registers of database 0", Db0::Quorum),
+        };
+        if has_db0(cluster, other).await {
+            let (needed, present) = (mode.name(), other.name());
+            note(&format!(
+                "Redis clients will not see the file's {keys}: this cluster has --redis-db0 {present}, not {needed}"
+            ));
+        }
+    }
+}
+
 impl Imported {
+    fn saw(&mut self, holds: &Holds) {
+        let mode = match holds {
+            Holds::Siblings(_) => Some(Db0::Quorum),
+            Holds::Register(register) => (register.db == 0).then_some(Db0::Atomic),
+        };
+        self.db0_modes.extend(mode.filter(|mode| !self.db0_modes.contains(mode)));
+    }
+
     /// Counts a key. A refused one does not end the import.
     fn add(
         &mut self,

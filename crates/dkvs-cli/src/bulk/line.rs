@@ -20,10 +20,11 @@ use bytes::Bytes;
 use dkvs::register::{DATABASES, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Ring, Version, WallMs};
 use dkvs_commands::{Readable, plain_text};
+use dkvs_core::limits::SIBLINGS_LEN_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::elements;
+use super::{elements, line_limits};
 use crate::args::register;
 use crate::failure::Failure;
 use crate::register::collection_of;
@@ -39,6 +40,9 @@ const COUNTER_BITS: u32 = 16;
 
 /// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
 const EXPIRES_MIN: WallMs = 100_000_000_000;
+
+/// The first line of an export lists the servers, and the longest list fits.
+const START_LEN_MAX: usize = 2 << 20;
 
 /// Appended to the error for a malformed line.
 const RIGHT_LINE: &str = r#"Each line must be one object, such as {"key":"color","value":"green"}"#;
@@ -252,8 +256,15 @@ fn line(object: &impl Serialize) -> Vec<u8> {
 
 impl Line {
     pub(super) fn read(line: &[u8]) -> Result<Self, String> {
+        Self::parse(line).map_err(line_limits::shortened)
+    }
+
+    fn parse(line: &[u8]) -> Result<Self, String> {
         // Most lines are keys. They begin with another field.
         if line.starts_with(b"{\"dkvs_export") {
+            if line.len() > START_LEN_MAX {
+                return Err(format!("the first line of an export has at most {START_LEN_MAX} bytes"));
+            }
             if let Ok(EndJson { dkvs_export_end: true }) = serde_json::from_slice(line) {
                 return Ok(Self::End);
             }
@@ -271,6 +282,7 @@ impl Line {
         if !line.trim_ascii_start().starts_with(b"{") {
             return Err(format!("{}. {RIGHT_LINE}", other_format(line)));
         }
+        line_limits::check(line)?;
         let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
             .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
         let key = bytes(fields.key.take(), fields.key_base64.take(), "key")?
@@ -283,6 +295,11 @@ impl Line {
         let siblings = std::mem::take(&mut fields.siblings);
         let values = if siblings.is_empty() {
             vec![fields.value()?]
+        } else if siblings.len() > SIBLINGS_LEN_MAX {
+            return Err(format!(
+                "it has {} siblings, and a key has at most {SIBLINGS_LEN_MAX}",
+                siblings.len()
+            ));
         } else if fields.has_fields_of_register() {
             return Err(NO_DB.into());
         } else if fields.value.is_some() || fields.value_base64.is_some() || fields.expires.is_some() {

@@ -17,6 +17,8 @@
 
 mod line;
 
+mod line_limits;
+
 mod elements;
 
 mod window;
@@ -54,7 +56,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use dkvs::register::RegisterError;
+use dkvs::register::{Db0, RegisterError};
 use dkvs::{Bytes, KeyPage, Partition};
 use tokio::sync::mpsc;
 
@@ -97,6 +99,11 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         BulkOp::Import { source: Source::Redis(url), db, tls, .. } => {
             let seed = Server::new(url, tls)?;
             let cluster = Cluster::open_for(common, *db).await?;
+            if db.is_none() && has_db0(&cluster, Db0::Atomic).await {
+                note(
+                    "Redis clients will not see these keys, because database 0 is atomic in this cluster: add --db 0",
+                );
+            }
             redis::import::run(Destination { cluster: &cluster, db: *db }, &seed, out).await
         }
         BulkOp::Import { source: source @ (Source::File(_) | Source::Stdin), .. } => {
@@ -126,6 +133,11 @@ async fn open_strict(common: &Common) -> Result<Cluster, Failure> {
     let cluster = Cluster::open(&Common { r: Some(needed), ..common }).await?;
     persist(cluster.timeout(), || cluster.client.refresh()).await?;
     Ok(cluster)
+}
+
+/// Whether Redis database 0 is known to have this mode.
+async fn has_db0(cluster: &Cluster, mode: Db0) -> bool {
+    cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() == mode
 }
 
 /// Whether the name of a file stands for stdin or stdout.

@@ -48,7 +48,7 @@ pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(),
         return out.json(&summary.json());
     }
     out.text(format_args!("OK {}\n", summary.title()))?;
-    out.table(&summary.rows(), &[])?;
+    out.rows(&summary.rows())?;
     out.finish()?;
     if !summary.is_sealed {
         note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");

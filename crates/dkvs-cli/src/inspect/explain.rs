@@ -89,7 +89,7 @@ fn write_owners(
             Err(_) => out.text(format_args!("{name}: down\n"))?,
         }
         if let Ok(report) = report {
-            out.table(&event_rows("  ", &report.vv, &report.siblings, report.clock_ms), &[])?;
+            out.rows(&event_rows("  ", &report.vv, &report.siblings, report.clock_ms))?;
             write_hints(cluster, report, out)?;
         }
     }
@@ -121,7 +121,7 @@ fn write_hints(cluster: &Cluster, report: &KeyReport, out: &mut Output<impl Writ
     for hint in &report.hints {
         let Some(target) = name_of(cluster, hint.target) else { continue };
         out.text(format_args!("  hint for {target}: {}, {} bytes\n", hint_hash(hint), hint.bytes))?;
-        out.table(&event_rows("    ", &hint.vv, &hint.siblings, report.clock_ms), &[])?;
+        out.rows(&event_rows("    ", &hint.vv, &hint.siblings, report.clock_ms))?;
     }
     Ok(())
 }

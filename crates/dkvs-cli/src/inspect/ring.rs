@@ -79,7 +79,7 @@ pub(super) fn preference_list(
         Format::Text | Format::Raw => {
             out.text(format_args!("position {position}, partition {partition}\n"))?;
             let row = |row: &PreferredJson| vec![row.server.clone(), row.role.to_owned()];
-            out.table(&preference_list.iter().map(row).collect::<Vec<_>>(), &[])
+            out.rows(&preference_list.iter().map(row).collect::<Vec<_>>())
         }
         Format::Json => {
             let (position, partition) = (position.to_string(), partition.to_string());

@@ -195,6 +195,6 @@ pub(super) fn error_in(reply: &Reply) -> Option<String> {
     Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
 }
 
-fn failed(url: &RedisUrl, reason: &str) -> Failure {
+pub(super) fn failed(url: &RedisUrl, reason: &str) -> Failure {
     Failure::Redis { url: one_line(&url.to_string()), reason: one_line(reason) }
 }

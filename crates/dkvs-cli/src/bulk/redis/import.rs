@@ -71,11 +71,11 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
     let begun = Instant::now();
     let topology = Topology::find(seed).await?;
     if topology.is_cluster() {
-        let masters = counted(topology.servers.len() as u64, "master");
+        let masters = counted(topology.servers() as u64, "master");
         note(&format!("this is a Redis Cluster: copying from {masters}"));
     }
-    for server in &topology.servers {
-        let redis = server.connect().await?;
+    for server in 0..topology.servers() {
+        let redis = topology.connect(server).await?;
         let info = redis.text_if_allowed(&[b"INFO", b"keyspace"]).await?.unwrap_or_default();
         for other in databases_in(&info).filter(|database| *database != redis.url.database) {
             note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));

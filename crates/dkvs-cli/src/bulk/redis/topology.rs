@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use redis::Value as Reply;
 
-use super::connection::{MOVING, Redis, Server, error_in};
+use super::connection::{MOVING, Redis, Server, error_in, failed};
 use crate::args::redis_url::RedisUrl;
 use crate::failure::Failure;
 
@@ -19,7 +19,7 @@ const DATABASES_TRIED: i64 = 1_024;
 
 /// The servers that together have all keys.
 pub(super) struct Topology {
-    pub(super) servers: Vec<Server>,
+    seed: Server,
     /// `None` for a single server.
     masters: Option<Vec<Master>>,
 }
@@ -28,19 +28,20 @@ pub(super) struct Topology {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Master {
     slots: Vec<(u32, u32)>,
-    host: String,
-    port: u16,
+    id: String,
+    /// Whether it is the node that has told this.
+    is_myself: bool,
+    /// The host and port that it announces. A node that has never met another one has no host.
+    address: (String, u16),
 }
 
 impl Topology {
     pub(super) async fn find(seed: &Server) -> Result<Self, Failure> {
         let redis = seed.connect().await?;
-        let Some(masters) = masters(&redis).await? else {
+        let topology = Self { seed: seed.clone(), masters: masters(&redis).await? };
+        if !topology.is_cluster() {
             check_standalone(&redis).await?;
-            return Ok(Self { servers: vec![seed.clone()], masters: None });
-        };
-        let servers = masters.iter().map(|master| seed.at(&master.host, master.port)).collect();
-        let topology = Self { servers, masters: Some(masters) };
+        }
         topology.check_slots().await?;
         Ok(topology)
     }
@@ -49,15 +50,39 @@ impl Topology {
         self.masters.is_some()
     }
 
-    /// Fails if a slot has moved, or is moving. It asks each master, because only the two ends of a migration know.
-    pub(super) async fn check_slots(&self) -> Result<(), Failure> {
-        let Some(ours) = &self.masters else { return Ok(()) };
-        for server in &self.servers {
-            let redis = server.connect().await?;
+    /// The number of servers.
+    pub(super) fn servers(&self) -> usize {
+        self.masters.as_ref().map_or(1, Vec::len)
+    }
+
+    /// Connects to one of them. A master must prove who it is, because a load balancer's address leads to any node.
+    pub(super) async fn connect(&self, server: usize) -> Result<Redis, Failure> {
+        let Some(ours) = &self.masters else { return self.seed.connect().await };
+        let Master { id, is_myself, address: (host, port), .. } = &ours[server];
+        // Behind NAT, only the seed's address may lead to the seed.
+        let announced = (!host.is_empty()).then(|| self.seed.at(host, *port));
+        for way in is_myself.then(|| self.seed.clone()).into_iter().chain(announced) {
+            let redis = way.connect().await?;
             let theirs = masters(&redis).await?.unwrap_or_default();
+            // Only the two ends of a migration know of it.
             if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
                 return Err(redis.failed(MOVING));
             }
+            if theirs.iter().any(|master| master.is_myself && master.id == *id) {
+                return Ok(redis);
+            }
+        }
+        let reason = format!(
+            "another node answers at {host}:{port} than its master {id}, so keys would be missed. Each master needs an \
+             address of its own; after a failover, import again"
+        );
+        Err(failed(&self.seed.url, &reason))
+    }
+
+    /// Fails if a slot has moved, or is moving.
+    pub(super) async fn check_slots(&self) -> Result<(), Failure> {
+        for server in 0..self.masters.as_ref().map_or(0, Vec::len) {
+            self.connect(server).await?;
         }
         Ok(())
     }
@@ -97,7 +122,7 @@ fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
     for line in nodes.lines() {
         let fields: Vec<&str> = line.split_whitespace().collect();
         // Only masters have slots.
-        let [_, address, flags, _, _, _, _, _, ranges @ ..] = &fields[..] else { continue };
+        let [id, address, flags, _, _, _, _, _, ranges @ ..] = &fields[..] else { continue };
         if ranges.iter().any(|range| range.starts_with('[')) {
             return Err(MOVING.into());
         }
@@ -107,10 +132,13 @@ fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
         };
         let master = || {
             let slots = ranges.iter().map(range).collect::<Option<_>>()?;
-            // A node may not know the address under which others reach it.
-            let (host, port) =
-                if flags.contains("myself") { (&*url.host, url.port) } else { host_and_port(address, url)? };
-            Some(Master { slots, host: host.into(), port })
+            let (host, port) = host_and_port(address, url)?;
+            Some(Master {
+                slots,
+                id: (*id).into(),
+                is_myself: flags.contains("myself"),
+                address: (host.into(), port),
+            })
         };
         if !ranges.is_empty() {
             masters.push(master().ok_or_else(|| format!("CLUSTER NODES has the unknown line {line:?}"))?);

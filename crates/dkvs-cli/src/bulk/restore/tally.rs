@@ -9,9 +9,9 @@ use crate::bulk::REFUSED_SHOWN;
 use crate::bulk::contents::Name;
 use crate::bulk::line::KeyText;
 use crate::failure::Failure;
-use crate::output::aligned;
 use crate::printable::{counted, escaped};
 use crate::progress::{Progress, grouped};
+use crate::table::aligned;
 
 /// Examples for each kind of change.
 const NAMES_MAX: usize = 3;

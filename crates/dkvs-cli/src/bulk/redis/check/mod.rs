@@ -78,9 +78,9 @@ impl Survey {
     async fn take(seed: &Server, quorum: Keyspace) -> Result<Self, Failure> {
         let topology = Topology::find(seed).await?;
         let mut survey =
-            Self { masters: topology.is_cluster().then_some(topology.servers.len()), ..Self::default() };
-        for server in &topology.servers {
-            let mut redis = server.connect().await?;
+            Self { masters: topology.is_cluster().then_some(topology.servers()), ..Self::default() };
+        for server in 0..topology.servers() {
+            let mut redis = topology.connect(server).await?;
             survey.add_statistics(&redis).await?;
             let numbers =
                 if seed.url.names_database { vec![seed.url.database] } else { databases(&redis).await? };

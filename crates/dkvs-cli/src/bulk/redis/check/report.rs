@@ -10,9 +10,10 @@ use super::verdict::{ATOMIC, Verdict};
 use super::{Amount, Survey};
 use crate::bulk::redis::left_out::LeftOut;
 use crate::failure::Failure;
-use crate::output::{Format, Output, aligned};
+use crate::output::{Format, Output};
 use crate::printable::counted;
 use crate::progress::grouped;
+use crate::table::stacked;
 
 /// Lists of commands are wrapped at this column.
 const WIDTH: usize = 100;
@@ -77,7 +78,7 @@ fn keys(databases: &[DatabaseJson<'_>]) -> Vec<String> {
             rows.push(vec![db.to_string(), name.clone(), grouped(*keys), grouped(*bytes)]);
         }
     }
-    aligned(&rows, &[0, 2, 3]).collect()
+    stacked(&rows, &[0, 2, 3])
 }
 
 fn misfits(databases: &[DatabaseJson<'_>]) -> Vec<String> {
