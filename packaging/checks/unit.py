@@ -40,6 +40,7 @@ def check(host: Host) -> None:
     os.chown(key, 0, USER[1])
     key.chmod(0o640)
     with_original = service.start()
+    expect(with_original.exec("dkvs-server", "health").strip() == "ok", "health finds the service's settings")
     run(server, "keygen", key, "--add")
     service.reload(with_original, "secrets=[1, 2]")
     service.stop(with_original)

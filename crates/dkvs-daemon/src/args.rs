@@ -147,7 +147,7 @@ pub(crate) struct HealthCheck {
     #[arg(value_name = "HOST:PORT")]
     pub(crate) address: Option<String>,
 
-    /// The server's configuration file [default: DKVS_CONFIG if set]
+    /// The server's configuration file [default: DKVS_CONFIG if set, else /etc/dkvs/dkvs.toml if it exists]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 

@@ -17,6 +17,7 @@ const LISTED_MAX: u64 = 1_000;
 
 /// Checks the data and prints the findings.
 pub(crate) fn run(data_dir: &Path) -> ExitCode {
+    crate::owner::create_files_as_owner_of(data_dir);
     match look(data_dir) {
         Ok(summary) if summary.findings == 0 => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,

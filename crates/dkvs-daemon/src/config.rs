@@ -5,7 +5,6 @@
 //!
 //! [`crate::settings`] checks the ranges, whether a value comes from the file, a variable, a flag or a default.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -240,7 +239,7 @@ impl Config {
     pub(crate) fn read_under(path: &Path, overrides: &Table) -> anyhow::Result<Self> {
         let unreadable = || format!("cannot read the configuration file {}", path.display());
         check_path("--config", path, Path::new(""))?;
-        let bytes = fs::read(path).with_context(unreadable)?;
+        let bytes = crate::small_file::read(path).with_context(unreadable)?;
         let text = text::decode(&bytes).with_context(unreadable)?;
         // The file is checked alone first, because a table has no line numbers.
         Self::parse(text, &path.display().to_string())?;
@@ -354,6 +353,8 @@ fn known_keys(expected: &str) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn error(text: &str) -> String {

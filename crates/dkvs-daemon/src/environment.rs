@@ -1,7 +1,7 @@
 //! Settings from environment variables: `DKVS_` and the key in upper case. They rank between the file and the flags.
 //!
 //! Values have no quotes, and commas separate the items of a list. An empty variable counts as unset. Variables that
-//! name no setting are ignored, because the client and Kubernetes use the same prefix.
+//! resemble no setting are ignored, because the client and Kubernetes use the same prefix.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use toml::{Table, Value};
 
 use crate::config::{Config, in_plain_words};
 use crate::load_credential;
+use crate::variable_slips::{Misspelt, misspelt, stray_characters};
 
 /// The settings that make sense only for one server, and not for a local cluster.
 const OF_ONE_SERVER: [&str; 5] = ["config", "listen", "advertise", "ring_file", "join"];
@@ -26,6 +27,23 @@ pub(crate) fn load_config(file: Option<&Path>) -> anyhow::Result<Config> {
     };
     load_credential::substitute(&mut config);
     Ok(config)
+}
+
+/// Warns of misspelt variables.
+///
+/// # Errors
+/// If the server would start on its default directory because of one.
+pub(crate) fn check_names(config: &Config) -> anyhow::Result<()> {
+    let keys = [keys(), &["config"]].concat();
+    let names = std::env::vars_os().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name);
+    for Misspelt { name: given, key } in names.filter_map(|name| misspelt(&name.to_string_lossy(), &keys)) {
+        let message = format!("the variable {given:?} is no setting; did you mean {}?", name(key));
+        if matches!(key, "data_dir" | "config") && config.data_dir.is_none() && !config.memory {
+            bail!("{message} Rename or unset it, or name the directory with --data-dir");
+        }
+        tracing::warn!("{message}");
+    }
+    Ok(())
 }
 
 /// Returns the variable for `key`, unless it is unset or empty.
@@ -51,6 +69,9 @@ fn settings(variable: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Table
         // Errors show the name of a file, so a secret in its place would end up in the log.
         if matches!(key, "cluster_key" | "tls_key") && looks_like_a_secret(text) {
             bail!("{} must be the name of a file, and not its content", name(key));
+        }
+        if let Some(slip) = stray_characters(text) {
+            bail!("{} is {text:?}: {slip}", name(key));
         }
         let value = typed(key, text).map_err(|reason| anyhow!("{} is {text:?}: {reason}", name(key)))?;
         table.insert(key.into(), value);

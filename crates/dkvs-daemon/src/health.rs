@@ -5,6 +5,7 @@
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -17,21 +18,43 @@ use dkvs_proto::message::{Answer, Request};
 use tokio::time::Instant;
 
 use crate::args::{BASE_PORT_DEFAULT, HealthCheck};
+use crate::config::Config;
 use crate::front_ends::reachable;
 use crate::settings::accepted;
 use crate::{environment, listen};
 
+/// The file with which the packages start the service.
+const PACKAGED_CONFIG: &str = "/etc/dkvs/dkvs.toml";
+
 /// Shorter than the timeout of the image's check, so that the reason gets into its log.
 const TIME_MAX: Duration = Duration::from_secs(3);
 
-pub(crate) fn run(plan: HealthCheck) -> anyhow::Result<()> {
-    let mut config = environment::load_config(plan.config.or_else(environment::config_file).as_deref())?;
-    config.cluster_key = plan.cluster_key.or(config.cluster_key);
+pub(crate) fn run(plan: &HealthCheck) -> anyhow::Result<()> {
+    let packaged = Path::new(PACKAGED_CONFIG);
+    match plan.config.clone().or_else(environment::config_file) {
+        None if packaged.exists() => match settings(plan, Some(packaged)) {
+            Ok((config, keys)) => ask(plan, config, &keys),
+            // The user may mean a server of their own.
+            Err(unread) => {
+                settings(plan, None).and_then(|(config, keys)| ask(plan, config, &keys)).map_err(|_| unread)
+            }
+        },
+        file => settings(plan, file.as_deref()).and_then(|(config, keys)| ask(plan, config, &keys)),
+    }
+}
+
+fn settings(plan: &HealthCheck, file: Option<&Path>) -> anyhow::Result<(Config, Keys)> {
+    let mut config = environment::load_config(file)?;
+    config.cluster_key = plan.cluster_key.clone().or(config.cluster_key);
     let keys =
         accepted(&config)?.map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked));
+    Ok((config, keys))
+}
+
+fn ask(plan: &HealthCheck, config: Config, keys: &Keys) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let state = runtime.context("cannot start the runtime")?.block_on(async {
-        let address = match plan.address.or(config.listen).or(config.advertise) {
+        let address = match plan.address.clone().or(config.listen).or(config.advertise) {
             Some(address) => reachable(listen::address(&address).await?),
             None => (Ipv4Addr::LOCALHOST, BASE_PORT_DEFAULT).into(),
         };
@@ -49,7 +72,7 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     let ask = async |request| {
         let answer = endpoint.call(address, &Request::Admin(request), CallOptions::until(deadline)).await;
         answer
-            .with_context(|| format!("{address} does not answer: it is not running yet, or has another key"))
+            .with_context(|| format!("{address} does not answer: it is not running yet, or has another key; --config names its settings"))
     };
     // A server answers this on any ring.
     let Answer::Admin(AdminAnswer::Health(health)) = ask(AdminRequest::health(RingId::from_bits(0))).await?

@@ -81,8 +81,21 @@ fn write_credential(path: &Path, line: &str, key: &Path) -> anyhow::Result<()> {
             && fs::canonicalize(path).ok() != fs::canonicalize(key).ok(),
         "{shown} has a cluster's key, and was left as it is: choose another name for --output"
     );
-    let written = create_private(path).and_then(|mut file| file.write_all(line.as_bytes()));
+    // A service may read the old credential by its group, and must be able to read the new one.
+    let opened = if is_closed_to_others(path) { File::create(path) } else { create_private(path) };
+    let written = opened.and_then(|mut file| file.write_all(line.as_bytes()));
     written.with_context(|| format!("cannot write {shown}"))
+}
+
+#[cfg(unix)]
+fn is_closed_to_others(path: &Path) -> bool {
+    use rustix::fs::Mode;
+    rustix::fs::stat(path).is_ok_and(|file| !Mode::from_raw_mode(file.st_mode).intersects(Mode::RWXO))
+}
+
+#[cfg(not(unix))]
+fn is_closed_to_others(_: &Path) -> bool {
+    false
 }
 
 /// Creates a key file. It never overwrites one, because all of a cluster's credentials depend on it.

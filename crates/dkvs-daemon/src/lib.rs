@@ -26,6 +26,12 @@ mod config;
 
 mod environment;
 
+mod variable_slips;
+
+mod small_file;
+
+mod owner;
+
 mod load_credential;
 
 mod settings;
@@ -100,7 +106,7 @@ pub fn main() -> ExitCode {
         Plan::Keygen(keygen) => keygen::run(&keygen),
         Plan::Machines(options) => plan::run(&options),
         Plan::Completions(shell) => manual::completions(shell).map_err(anyhow::Error::from),
-        Plan::Health(check) => health::run(check),
+        Plan::Health(check) => health::run(&check),
         Plan::Settings => manual::settings().map_err(anyhow::Error::from),
         Plan::Man => manual::man().map_err(anyhow::Error::from),
         Plan::Local(local) => run(&flags, Servers::Local(local)),
@@ -127,6 +133,8 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
     config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
+    environment::check_names(&config)?;
+    config.data_dir.as_deref().into_iter().for_each(owner::create_files_as_owner_of);
     let mut settings = Settings::new(config)?;
     let starting = notify::starting();
 

@@ -1,6 +1,5 @@
 //! Starts one server of a ring.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -206,7 +205,7 @@ impl std::fmt::Display for Source {
 fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerList, Source)> {
     let path = file.unwrap_or(Path::new(RING_FILE_DEFAULT));
     let unreadable = || format!("cannot read the ring file {}", path.display());
-    match fs::read(path) {
+    match crate::small_file::read(path) {
         Ok(bytes) => {
             let text = dkvs_core::text::decode(&bytes).with_context(unreadable)?;
             let list = servers::parse(text, &path.display().to_string())?;

@@ -53,6 +53,9 @@ pub const FORMAT_VERSION: u32 = 3;
 /// The version that this program migrates.
 const FORMAT_LEGACY: u32 = 1;
 
+/// Where an operator keeps the old data of a server that is refilled, on the same disk.
+const SET_ASIDE: &str = "dkvs-old";
+
 const LOCK: &str = "LOCK";
 const OWNER: &str = "OWNER";
 const FORMAT: &str = "FORMAT";
@@ -446,7 +449,7 @@ fn check_only_leftovers(path: &Path) -> Result<(), DataDirError> {
             LOCK => entry.metadata().map_err(io_error("read", path))?.len() == 0,
             // `FORMAT` may be complete, because another process may be creating the directory right now.
             OWNER | FORMAT | STAGING => has_lock,
-            LOST_AND_FOUND => true,
+            LOST_AND_FOUND | SET_ASIDE => true,
             _ => false,
         };
         if !is_leftover {

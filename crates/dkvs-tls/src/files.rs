@@ -3,6 +3,7 @@
 //! CAs and tools produce many formats, and rustls accepts few. For the others, the error names the format and the
 //! command that converts it.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -58,8 +59,8 @@ impl Files {
         let Self { certificate, private_key } = self;
         let bad_certificate = |error| TlsError::Certificate { path: certificate.clone(), error };
         let bad_key = |error| TlsError::PrivateKey { path: private_key.clone(), error };
-        let chain = std::fs::read(certificate).map_err(pem::Error::Io).map_err(bad_certificate)?;
-        let key = std::fs::read(private_key).map_err(pem::Error::Io).map_err(bad_key)?;
+        let chain = read_pem(certificate).map_err(pem::Error::Io).map_err(bad_certificate)?;
+        let key = read_pem(private_key).map_err(pem::Error::Io).map_err(bad_key)?;
 
         let text = pem_text(&chain).map_err(|reason| self.unsupported_certificate(&reason))?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
@@ -118,6 +119,14 @@ fn pem_text(bytes: &[u8]) -> Result<String, String> {
 
 fn found(text: &str, marks: &[(&str, &'static str)]) -> Option<&'static str> {
     marks.iter().find(|(mark, _)| text.contains(mark)).map(|&(_, reason)| reason)
+}
+
+/// Reads a file up to a length that no chain of certificates has, so that a wrong one cannot fill the memory.
+fn read_pem(path: &Path) -> std::io::Result<Vec<u8>> {
+    const LEN_MAX: u64 = 4 << 20;
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(LEN_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]

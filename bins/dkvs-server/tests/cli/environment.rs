@@ -36,3 +36,20 @@ fn a_bad_variable_is_named() {
     assert_eq!(ended.status, Some(1));
     assert_eq!(ended.stderr, "error: DKVS_CACHE_BYTES_MAX is \"1G\": expected a whole number\n");
 }
+
+#[test]
+fn a_slip_in_the_variable_for_the_data_starts_no_empty_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let table = [
+        ("DKVS_DATADIR", "data", "did you mean DKVS_DATA_DIR?"),
+        ("DKVS_DATA_DIR", "\"data\"", "it is in quotes"),
+        ("DKVS_DATA_DIR", "data\r", "it ends in CR"),
+        ("DKVS_REVOKED", "'shop'", "it is in quotes"),
+        ("DKVS_CONFIG", "/dev/zero", "is it the right file?"),
+    ];
+    for (name, value, reason) in table {
+        let ended = ran(command(directory.path(), "127.0.0.1 1").env(name, value));
+        assert!(ended.status == Some(1) && ended.stderr.contains(reason), "{name}={value:?}: {ended:?}");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+}

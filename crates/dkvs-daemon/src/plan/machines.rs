@@ -1,9 +1,9 @@
 //! The input of `plan`: machines with their zones, and the networks that may reach them.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 use std::str::FromStr;
-use std::{fmt, fs};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use dkvs_core::ring::servers::{NameError, SERVERS_MAX, ServerEntry, ServerList, ServerName, Zone};
@@ -58,7 +58,7 @@ pub(super) fn from_arguments(hosts: &[String]) -> anyhow::Result<ServerList> {
 pub(super) fn read(path: &Path) -> anyhow::Result<ServerList> {
     check_path("--hosts-file", path, Path::new(""))?;
     let unreadable = || format!("cannot read {}", path.display());
-    let bytes = fs::read(path).with_context(unreadable)?;
+    let bytes = crate::small_file::read(path).with_context(unreadable)?;
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text::lines(text::decode(&bytes).with_context(unreadable)?)) {
         let content = line.split('#').next().unwrap_or(line).trim();

@@ -66,6 +66,13 @@ fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> a
         "{} is a file: name a directory first, then the hosts",
         directory.display()
     );
+    if let Some(host) = hosts.first().filter(|host| !directory.exists() && is_host_like(directory, host)) {
+        let given = directory.display();
+        bail!(
+            "{given} looks like a host, as {host} is, but the directory comes first: dkvs-server plan DIRECTORY {given} \
+             {host} ... For a directory of that name, write ./{given}"
+        );
+    }
     let servers = match hosts_file {
         Some(path) => machines::read(path)?,
         None => machines::from_arguments(hosts)?,
@@ -93,6 +100,15 @@ fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> a
         report += "With fewer than three machines, the cluster stops when one fails.\n";
     }
     Ok(report + &next_steps(directory, !allow.is_empty()))
+}
+
+/// Whether `directory` differs from `host` only in its digits, or has a zone or the same domain.
+fn is_host_like(directory: &Path, host: &str) -> bool {
+    let (given, host) = (directory.to_string_lossy(), host.split('=').next().unwrap_or(host));
+    let stem = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
+    let has_same_domain = given.split_once('.').zip(host.split_once('.')).is_some_and(|(a, b)| a.1 == b.1);
+    let is_numbered = stem(&given) != given && stem(&given) == stem(host);
+    !given.contains('/') && (given.contains('=') || is_numbered || has_same_domain)
 }
 
 /// The directory's key, or a new one if it has none.

@@ -105,3 +105,15 @@ fn wrong_input_is_named_and_writes_nothing() {
         assert!(!directory.exists(), "{arguments}");
     }
 }
+
+#[test]
+fn a_host_is_not_taken_for_the_directory() {
+    for (first, others) in
+        [("kv1", "kv2 kv3"), ("10.0.0.1", "10.0.0.2"), ("a.example", "b.example"), ("x=a", "y=b")]
+    {
+        assert!(plan(Path::new(first), others).unwrap_err().contains("the directory comes first"), "{first}");
+    }
+    for directory in ["cluster", "kv", "./kv1", "site2"] {
+        assert!(!is_host_like(Path::new(directory), "kv2"), "{directory}");
+    }
+}
