@@ -71,11 +71,21 @@ def validate(host: Host) -> None:
         else:
             raise Failed(f"the chart accepts {values}")
 
+    # Helm reads YAML 1.1, where n and off are booleans.
+    file = host.work / "values.yaml"
+    file.write_text("image: {repository: dkvs}\nsettings: {n: 2, log: off, redis: off, sloppy: false}\n")
+    rendered = run("helm", "template", CHART, "--values", file, "--show-only", "templates/configmap.yaml")
+    settings = tomllib.loads(yaml.safe_load(rendered)["data"]["dkvs.toml"])
+    expected = {"n": 2, "log": "off", "redis": "off", "sloppy": False}
+    expect(expected.items() <= settings.items() and "false" not in settings, f"{expected}, not {settings}")
+
     other = render(host, {**VALUES, "tlsSecret": "certificate", "antiAffinity": "preferred"})
     settings = tomllib.loads(other["ConfigMap"][0]["data"]["dkvs.toml"])
     expect("tls_cert" in settings and "tls" not in settings, "a secret turns TLS on")
     [stateful_set] = other["StatefulSet"]
     expect(stateful_set["spec"]["podManagementPolicy"] == "Parallel", "pods start in parallel")
+    ready = stateful_set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]
+    expect((ready["successThreshold"] - 1) * ready["periodSeconds"] >= 10, "an update waits after each pod")
     labels = stateful_set["spec"]["template"]["metadata"]["labels"]
     selectors = [service["spec"]["selector"] for service in other["Service"]]
     selectors += [kind[0]["spec"]["selector"]["matchLabels"] for kind in ([stateful_set], other["PodDisruptionBudget"])]
@@ -146,7 +156,8 @@ class Cluster:
         return redis(pod.address, self.ports["redis"], self.credential, command)
 
     def client(self, pod: Container, *arguments: str) -> str:
-        return pod.exec("dkvs-client", *arguments, DKVS_CONNECT="127.0.0.1:1234", DKVS_CREDENTIAL=self.credential)
+        """As `kubectl exec` runs it, with only the pod's environment."""
+        return pod.exec("dkvs-client", *arguments)
 
     def has_settled(self, pod: Container, servers: int) -> bool:
         return f": {servers} servers; 3 copies" in self.client(pod, "cluster", "status")

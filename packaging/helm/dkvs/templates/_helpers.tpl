@@ -41,7 +41,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- else -}}
 {{- $_ = set $settings "tls" "off" -}}
 {{- end -}}
-{{- $settings = mergeOverwrite $settings .Values.settings -}}
+{{- /* YAML reads the key n, and the value off, as false. */ -}}
+{{- range $key, $value := .Values.settings -}}
+{{- $isOff := and (has $key (list "log" "redis" "http" "tls")) (eq (toJson $value) "false") -}}
+{{- $_ = set $settings (ternary "n" $key (eq $key "false")) (ternary "off" $value $isOff) -}}
+{{- end -}}
 {{- $_ = set $settings "http_hosts" (concat $hosts (.Values.settings.http_hosts | default list)) -}}
 {{- range $key, $value := $settings }}
 {{ $key }} = {{ if kindIs "float64" $value }}{{ int64 $value }}{{ else }}{{ toJson $value }}{{ end }}

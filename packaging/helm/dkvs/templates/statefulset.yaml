@@ -11,9 +11,9 @@ metadata:
 spec:
   serviceName: {{ include "dkvs.name" . }}-servers
   replicas: {{ .Values.replicas }}
+  # The founders need each other to start. With this policy, many versions of Kubernetes ignore minReadySeconds in an
+  # update, so the readiness probe does the waiting.
   podManagementPolicy: Parallel
-  # In an update, the other servers get time to see that one is back before the next one stops.
-  minReadySeconds: 10
   selector:
     matchLabels: {{- include "dkvs.selector" . | nindent 6 }}
   template:
@@ -56,6 +56,8 @@ spec:
                 fieldRef: { fieldPath: metadata.name }
             - name: DKVS_ADVERTISE
               value: $(POD_NAME).{{ include "dkvs.domain" . }}:1234
+            # For `kubectl exec POD -- dkvs-client ...`.
+            - { name: DKVS_CREDENTIAL_FILE, value: /key/cluster.key }
           ports:
             - { name: dkvs-tcp, containerPort: 1234, protocol: TCP }
             - { name: dkvs-udp, containerPort: 1234, protocol: UDP }
@@ -72,8 +74,11 @@ spec:
             httpGet: { path: /health, port: http, scheme: {{ $scheme }} }
             periodSeconds: 15
             timeoutSeconds: 15
+          # In an update, the other servers get 10 seconds to find this one before the next one stops.
           readinessProbe:
             httpGet: { path: /ready, port: http, scheme: {{ $scheme }} }
+            initialDelaySeconds: 10
+            successThreshold: 3
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
