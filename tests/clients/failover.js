@@ -23,9 +23,26 @@ async function nodeRedis(servers, credential) {
   return client;
 }
 
+async function ioredisAtDefaults(sentinels, password) {
+  const Redis = require('ioredis');
+  const client = new Redis({ name: 'mymaster', sentinels, db: 1, password, sentinelPassword: password });
+  return client.on('error', (error) => console.warn(error.message));
+}
+
+async function nodeRedisAtDefaults(sentinelRootNodes, password) {
+  const options = { sentinelClientOptions: { password }, nodeClientOptions: { password, database: 1 } };
+  const client = require('redis').createSentinel({ name: 'mymaster', sentinelRootNodes, ...options });
+  await client.on('error', (error) => console.warn(error)).connect();
+  return client;
+}
+
+const MODES = {
+  ioredis, 'ioredis at defaults': ioredisAtDefaults, 'node-redis': nodeRedis, 'node-redis at defaults': nodeRedisAtDefaults,
+};
+
 async function main([mode, key, credential, ...addresses]) {
   const servers = addresses.map((address) => address.split(':')).map(([host, port]) => ({ host, port: Number(port) }));
-  const client = await { ioredis, 'node-redis': nodeRedis }[mode](servers, credential);
+  const client = await MODES[mode](servers, credential);
   let isOver = false;
   process.on('SIGTERM', () => { isOver = true; });
 
@@ -35,14 +52,15 @@ async function main([mode, key, credential, ...addresses]) {
     try {
       sums.push(await client.incr(key));
       times.push(performance.now());
-      if (sums.length >= 20 && !server) {
-        server = mode === 'ioredis' ? /laddr=(\S+)/.exec(await client.client('info'))[1] : (await client.clientInfo()).laddr;
-        console.warn('uses', server);
+      if (sums.length % 5 === 0) {
+        const now = mode.startsWith('ioredis') ? /laddr=(\S+)/.exec(await client.client('info'))[1] : (await client.clientInfo()).laddr;
+        if (now !== server) console.warn(server ? 'moves to' : 'uses', now);
+        server = now;
       }
     } catch (error) {
       errors.push(`${error}`);
     }
-    await sleep(5);
+    await sleep(20);
   }
   const gap = Math.max(...times.slice(1).map((time, index) => time - times[index]));
   process.stdout.write(`${JSON.stringify({ sums, errors, gap_ms: Math.round(gap) })}\n`, () => process.exit());

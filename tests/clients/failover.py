@@ -16,6 +16,11 @@ def through_sentinel(servers, credential):
     return client
 
 
+def with_defaults(servers, credential):
+    options = {"password": credential}
+    return redis.Sentinel(servers, sentinel_kwargs=options, **options).master_for("mymaster", db=1)
+
+
 def through_haproxy(servers, credential):
     # Without a timeout, only the proxy can free this client from a frozen server.
     return redis.Redis(*servers[0], db=1, password=credential, socket_timeout=None)
@@ -23,7 +28,8 @@ def through_haproxy(servers, credential):
 
 mode, key, credential, *addresses = sys.argv[1:]
 servers = [(host, int(port)) for host, port in (address.split(":") for address in addresses)]
-client = {"redis-py": through_sentinel, "haproxy": through_haproxy}[mode](servers, credential)
+modes = {"redis-py": through_sentinel, "redis-py at defaults": with_defaults, "HAProxy": through_haproxy}
+client = modes[mode](servers, credential)
 signals = []
 signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
 
@@ -32,11 +38,11 @@ while not signals:
     try:
         sums.append(client.incr(key))
         times.append(time.monotonic())
-        if len(sums) >= 20 and server is None:
-            server = client.client_info()["laddr"]
-            print("uses", server, file=sys.stderr, flush=True)
+        if len(sums) % 5 == 0 and (now := client.client_info()["laddr"]) != server:
+            print("moves to" if server else "uses", now, file=sys.stderr, flush=True)
+            server = now
     except redis.RedisError as error:
         errors.append(repr(error))
-    time.sleep(0.005)
+    time.sleep(0.02)
 gap = max(later - earlier for earlier, later in pairwise(times))
 print(json.dumps({"sums": sums, "errors": errors, "gap_ms": round(1000 * gap)}))

@@ -12,6 +12,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
@@ -32,6 +33,8 @@ pub struct Fleet {
     directory: PathBuf,
     ports: Vec<u16>,
     running: Vec<Option<Process>>,
+    /// A server that runs in a group of its own, and that group.
+    marked: Option<(usize, u32)>,
 }
 
 impl Fleet {
@@ -52,6 +55,7 @@ impl Fleet {
             directory: directory.into(),
             ports,
             running: (0..count).map(|_| None).collect(),
+            marked: None,
         };
         for server in fleet.all() {
             fs::create_dir_all(fleet.disk(server)).expect("the directory can be written");
@@ -73,6 +77,11 @@ impl Fleet {
         let path = self.directory.join(format!("{}.toml", 1 + server));
         let text = fs::read_to_string(&path).expect("the configuration can be read");
         fs::write(path, format!("{text}{line}\n")).expect("the configuration can be written");
+    }
+
+    /// Lets a server run in another group, by which a firewall tells its packets. Only root can do that.
+    pub fn mark(&mut self, server: usize, group: u32) {
+        self.marked = Some((server, group));
     }
 
     /// Gives each server a Redis front end on a free port, before its start. Returns their addresses.
@@ -143,6 +152,9 @@ impl Fleet {
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(server));
         let mut command = Command::new(&self.binary);
         command.arg("--config").arg(self.directory.join(format!("{}.toml", 1 + server)));
+        if let Some((_, group)) = self.marked.filter(|(marked, _)| *marked == server) {
+            command.gid(group);
+        }
         // Tests search logs for panics by their message. The backtrace is for people.
         command.current_dir(&self.directory).env("RUST_BACKTRACE", "1");
         self.running[server] = Some(Process::spawn(&mut command, log.expect("a log can be written")));

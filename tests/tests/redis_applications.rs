@@ -15,10 +15,13 @@ use dkvs_tests::tools::skip;
 /// these modules is not installed.
 pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command> {
     // The checks only look for the modules, since loading some takes as long as their test.
-    let (interpreter, check) = if Path::new(program).extension().is_some_and(|extension| extension == "py") {
-        ("python3", ["-c", "import sys, importlib.util as u; assert all(map(u.find_spec, sys.argv[1:]))"])
-    } else {
-        ("node", ["-e", "for (const name of process.argv.slice(1)) require.resolve(name)"])
+    let (interpreter, check) = match Path::new(program).extension().and_then(|extension| extension.to_str()) {
+        Some("py") => {
+            ("python3", ["-c", "import sys, importlib.util as u; assert all(map(u.find_spec, sys.argv[1:]))"])
+        }
+        Some("php") => ("php", ["-r", "exit(stream_resolve_include_path($argv[1]) ? 0 : 1);"]),
+        Some("rb") => ("ruby", ["-e", "ARGV.each { |name| Gem::Specification.find_by_name(name) }"]),
+        _ => ("node", ["-e", "for (const name of process.argv.slice(1)) require.resolve(name)"]),
     };
     let command = || {
         let mut command = Command::new(interpreter);

@@ -1,12 +1,14 @@
-//! Redis clients go on when their server is killed or frozen, through Sentinel or through `configs/haproxy.cfg`.
+//! Real Redis clients go on when their server is killed, frozen, cut off or removed, through Sentinel or through
+//! `configs/haproxy.cfg`.
 //!
-//! `clients/failover.py` and `failover.js` take a mode, a key, a credential and addresses, and increment the key. They
-//! log `uses ADDRESS` once they are under way. At SIGTERM they print JSON: the acknowledged `sums`, the `errors` that
-//! their library let through, and the longest time between two sums, `gap_ms`. The tests show that time but put no
-//! tight limit on it, since it depends on the machine's load.
+//! The programs `clients/failover.*` take a mode, a key, a credential and addresses, and increment the key. They log
+//! `uses ADDRESS` once they are under way, and `moves to ADDRESS` later. At SIGTERM they print JSON: the acknowledged
+//! `sums`, the `errors` that their library let through, and the longest time between two sums, `gap_ms`. The tests show
+//! that time but put no tight limit on it, since it depends on the machine's load.
 
 use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -16,26 +18,37 @@ use dkvs_tests::fleet::Fleet;
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::many::key;
 use dkvs_tests::processes::{Process, binary};
-use dkvs_tests::tools::{has_tool, say};
-use dkvs_tests::{PATIENCE, eventually, eventually_within, free_ports};
+use dkvs_tests::redis::RawClient;
+use dkvs_tests::sandbox::Sandbox;
+use dkvs_tests::tools::{has_tool, say, skip};
+use dkvs_tests::{PATIENCE, eventually, free_ports};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use crate::redis_applications::client_program;
 
-/// A client has gone on if it adds so much after the fault.
-const INCREMENTS: u64 = 30;
+/// Each client's mode, its program, and the module that this needs. The manual's lines set timeouts.
+const CLIENTS: [(&str, &str, &str); 5] = [
+    ("redis-py", "failover.py", "redis"),
+    ("ioredis", "failover.js", "ioredis"),
+    ("node-redis", "failover.js", "redis"),
+    ("Predis", "failover.php", "Predis/Autoloader.php"),
+    ("redis-rb", "failover.rb", "redis"),
+];
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The group of the server that is cut off.
+const GROUP: u32 = 4_242;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
     Killed,
     Frozen,
+    CutOff,
+    Removed,
 }
 
-/// Three servers with a cluster key.
+/// Servers with a cluster key. Faults hit the first.
 struct Servers {
     fleet: Fleet,
     front_ends: Vec<SocketAddr>,
@@ -43,13 +56,24 @@ struct Servers {
     directory: TempDir,
 }
 
+/// A client program that counts.
+struct Counter {
+    mode: String,
+    key: String,
+    process: Process,
+}
+
 impl Servers {
-    async fn start() -> Self {
+    async fn start(fault: Fault) -> Self {
         let directory = tempfile::tempdir().unwrap();
         write_key(directory.path(), &secrets());
+        let count = if fault == Fault::Removed { 4 } else { 3 };
         let mut fleet =
-            Fleet::new(&binary("dkvs-server"), directory.path(), 3, "cluster_key = \"cluster.key\"");
+            Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
         let front_ends = fleet.configure_redis();
+        if fault == Fault::CutOff {
+            fleet.mark(0, GROUP);
+        }
         fleet.start(&fleet.all());
         let keys = Keys::client(secrets().credential(Role::Admin, "test"));
         let endpoint = EndpointConfig { keys, ..EndpointConfig::default() };
@@ -72,102 +96,172 @@ impl Servers {
         }
         let path = self.directory.path().join("haproxy.cfg");
         fs::write(&path, config).unwrap();
-        let process = Process::spawn(Command::new("haproxy").arg("-f").arg(path), Stdio::null());
+        let process = Process::spawn(Command::new("haproxy").arg("-f").arg(path), Stdio::piped());
         eventually("HAProxy to listen", async || TcpStream::connect(address).await.ok()).await;
         (process, address)
     }
 
-    /// Lets a program count, and takes its server away.
-    async fn survives(mut self, fault: Fault, name: &str, mut program: Command, addresses: &[SocketAddr]) {
-        // The worst case: clients begin at the first server, which also is the proposer of this key.
-        let is_at_first = |key: &String| self.client.register_owners(key.as_bytes())[0].as_usize() == 0;
-        let counter = (0..).map(key).find(is_at_first).unwrap();
-        program.args([&counter, &credential(Role::Write)]).args(addresses.iter().map(ToString::to_string));
-        let program = Process::spawn(&mut program, Stdio::piped());
-        let line = program.wait_for_log("uses 127.0.0.1:").pop().unwrap();
-        let server = self.front_ends.iter().position(|address| line == format!("uses {address}")).unwrap();
-        match fault {
-            Fault::Killed => self.fleet.kill(&[server]),
-            Fault::Frozen => self.fleet.pause(server),
+    /// Starts the clients that this machine has. Without timeouts, none would leave a frozen server.
+    fn counters(&self, fault: Fault, proxy: Option<SocketAddr>) -> Vec<Counter> {
+        // The worst case: clients begin at the first server, which also is the proposer of their keys.
+        let mut keys =
+            (0..).map(key).filter(|key| self.client.register_owners(key.as_bytes())[0].as_usize() == 0);
+        let mut start = |mode: String, program, module, addresses: &[SocketAddr]| {
+            let (mut program, key) = (client_program(program, &[module])?, keys.next()?);
+            program
+                .args([&mode, &key, &credential(Role::Write)])
+                .args(addresses.iter().map(ToString::to_string));
+            Some(Counter { mode, key, process: Process::spawn(&mut program, Stdio::piped()) })
+        };
+        let mut counters = Vec::new();
+        for (mode, program, module) in CLIENTS {
+            counters.extend(start(mode.into(), program, module, &self.front_ends));
+            if fault != Fault::Frozen {
+                counters.extend(start(format!("{mode} at defaults"), program, module, &self.front_ends));
+            }
         }
+        // The proxy spreads connections evenly, so one of three reaches the first server.
+        for proxy in [proxy; 3].into_iter().flatten() {
+            counters.extend(start("HAProxy".into(), "failover.py", "redis", &[proxy]));
+        }
+        counters
+    }
 
-        let count = async || {
-            let found = self.client.register(1, counter.clone()).get().await.ok()??;
-            str::from_utf8(&found.value).ok()?.parse::<u64>().ok()
-        };
-        // Reads of the test would compete with the client, so it asks only now and then.
-        let has_reached = async |goal| {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            count().await.filter(|&count| count >= goal)
-        };
-        let at_fault = eventually("the counter", || has_reached(1)).await;
-        eventually_within(2 * PATIENCE, "the client to go on", || has_reached(at_fault + INCREMENTS)).await;
-        let ended = program.end_with("TERM");
-        assert_eq!(ended.status, Some(0), "{ended:?}");
+    fn strike(&mut self, fault: Fault) {
+        let [first, second, third] = [0, 1, 2].map(|server| self.fleet.address(server));
+        match fault {
+            Fault::Killed => self.fleet.kill(&[0]),
+            Fault::Frozen => self.fleet.pause(0),
+            Fault::CutOff => {
+                let rules = format!(
+                    "add table inet cut; add chain inet cut out {{ type filter hook output priority 0; }}; \
+                     add rule inet cut out meta skgid {GROUP} th dport {{ {}, {} }} drop; \
+                     add rule inet cut out meta skgid != {GROUP} th dport {} drop",
+                    second.port(),
+                    third.port(),
+                    first.port()
+                );
+                assert!(Command::new("nft").arg(rules).status().unwrap().success());
+            }
+            Fault::Removed => {
+                let mut remove = Command::new(binary("dkvs-client"));
+                remove.args(["--credential-file", "cluster.key", "--timeout", "60s", "cluster", "remove"]);
+                let removed = remove.arg(first.to_string()).current_dir(&self.directory).output().unwrap();
+                assert!(removed.status.success(), "{removed:?}");
+            }
+        }
+    }
 
+    /// Ends a client that has moved, and checks that none of its increments is lost.
+    async fn judge(&self, fault: Fault, Counter { mode, key, process }: Counter) {
+        let ended = process.end_with("TERM");
+        assert_eq!(ended.status, Some(0), "{mode}: {ended:?}");
         let report: Value = serde_json::from_str(&ended.stdout).unwrap();
         let sums: Vec<u64> = serde_json::from_value(report["sums"].clone()).unwrap();
-        let (last, end) = (*sums.last().unwrap(), eventually("the counter", count).await);
-        assert!(last > at_fault, "nothing was acknowledged after {at_fault}: {report}");
-        assert!(
-            sums.is_sorted_by(|one, next| one < next) && last <= end,
-            "an increment is lost: {end}, {report}"
-        );
-        let (gap, errors, extra) = (&report["gap_ms"], &report["errors"], end - sums.len() as u64);
+        let count = async || {
+            let found = self.client.register(1, key.clone()).get().await.ok()??;
+            str::from_utf8(&found.value).ok()?.parse::<u64>().ok()
+        };
+        let end = eventually("the counter", count).await;
+        let is_whole = sums.is_sorted_by(|one, next| one < next) && *sums.last().unwrap() <= end;
+        assert!(is_whole, "{mode} has lost an increment: {end}, {report}");
+        let (gap, extra) = (&report["gap_ms"], end - sums.len() as u64);
+        let errors = report["errors"].as_array().unwrap().len();
         say(format_args!(
-            "{name}, {fault:?}: longest gap {gap} ms, {extra} unacknowledged increments, errors {errors}"
+            "{mode}, {fault:?}: longest gap {gap} ms, {extra} unacknowledged increments, {errors} errors"
         ));
     }
 }
 
-async fn survives_through_sentinel(fault: Fault, name: &str, program: &str, module: &str) {
-    let Some(mut program) = client_program(program, &[module]) else { return };
-    program.arg(name);
-    let servers = Servers::start().await;
-    let sentinels = servers.front_ends.clone();
-    servers.survives(fault, name, program, &sentinels).await;
-}
-
-#[tokio::test]
-async fn redis_py_survives_the_loss_of_its_server() {
-    for fault in [Fault::Killed, Fault::Frozen] {
-        survives_through_sentinel(fault, "redis-py", "failover.py", "redis").await;
+async fn clients_move_away(fault: Fault) {
+    let mut servers = Servers::start(fault).await;
+    let proxy = if has_tool("haproxy", &["-v"]) { Some(servers.haproxy().await) } else { None };
+    let counters = servers.counters(fault, proxy.as_ref().map(|(_, address)| *address));
+    // On a busy machine, a short timeout may have sent a client to another server already.
+    let is_at_first = |counter: &&Counter| {
+        let line = counter.process.wait_for_log("uses 127.0.0.1:").pop().unwrap();
+        line == format!("uses {}", servers.front_ends[0])
+    };
+    let hit: Vec<_> = counters.iter().filter(is_at_first).collect();
+    assert!(!hit.is_empty() || counters.is_empty(), "no client uses the first server");
+    servers.strike(fault);
+    for counter in hit {
+        counter.process.wait_for_log("moves to 127.0.0.1:");
+    }
+    for counter in counters {
+        servers.judge(fault, counter).await;
     }
 }
 
 #[tokio::test]
-async fn ioredis_survives_the_loss_of_its_server() {
-    for fault in [Fault::Killed, Fault::Frozen] {
-        survives_through_sentinel(fault, "ioredis", "failover.js", "ioredis").await;
-    }
+async fn clients_leave_a_server_that_is_killed() {
+    clients_move_away(Fault::Killed).await;
 }
 
 #[tokio::test]
-async fn node_redis_survives_the_loss_of_its_server() {
-    for fault in [Fault::Killed, Fault::Frozen] {
-        survives_through_sentinel(fault, "node-redis", "failover.js", "redis").await;
-    }
+async fn clients_leave_a_server_that_is_frozen() {
+    clients_move_away(Fault::Frozen).await;
 }
 
 #[tokio::test]
-async fn a_plain_client_behind_haproxy_survives_the_loss_of_its_server() {
+async fn clients_leave_a_server_that_is_removed() {
+    clients_move_away(Fault::Removed).await;
+}
+
+#[tokio::test]
+async fn clients_leave_a_server_that_is_cut_off() {
+    if Sandbox::inside().is_some() {
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        return clients_move_away(Fault::CutOff).await;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    if directory.path().metadata().unwrap().uid() != 0 {
+        return skip("only root can start a server in another group");
+    }
+    let tools = &[("unshare", "util-linux"), ("mount", "mount"), ("ip", "iproute2"), ("nft", "nftables")];
+    let test = "redis_failover::clients_leave_a_server_that_is_cut_off";
+    let sandbox = Sandbox { test, has_network: true, tools };
+    let namespaces = match sandbox.namespaces() {
+        Ok(namespaces) => namespaces,
+        Err(reason) => return skip(reason),
+    };
+    // The program may have to be built, and that may need the network.
+    binary("dkvs-server");
+    let status = sandbox.run(&namespaces, directory.path(), &[], Duration::from_secs(600)).unwrap();
+    assert!(status.success(), "inside: {status}");
+}
+
+#[tokio::test]
+async fn haproxy_keeps_the_last_server_though_that_takes_itself_for_cut_off() {
     if !has_tool("haproxy", &["-v"]) {
         return;
     }
-    for fault in [Fault::Killed, Fault::Frozen] {
-        let Some(mut program) = client_program("failover.py", &["redis"]) else { return };
-        program.arg("haproxy");
-        let servers = Servers::start().await;
-        let (_haproxy, address) = servers.haproxy().await;
-        servers.survives(fault, "HAProxy", program, &[address]).await;
-    }
+    let servers = Servers::start(Fault::Frozen).await;
+    servers.client.put("color", "green").w(3).await.unwrap();
+    let (haproxy, address) = servers.haproxy().await;
+    servers.fleet.pause(1);
+    servers.fleet.pause(2);
+    haproxy.wait_for_log("Server dkvs/dkvs1 is DOWN");
+    let read = async || {
+        let mut client = RawClient::connect(address).await;
+        client
+            .send(format!("AUTH {}\r\nPING\r\nDKVS.QUORUM 3 1 2\r\nGET color\r\n", credential(Role::Read)))
+            .await;
+        let mut replies = Vec::new();
+        for _ in 0..4 {
+            replies.push(String::from_utf8(client.reply_bytes().await).unwrap());
+        }
+        (replies[1].starts_with("-MASTERDOWN") && replies[3].contains("green")).then_some(())
+    };
+    eventually("a read with R = 1", read).await;
 }
 
 #[test]
 fn the_clients_connect_with_the_lines_of_the_manual() {
     let page = include_str!("../../docs/redis-failover.md");
-    let (python, node) = (include_str!("../clients/failover.py"), include_str!("../clients/failover.js"));
-    for (client, program) in [("redis-py", python), ("ioredis", node), ("node-redis", node)] {
+    for (client, program, _) in CLIENTS {
+        let program =
+            fs::read_to_string(format!("{}/clients/{program}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         let (_, section) = page.split_once(&format!("\n### {client}\n")).unwrap();
         let block = section.split("```").nth(1).unwrap();
         let lines: Vec<&str> = block.lines().skip(1).map(str::trim).collect();
