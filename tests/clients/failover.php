@@ -1,5 +1,6 @@
 <?php
 // Counts with Predis until SIGTERM. tests/redis_failover.rs describes the arguments and the output.
+ini_set('display_errors', 'stderr');
 error_reporting(E_ALL & ~E_DEPRECATED);
 require 'Predis/Autoloader.php';
 Predis\Autoloader::register();
@@ -21,7 +22,8 @@ function with_defaults($servers, $credential) {
 
 [, $mode, $key, $credential] = $argv;
 $servers = array_map(fn ($address) => parse_url("tcp://$address"), array_slice($argv, 4));
-$client = ['Predis' => 'with_timeouts', 'Predis at defaults' => 'with_defaults'][$mode]($servers, $credential);
+$connect = ['Predis' => 'with_timeouts', 'Predis at defaults' => 'with_defaults'][$mode];
+$client = $connect($servers, $credential);
 
 $is_over = false;
 pcntl_async_signals(true);
@@ -39,6 +41,10 @@ while (!$is_over) {
                 $server = $now;
             }
         }
+    } catch (Predis\ClientException $error) {
+        // Predis 1 tries each sentinel only once. The next PHP request would begin anew too.
+        $errors[] = $error->getMessage();
+        $client = $connect($servers, $credential);
     } catch (Predis\PredisException $error) {
         $errors[] = $error->getMessage();
     }
