@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::{Class, Command};
 use dkvs_core::causal::record::OpId;
-use dkvs_core::register::state::{COMMANDS_MAX, Condition, Stamp};
+use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
@@ -175,7 +175,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let now = self.confirmed_time().ok_or(Outcome::Refused(Refusal::NoVote))?.now;
         let change = |command: Bytes, condition, stamp: Stamp, has_own_time| {
             let ahead_ms = stamp.sent_ms.saturating_sub(now);
-            if ahead_ms > self.config.clock_skew_ms_max {
+            // Servers that agree on the time may still differ by the grace, and so may their front ends.
+            if ahead_ms > self.config.clock_skew_ms_max.max(EXPIRY_GRACE_MS) {
                 let ahead_s = ahead_ms / 1_000;
                 let reason = format!("the client's clock is {ahead_s} s ahead of the servers': set it right");
                 return Err(Outcome::Refused(Refusal::Invalid(reason)));

@@ -1,13 +1,15 @@
 //! Registers on servers whose clocks are wrong.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, HealthState};
+use dkvs_cluster::ServerConfig;
 use tokio::time::{Instant, sleep};
 
 use crate::network::Port;
 use crate::register_stage::{play, set_clock_error, value, wall_ms};
-use crate::stage::{A_MOMENT, LONG, key_of, layout};
+use crate::stage::{A_MOMENT, LONG, key_of, layout, play_with};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const HOURS_MS: i64 = 7_200_000;
@@ -100,5 +102,22 @@ fn only_the_server_whose_clock_is_off_says_so_and_only_while_it_is() {
         assert!(b.reason.contains("120.0 s behind"), "{}", b.reason);
         set_clock_error('B', 400);
         assert!(states().await.iter().all(|health| health.state == HealthState::Ok));
+    });
+}
+
+/// A front end dates its changes by its own server, whose time may differ a little from the proposer's.
+#[test]
+fn a_cluster_that_allows_no_skew_takes_changes_from_a_clock_that_is_nearly_right() {
+    let settings = |config: &mut ServerConfig| {
+        config.wall_clock = Arc::new(wall_ms);
+        config.clock_skew_ms_max = 0;
+    };
+    play_with(layout(3, "ABC"), settings, async |stage| {
+        for (ahead_ms, is_taken) in [(200, true), (2_000, false)] {
+            let client = stage.client_with(dkvs::ClientConfig::default());
+            client.set_wall_clock(Arc::new(move || wall_ms() + ahead_ms));
+            let added = client.register(1, key_of("ABC")).timeout(LONG).add(1).await;
+            assert_eq!(added.is_ok(), is_taken, "{ahead_ms} ms ahead: {added:?}");
+        }
     });
 }
