@@ -34,14 +34,16 @@ impl<S: Socket, T: Store> Registers<S, T> {
         settled
     }
 
-    /// Asks each register's first owner that is up, and then the next ones.
+    /// Asks each register's first owner that is up, and the next one if that cannot propose. One that is only slow is
+    /// not passed over, because a rival would make it slower.
     async fn settle_some(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let peers = &self.owners.peers;
         let mut settled = vec![None; names.len()];
+        let mut is_open = vec![true; names.len()];
         for rank in 0.. {
             // By the owner to ask, and the owners before it.
             let mut batches: BTreeMap<&[ServerIndex], Vec<usize>> = BTreeMap::new();
-            for (index, name) in names.iter().enumerate().filter(|(index, _)| settled[*index].is_none()) {
+            for (index, name) in names.iter().enumerate().filter(|(index, _)| is_open[*index]) {
                 if let Some(owners) = self.group(name).owners.get(..=rank) {
                     batches.entry(owners).or_default().push(index);
                 }
@@ -60,7 +62,12 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 })
             });
             for (indices, outcomes) in join_all(asked).await {
+                indices.iter().for_each(|&index| is_open[index] = false);
                 for (&index, outcome) in indices.iter().zip(outcomes) {
+                    is_open[index] = matches!(
+                        outcome,
+                        Outcome::Refused(_) | Outcome::NoQuorum { .. } | Outcome::Elsewhere(_)
+                    );
                     settled[index] = if let Outcome::Settled(state) = outcome { Some(state) } else { None };
                 }
             }

@@ -19,7 +19,7 @@ use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Registers;
 
@@ -133,6 +133,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let (outbox, names) = (&self.outboxes[to.as_usize()], votes.iter().map(|vote| vote.name.clone()));
         let names: Vec<Bytes> = names.collect();
         let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
+        let asked_at = Instant::now();
         let answer = self.owners.peers.ask(to, ask, self.call_deadline()).await;
         outbox.messages.set(outbox.messages.get() - 1);
         outbox.bytes.set(outbox.bytes.get() - len);
@@ -156,6 +157,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 Voted::Refused(_) => outbox.is_doubted.set(true),
                 Voted::TooLate(later) => {
                     outbox.is_doubted.set(false);
+                    self.rounds.borrow_mut().measured(asked_at.elapsed());
                     self.outbid(self.group(&name), *later);
                 }
                 Voted::Promised { .. } | Voted::Accepted => outbox.is_doubted.set(false),

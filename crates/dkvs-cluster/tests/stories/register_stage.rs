@@ -14,10 +14,12 @@ use dkvs_core::register::state::{Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Round, Value, name_of};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_proto::message::Request;
-use dkvs_proto::message::client::ClientRequest;
-use dkvs_proto::message::register::{Action, Order, Phase, Propose, RegisterAsk, Vote, VoteCount, Voted};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
+use dkvs_proto::message::register::{
+    Action, Order, Outcome, Phase, Propose, RegisterAsk, Vote, VoteCount, Voted,
+};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::register::Accepted;
 use dkvs_replica::registers::place_of;
 use dkvs_storage::{Contents, Durability, Keyspace};
@@ -119,6 +121,24 @@ impl Stage {
             orders,
         };
         self.call(at, Request::Client(ClientRequest::Propose(propose))).await.unwrap();
+    }
+
+    /// Has a server write a register again, whichever owners come before it. Returns whether it has.
+    pub(crate) async fn rewrite(&self, at: char, key: &Bytes) -> bool {
+        let ring = self.ring(at).await;
+        let propose = Propose {
+            ring: ring.id(),
+            owner: index(&ring, at),
+            passed_over: ring.servers().indices().collect(),
+            timeout_ms: 2_000,
+            orders: vec![Order { name: name_of(1, key), action: Action::Settle }],
+        };
+        match self.call(at, Request::Client(ClientRequest::Propose(propose))).await {
+            Some(Answer::Client(ClientAnswer::Proposed(outcomes))) => {
+                matches!(outcomes[..], [Outcome::Settled(_)])
+            }
+            _ => false,
+        }
     }
 
     pub(crate) async fn vote(&self, at: char, key: &Bytes, phase: Phase) -> Voted {

@@ -1,5 +1,6 @@
 //! The rules for proposals, repeated commands and tombstones of registers (docs/decisions/0026).
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -167,6 +168,29 @@ fn two_proposers_and_many_commands_on_one_key_count_exactly() {
             }
         };
         tokio::join!(rival, adding);
+    });
+}
+
+#[test]
+fn two_proposers_that_are_far_apart_do_not_outbid_each_other_for_ever() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        client.register(1, key.clone()).add(1).await.unwrap();
+        stage.kill('C');
+        stage.link('A', "B", Link::Slow(Duration::from_millis(200)));
+        sleep(LONG).await;
+        let rewritten = Cell::new(0);
+        // Several callers each, so that neither proposer is ever idle.
+        let insist = async |(server, delay_ms)| {
+            sleep(Duration::from_millis(delay_ms)).await;
+            loop {
+                let is_done = stage.rewrite(server, &key).await;
+                rewritten.set(rewritten.get() + u32::from(is_done));
+            }
+        };
+        let callers = [('A', 0), ('B', 0), ('A', 700), ('B', 700)];
+        let _ = timeout(LONG, join_all(callers.map(insist))).await;
+        assert!(rewritten.get() >= 20, "{}", rewritten.get());
     });
 }
 

@@ -213,7 +213,6 @@ impl<'a, S: Clone> Proposer<'a, S> {
             }
             Stage::Preparing | Stage::Accepting(_) if !self.tally.is_won(self.group) => self.without_quorum(),
             Stage::Preparing => {
-                rounds.won(self.group.id);
                 let is_decided = self.tally.has_decided(self.group, self.newest_ballot());
                 self.apply(if is_decided { Standing::Decided } else { Standing::Newest })
             }
@@ -225,11 +224,8 @@ impl<'a, S: Clone> Proposer<'a, S> {
                 self.begin_phase(Stage::Accepting(ballot));
                 ProposerStep::Accept(ballot)
             }
-            Stage::Accepting(ballot) => {
-                rounds.won(self.group.id);
-                self.answer(Some(ballot))
-            }
-            Stage::Decided(ballot) => self.answer(ballot),
+            Stage::Accepting(ballot) => self.answer(Some(ballot), rounds),
+            Stage::Decided(ballot) => self.answer(ballot, rounds),
         }
     }
 
@@ -262,9 +258,10 @@ impl<'a, S: Clone> Proposer<'a, S> {
         })
     }
 
-    fn answer(&mut self, ballot: Option<Ballot>) -> ProposerStep<S> {
+    fn answer(&mut self, ballot: Option<Ballot>, rounds: &mut Rounds) -> ProposerStep<S> {
         assert!(self.tally.has_decided(self.group, ballot), "an answer needs a quorum with one ballot");
         self.stage = Stage::Decided(ballot);
+        rounds.won(self.group.id);
         ProposerStep::Answer
     }
 

@@ -1,8 +1,10 @@
 //! Which round a proposer uses.
 //!
 //! A proposer keeps its round in a group until an acceptor names a higher one. Then it pauses for a random time, which
-//! doubles with each refusal in a row. So of two proposers, one soon gets its turn. Times are durations since an origin
-//! that the caller chooses.
+//! doubles with each refusal until it has decided something. From the second refusal on, the pause is long enough for
+//! the rival's two phases, however far away the acceptors are. So of two proposers, one soon gets its turn.
+//!
+//! Times are durations since an origin that the caller chooses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +15,16 @@ use crate::ring::groups::GroupId;
 const PAUSE_US_MIN: u64 = 2_000;
 const PAUSE_US_MAX: u64 = 100_000;
 
+/// A longer round trip is a stall, and says nothing about the distance.
+const ROUND_TRIP_US_MAX: u64 = 500_000;
+
 /// One server's rounds in one view.
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
     groups: BTreeMap<GroupId, Lead>,
     step: u64,
+    /// How long the last refusal took to arrive.
+    round_trip_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +63,11 @@ impl Rounds {
         Ballot { round, step: self.step }
     }
 
+    /// Notes the time from a question to its refusal by another server.
+    pub fn measured(&mut self, round_trip: Duration) {
+        self.round_trip_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX).min(ROUND_TRIP_US_MAX);
+    }
+
     /// An acceptor has promised `later`. Returns whether that ends the present round.
     pub fn refused(&mut self, group: GroupId, later: Round, now: Duration, random: u64) -> bool {
         let lead = self.groups.entry(group).or_default();
@@ -63,12 +75,14 @@ impl Rounds {
         if lead.round.take_if(|round| *round < later).is_none() {
             return false;
         }
-        lead.pause_us = (2 * lead.pause_us).clamp(PAUSE_US_MIN, PAUSE_US_MAX);
+        let two_phases_us = if lead.pause_us == 0 { 0 } else { 2 * self.round_trip_us };
+        lead.pause_us =
+            (2 * lead.pause_us).clamp(PAUSE_US_MIN.max(two_phases_us), PAUSE_US_MAX.max(2 * two_phases_us));
         lead.not_before = now + Duration::from_micros(random % lead.pause_us);
         true
     }
 
-    /// A quorum has voted for this server.
+    /// This server has decided a proposal. Promises alone do not count: two rivals may get them in turn for ever.
     pub fn won(&mut self, group: GroupId) {
         self.groups.entry(group).or_default().pause_us = 0;
     }

@@ -204,6 +204,18 @@ fn a_refused_proposer_pauses_twice_as_long_each_time_and_then_outbids() {
 }
 
 #[test]
+fn from_the_second_refusal_on_a_pause_can_last_for_the_two_phases_of_a_distant_rival() {
+    let (mut rounds, mut now) = (Rounds::default(), Duration::ZERO);
+    rounds.measured(Duration::from_millis(400));
+    for (number, pause_ms) in (10..).step_by(2).zip([2, 800, 1_600, 1_600]) {
+        assert!(rounds.round(0, round(3), now, || 7).is_ok());
+        assert!(rounds.refused(0, round(number), now, 1_600_000 - 1));
+        now += Duration::from_micros(pause_ms * 1_000 - 1);
+        assert_eq!(rounds.round(0, round(3), now - Duration::from_micros(1), || 7), Err(now));
+    }
+}
+
+#[test]
 fn a_quorum_is_a_majority_of_each_layout_or_all_that_are_left() {
     type Layouts = &'static [(&'static str, usize)];
     let rows: [(Layouts, &str, bool); 10] = [
