@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
-use dkvs_redis::protocol::Decoder;
+use dkvs_resp::Decoder;
 use libfuzzer_sys::fuzz_target;
 use tokio_util::codec::Decoder as _;
 

@@ -11,7 +11,7 @@ use std::thread;
 use bytes::{Bytes, BytesMut};
 use dkvs_commands::{Collection, Slot};
 use dkvs_core::register::Kind;
-use dkvs_redis::protocol::{Reply, Version};
+use dkvs_resp::{Reply, Version};
 use dkvs_redis::testing::{STACK_LEN, run_script};
 use libfuzzer_sys::fuzz_target;
 

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use dkvs_metrics::{Budget, Permit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use crate::protocol::{Reply, Version};
+use dkvs_resp::{Reply, Version};
 
 /// Longer values are referenced instead of copied, so clients that read the same value share its memory.
 pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;

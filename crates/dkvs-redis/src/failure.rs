@@ -9,7 +9,7 @@ use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
 use dkvs_commands::{CommandError, ParseError};
 use dkvs_metrics::Outcome;
 
-use crate::protocol::Reply;
+use dkvs_resp::Reply;
 
 /// The text of an error reply. Its first word is the error code.
 #[derive(Clone, Debug, PartialEq)]

@@ -28,12 +28,10 @@ mod drain;
 mod failure;
 mod footprint;
 mod front_end;
-mod lua;
 mod machine;
 mod metrics;
 mod peers;
 mod plan;
-pub mod protocol;
 mod pubsub;
 mod queue;
 mod refusals;
@@ -71,6 +69,12 @@ use tokio_util::sync::CancellationToken;
 use crate::front_end::FrontEnd;
 use crate::session::Session;
 use crate::transport::Transport;
+
+#[doc(hidden)]
+#[deprecated(note = "use the crate dkvs-resp")]
+pub mod protocol {
+    pub use dkvs_resp::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX, Reply, Version};
+}
 
 /// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);

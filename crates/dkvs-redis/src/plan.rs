@@ -11,7 +11,7 @@ use dkvs_commands::{Class, Command, Item, Items, Reply as StepReply, Shape, doub
 use smallvec::{SmallVec, smallvec};
 
 use crate::failure::Failure;
-use crate::protocol::Reply;
+use dkvs_resp::Reply;
 
 pub(crate) struct Plan {
     /// No two have the same key.

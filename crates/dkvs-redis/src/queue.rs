@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::databases;
-use crate::protocol::{ProtocolError, REQUEST_LEN_MAX};
 use crate::spec::Spec;
+use dkvs_resp::{ProtocolError, REQUEST_LEN_MAX};
 
 pub(crate) struct Queue {
     pub(crate) commands: Vec<Queued>,

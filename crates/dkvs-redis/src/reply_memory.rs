@@ -10,7 +10,7 @@ use tokio::time::timeout_at;
 
 use crate::buffers::COPY_LEN_MAX;
 use crate::failure::Failure;
-use crate::protocol::BULK_LEN_MAX;
+use dkvs_resp::BULK_LEN_MAX;
 
 /// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
 pub(crate) const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;

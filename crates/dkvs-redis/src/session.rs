@@ -12,10 +12,10 @@ use crate::clients::Client;
 use crate::coalesce::{Edit, Fetched, Updated};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::protocol::Version;
 use crate::pubsub::Subscriber;
 use crate::registers::Name;
 use crate::store::{Change, Numbers};
+use dkvs_resp::Version;
 
 /// How many recent writes `WAIT` can recheck. Older ones count with the acknowledgements they had at the time.
 const UNSETTLED_MAX: usize = 64;

@@ -10,8 +10,8 @@ use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::plan::Plan;
-use crate::protocol::Reply;
 use crate::session::{Keys, Session};
+use dkvs_resp::Reply;
 
 pub(crate) type Answer = Result<Reply, Failure>;
 

@@ -14,17 +14,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::front_end::FrontEnd;
-use crate::lua::Script;
 pub use crate::machine::Machine;
-use crate::protocol::{Reply, Version};
 use crate::pubsub::Subscriptions;
 use crate::scripts::Invocation;
 pub use crate::transport::ByteStream;
 use crate::transport::Transport;
 use crate::{Accepted, machine, serve_all};
+use dkvs_lua::Script;
+use dkvs_resp::{Reply, Version};
 
 /// The stack that [`run_script`] needs.
-pub const STACK_LEN: usize = crate::lua::STACK_LEN;
+pub const STACK_LEN: usize = dkvs_lua::STACK_LEN;
 
 /// Like [`serve`](crate::serve), on a simulated machine. `connections` arrive at `local`, each with its client's address.
 pub async fn serve<S: Socket>(

@@ -9,8 +9,8 @@ use futures::FutureExt;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::failure::Failure;
-use crate::lua::STACK_LEN;
 use crate::machine;
+use dkvs_lua::STACK_LEN;
 
 /// Each may take the memory of one script.
 pub(crate) const THREADS_MAX: usize = 16;

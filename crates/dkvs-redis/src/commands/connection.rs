@@ -10,10 +10,11 @@ use crate::clients::{Client, DEFAULT_USER};
 use crate::databases;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::protocol::{Reply, Version, integer};
 use crate::session::{Replies, Session};
 use crate::spec::Answer;
 use crate::store::Numbers;
+use dkvs_commands::integer;
+use dkvs_resp::{Reply, Version};
 
 /// The Redis version that this front end emulates.
 pub(super) const REDIS_VERSION: &str = "7.2.0";

@@ -7,10 +7,10 @@ use super::start;
 use crate::databases::{self, Keyspace};
 use crate::failure::Failure;
 use crate::plan::answer;
-use crate::protocol::Reply;
 use crate::registers::Name;
 use crate::session::Keys;
 use crate::spec::Running;
+use dkvs_resp::Reply;
 
 /// `COPY source destination [DB number] [REPLACE]`
 pub(super) fn copy(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {

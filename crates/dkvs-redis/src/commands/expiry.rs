@@ -11,11 +11,11 @@ use dkvs_commands::{Command, CommandError, KeyCommand, Lifetime, StringCommand, 
 
 use crate::coalesce::Edit;
 use crate::failure::Failure;
-use crate::protocol::Reply;
 use crate::session::{Keys, shown};
 use crate::spec::Running;
 use crate::store::Expiry;
 use crate::time;
+use dkvs_resp::Reply;
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`, each with `key time [NX | XX | GT | LT]`
 pub(super) fn expire(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {

@@ -8,7 +8,7 @@ use dkvs_commands::{Command, Reply as StepReply, integer, is};
 
 use crate::failure::Failure;
 use crate::plan::Plan;
-use crate::protocol::{BULK_LEN_MAX, Reply};
+use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 /// Limit on the table's cells. It is that of Redis, whose cells have four bytes.
 const CELLS_MAX: usize = BULK_LEN_MAX / 4;

@@ -17,11 +17,12 @@ use super::running::run_step;
 use super::{all_written, each, start};
 use crate::databases::Keyspace;
 use crate::failure::Failure;
-use crate::protocol::{Reply, integer};
 use crate::session::Keys;
 use crate::spec::Running;
 use crate::store::Change;
 use crate::{glob, machine};
+use dkvs_commands::integer;
+use dkvs_resp::Reply;
 
 /// The default `COUNT` of `SCAN`, as in Redis.
 const COUNT_DEFAULT: usize = 10;

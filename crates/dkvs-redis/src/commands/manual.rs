@@ -7,8 +7,8 @@ use std::iter;
 use bytes::Bytes;
 use dkvs_commands::is;
 
-use crate::protocol::Reply;
 use crate::spec::{Answer, Spec};
+use dkvs_resp::Reply;
 
 /// The release that introduced the commands.
 const SINCE: &str = "0.1.0";

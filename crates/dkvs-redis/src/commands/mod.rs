@@ -31,8 +31,8 @@ use futures::StreamExt;
 use futures::stream;
 
 use crate::failure::Failure;
-use crate::protocol::Reply;
 use crate::spec::{Answer, Running};
+use dkvs_resp::Reply;
 
 /// Limit on the keys of one command that are in flight at once.
 const BESIDE_MAX: usize = 64;

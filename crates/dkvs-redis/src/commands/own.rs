@@ -8,10 +8,11 @@ use dkvs_commands::{CommandError, ParseError};
 use super::{start, values};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::protocol::{Reply, integer};
 use crate::session::{Keys, Session};
 use crate::spec::{Answer, Running};
 use crate::store::{Change, Numbers};
+use dkvs_commands::integer;
+use dkvs_resp::Reply;
 
 /// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
 pub(super) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {

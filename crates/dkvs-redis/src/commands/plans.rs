@@ -11,7 +11,7 @@ use dkvs_commands::{
 use crate::failure::Failure;
 use crate::machine;
 use crate::plan::{Distinct, Plan, Step, answer};
-use crate::protocol::Reply;
+use dkvs_resp::Reply;
 
 const EXISTS: Command = Command::Key(KeyCommand::Exists);
 const YES: StepReply = StepReply::Integer(1);

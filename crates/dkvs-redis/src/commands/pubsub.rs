@@ -11,10 +11,10 @@ use super::server::too_many;
 use super::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::protocol::Reply;
 use crate::pubsub::MESSAGE_LEN_MAX;
 use crate::session::Keys;
 use crate::spec::Running;
+use dkvs_resp::Reply;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
 pub(super) fn publish(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {

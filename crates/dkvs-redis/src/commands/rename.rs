@@ -10,10 +10,10 @@ use dkvs_commands::{Command, Reply as StepReply};
 use super::start;
 use crate::failure::Failure;
 use crate::plan::answer;
-use crate::protocol::Reply;
 use crate::registers::Name;
 use crate::session::Keys;
 use crate::spec::Running;
+use dkvs_resp::Reply;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");
 

@@ -14,13 +14,13 @@ use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::plan::{Finish, Plan, Step};
-use crate::protocol::Reply;
 use crate::registers::{Charged, Done, Job, Name};
 use crate::reply_memory::Gathered;
 use crate::scripts::Returned;
 use crate::session::{Keys, shown};
 use crate::spec::{Answer, Handler, Running, Spec};
 use crate::time;
+use dkvs_resp::Reply;
 
 /// Starts a command, whether or not the result is polled.
 pub(crate) fn begin(

@@ -10,12 +10,12 @@ use super::start;
 use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::lua::Script;
-use crate::protocol::Reply;
 use crate::registers::{Job, Name};
 use crate::scripts::{self, Invocation, Keyless, SHA_LEN};
 use crate::session::{Keys, Session};
 use crate::spec::{Answer, Running, Spec};
+use dkvs_lua::Script;
+use dkvs_resp::Reply;
 
 /// Longest script, in bytes.
 const SOURCE_LEN_MAX: usize = 1 << 20;

@@ -10,9 +10,9 @@ use sha1::{Digest, Sha1};
 use crate::address::Address;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::protocol::Reply;
 use crate::session::Session;
 use crate::spec::Answer;
+use dkvs_resp::Reply;
 
 /// `SENTINEL GET-MASTER-ADDR-BY-NAME name`
 pub(super) fn master_address(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {

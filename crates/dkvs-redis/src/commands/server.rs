@@ -19,10 +19,11 @@ use super::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::glob;
-use crate::protocol::{BULK_LEN_MAX, Reply, integer};
 use crate::session::{Keys, Session};
 use crate::spec::{Answer, Run, Running, Spec};
 use crate::time;
+use dkvs_commands::integer;
+use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 /// Timeout for the key count in `INFO`. Many clients send it first, so it must not wait for down servers.
 const COUNTING_MAX: Duration = Duration::from_millis(100);

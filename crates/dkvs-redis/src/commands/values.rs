@@ -12,11 +12,11 @@ use super::{all_written, check_keys, each, start, start_holding};
 use crate::coalesce::Edit;
 use crate::failure::Failure;
 use crate::plan::Distinct;
-use crate::protocol::Reply;
 use crate::reply_memory::Gathered;
 use crate::session::{Keys, shown};
 use crate::spec::Running;
 use crate::store::Change;
+use dkvs_resp::Reply;
 
 /// The forms of `SET` that have to read the key first, as the metrics name them.
 pub(super) const READING_SETS: [&str; 4] = ["SET NX", "SET XX", "SET GET", "SET KEEPTTL"];

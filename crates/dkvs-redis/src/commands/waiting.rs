@@ -11,10 +11,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::each;
 use crate::failure::Failure;
-use crate::protocol::{Reply, integer};
 use crate::session::{Keys, Writes};
 use crate::spec::Running;
 use crate::store::Numbers;
+use dkvs_commands::integer;
+use dkvs_resp::Reply;
 
 /// Pause before retrying a read that missed its quorum.
 const PAUSE: Duration = Duration::from_millis(20);

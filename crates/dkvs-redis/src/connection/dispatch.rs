@@ -12,11 +12,11 @@ use crate::databases::Keyspace;
 use crate::drain::Verdict;
 use crate::failure::Failure;
 use crate::footprint::Footprint;
-use crate::protocol::Reply;
 use crate::queue::Queue;
 use crate::refusals;
 use crate::session::Replies;
 use crate::spec::{Access, Answer, Handler, Run, Running, Spec};
+use dkvs_resp::Reply;
 
 impl Connection {
     /// Starts a command, which may still be in flight when this returns.

@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Connection, End};
 use crate::clients::State;
-use crate::protocol::ProtocolError;
 use crate::reply_memory::STALL_MAX;
 use crate::session::Session;
+use dkvs_resp::ProtocolError;
 
 /// Bytes to read at once.
 const READ_LEN: usize = 16 * 1024;

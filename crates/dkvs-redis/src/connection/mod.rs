@@ -33,10 +33,10 @@ use crate::clients::State;
 use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::protocol::{Decoder, ProtocolError};
 use crate::queue::Queue;
 use crate::session::{Session, Watch};
 use crate::transport::Transport;
+use dkvs_resp::{Decoder, ProtocolError};
 
 /// Initial estimate of a reply's length.
 const VALUE_LEN_FIRST: usize = 256 * 1024;

@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout};
 use super::io::WRITE_LEN;
 use super::{Connection, End};
 use crate::footprint::Footprint;
-use crate::protocol::{Reply, Version};
 use crate::spec::{Answer, Running, Spec};
+use dkvs_resp::{Reply, Version};
 
 /// Limit on a connection's commands in flight.
 const COMMANDS_MAX: usize = 256;
@@ -83,7 +83,7 @@ impl Connection {
             self.session.keys.front_end.note_failure(spec.name, failure);
         }
         let reply = answer.unwrap_or_else(Reply::from);
-        self.value_len = reply.len().max(self.value_len - self.value_len / 8);
+        self.value_len = reply.payload_len().max(self.value_len - self.value_len / 8);
         if let Some(version) = version {
             self.output.push(&reply, version);
         }

@@ -5,9 +5,9 @@ use dkvs_proto::message::front_end::TopicKind;
 
 use super::io::WRITE_LEN;
 use super::{Connection, End};
-use crate::protocol::Reply;
 use crate::pubsub::Subscriber;
 use crate::spec::Spec;
+use dkvs_resp::Reply;
 
 impl Connection {
     /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`

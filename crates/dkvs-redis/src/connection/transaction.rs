@@ -16,11 +16,11 @@ use crate::commands::{load_script, parse_eval, reply_of};
 use crate::databases::Keyspace;
 use crate::failure::Failure;
 use crate::plan::{Finish, Plan};
-use crate::protocol::Reply;
 use crate::queue::Queued;
 use crate::registers::{Job, Name};
 use crate::session::Watch;
 use crate::spec::{Answer, Run};
+use dkvs_resp::Reply;
 
 const SEVERAL_KEYS: Failure =
     Failure::fixed("ERR WATCH takes one key here: DKVS cannot check several keys in one step");

@@ -13,7 +13,7 @@ use crate::clients::Client;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::metrics::Metrics;
-use crate::protocol::Reply;
+use dkvs_resp::Reply;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
 const WAITING_LEN_MAX: usize = 32 << 20;

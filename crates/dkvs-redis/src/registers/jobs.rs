@@ -151,7 +151,7 @@ impl Job {
                     Ok(returned) => {
                         *slot = copy;
                         let messages = returned.messages.iter().map(|message| message.payload.len());
-                        let len = returned.reply.len() + messages.sum::<usize>();
+                        let len = returned.reply.payload_len() + messages.sum::<usize>();
                         (Done::Script(returned), len)
                     }
                     Err(failure) => (Done::Refused(failure), 0),

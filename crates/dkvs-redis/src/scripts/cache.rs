@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::lua::Script;
+use dkvs_lua::Script;
 
 /// The digits of a SHA-1 hash.
 pub(crate) const SHA_LEN: usize = 40;
@@ -60,7 +60,7 @@ impl Generations {
         if self.young_len >= GENERATION_LEN {
             (self.old, self.young_len) = (std::mem::take(&mut self.young), 0);
         }
-        self.young_len += ENTRY_LEN + script.len();
+        self.young_len += ENTRY_LEN + script.source_len();
         self.young.insert(script.sha().into(), script);
     }
 }

@@ -10,10 +10,10 @@ use dkvs_proto::message::front_end::Published;
 use super::Invocation;
 use crate::commands::{self, checked};
 use crate::failure::Failure;
-use crate::protocol::Reply;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 use crate::spec::{Answer, Run, Spec};
-use crate::{databases, lua};
+use crate::{databases, machine};
+use dkvs_resp::Reply;
 
 pub(super) struct Host<'a> {
     invocation: &'a Invocation,
@@ -135,13 +135,17 @@ impl<'a> Host<'a> {
     }
 }
 
-impl lua::Host for Host<'_> {
+impl dkvs_lua::Host for Host<'_> {
     fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
         let answer = self.run(words);
         match self.refusal.take() {
             Some(refusal) => Err(refusal.into_text().into_owned()),
             None => Ok(answer.unwrap_or_else(Reply::from)),
         }
+    }
+
+    fn random(&self) -> u64 {
+        machine::random()
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

@@ -1,4 +1,4 @@
-//! Scripts on one key: what lies between `EVAL` and the [sandbox](crate::lua).
+//! Scripts on one key: what lies between `EVAL` and the [sandbox](dkvs_lua).
 //!
 //! A script runs on a [worker](crate::workers) as the body of a [transaction](crate::registers), so on a copy of its
 //! key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see Lua.
@@ -20,14 +20,14 @@ use dkvs_proto::message::front_end::Published;
 pub(crate) use self::cache::{Cache, SHA_LEN};
 use self::host::Host;
 use crate::failure::Failure;
-use crate::lua::{Sandbox, Script};
-use crate::protocol::{Reply, Version};
 use crate::pubsub::Subscriptions;
 use crate::time;
+use dkvs_lua::{Sandbox, Script};
+use dkvs_resp::{Reply, Version};
 
 thread_local! {
     /// Only workers use it.
-    static SANDBOX: RefCell<Sandbox> = RefCell::new(Sandbox::new());
+    static SANDBOX: RefCell<Sandbox> = RefCell::new(Sandbox::default());
 }
 
 /// One `EVAL`, with what it needs of its caller.

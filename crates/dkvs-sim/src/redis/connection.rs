@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
-use dkvs_redis::protocol::{Reply, Version};
+use dkvs_resp::{Reply, Version};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use turmoil::net::TcpStream;
 

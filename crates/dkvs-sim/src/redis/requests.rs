@@ -2,7 +2,7 @@
 //!
 //! A request has one *main* command. A script or `MULTI` adds a *probe*, which reads the key in the same step.
 
-use dkvs_redis::protocol::Reply;
+use dkvs_resp::Reply;
 
 use super::connection::Words;
 use crate::history::redis::{Answer, Kind, Outcome, Request, Token};

@@ -1,0 +1,67 @@
+//! How a script's commands leave the sandbox.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use mlua::{Function, Lua};
+
+use dkvs_resp::Reply;
+
+/// Executes a script's commands.
+pub trait Host {
+    /// `redis.call` and `redis.pcall`. `words` is never empty. The script can catch a `Reply::Error`. `Err` ends the
+    /// script at once, and is returned by [`Sandbox::run`](crate::Sandbox::run).
+    fn call(&mut self, words: &[Bytes]) -> Result<Reply, String>;
+
+    /// `redis.acl_check_cmd`. `None` for an unknown command.
+    fn is_allowed(&self, words: &[Bytes]) -> Option<bool>;
+
+    /// Draws the state in which `math.random` begins.
+    fn random(&self) -> u64;
+}
+
+/// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function
+/// can hold that borrow, so they call one, and pass their data beside Lua.
+#[derive(Default)]
+pub(crate) struct HostLink {
+    serve: RefCell<Option<Function>>,
+    request: RefCell<Option<Request>>,
+    answer: RefCell<Option<Result<Reply, String>>>,
+}
+
+pub(crate) enum Request {
+    Call(Vec<Bytes>),
+    /// Answered with a boolean, or null for an unknown command.
+    IsAllowed(Vec<Bytes>),
+}
+
+impl HostLink {
+    /// Serves requests with `host` while `run` lasts.
+    pub(crate) fn connect<T>(
+        &self,
+        lua: &Lua,
+        host: &mut dyn Host,
+        run: impl FnOnce() -> mlua::Result<T>,
+    ) -> mlua::Result<T> {
+        lua.scope(|scope| {
+            let serve = scope.create_function_mut(|_, ()| {
+                self.answer.replace(self.request.take().map(|request| match request {
+                    Request::Call(words) => host.call(&words),
+                    Request::IsAllowed(words) => {
+                        Ok(host.is_allowed(&words).map_or(Reply::Null, Reply::Boolean))
+                    }
+                }));
+                Ok(())
+            })?;
+            self.serve.replace(Some(serve));
+            run()
+        })
+    }
+
+    /// Passes a request to the connected host. The inner error ends the script.
+    pub(crate) fn ask(&self, request: Request) -> mlua::Result<Result<Reply, String>> {
+        self.request.replace(Some(request));
+        self.serve.borrow().as_ref().expect("scripts run only while a host is connected").call::<()>(())?;
+        Ok(self.answer.take().expect("the host answers each request"))
+    }
+}

@@ -1,0 +1,91 @@
+//! The Lua 5.1 sandbox behind `EVAL`. It knows no keys, connections or threads: commands go to a [`Host`].
+//!
+//! Scripts of all clients share one VM, inside the server's process. Three rules make that safe:
+//!
+//! - **A script leaves nothing behind.** It sees globals and libraries only through read-only proxies
+//!   (`environment`, `proxy`). Settings such as the random seed last for one run.
+//! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own
+//!   work. Those of Lua's C functions that a script could keep busy without bound are replaced (`libraries`).
+//! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`).
+//!   The VM is then discarded.
+//!
+//! The sandbox also needs two fixes that the crate `lua-src` has made to Lua 5.1.5: `lua_checkstack` fails without
+//! throwing, and vararg calls reserve enough stack (CVE-2014-5461).
+//!
+//! Replies and error texts are those of Redis 7.2.
+
+mod convert;
+mod environment;
+mod errors;
+mod host;
+mod libraries;
+mod meter;
+mod native;
+mod number;
+mod proxy;
+mod rand48;
+mod register;
+mod script;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod vm;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub use self::host::Host;
+use self::meter::{CPU_TIME_MAX, Meter};
+pub use self::script::Script;
+use self::vm::Vm;
+use dkvs_resp::{Reply, Version};
+
+/// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
+/// through 1,000 levels of JSON.
+pub const STACK_LEN: usize = 16 << 20;
+
+/// Runs scripts, one at a time, on a thread with [`STACK_LEN`] bytes of stack.
+pub struct Sandbox {
+    vm: Option<Vm>,
+    cpu_time_max: Duration,
+}
+
+impl Default for Sandbox {
+    /// The VM is built on first use.
+    fn default() -> Self {
+        Self { vm: None, cpu_time_max: CPU_TIME_MAX }
+    }
+}
+
+impl Sandbox {
+    /// Checks the syntax and the shebang. The error starts with its code word.
+    pub fn compile(&mut self, script: &Script) -> Result<(), String> {
+        self.with_vm(|vm| vm.compile(script))?
+    }
+
+    /// `Ok` is the client's reply, which may be an error; the script's writes stand. `Err` means that the script
+    /// passed a limit or the host ended it, so its writes must be undone.
+    pub fn run(
+        &mut self,
+        script: &Script,
+        keys: &[Bytes],
+        arguments: &[Bytes],
+        version: Version,
+        host: &mut dyn Host,
+    ) -> Result<Reply, String> {
+        self.with_vm(|vm| vm.run(script, keys, arguments, version, host))
+    }
+
+    /// Keeps the VM only after a clean end, so that neither a limit nor a panic leaves it in an odd state.
+    fn with_vm<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, String>) -> Result<T, String> {
+        let mut vm = match self.vm.take() {
+            Some(vm) => vm,
+            None => Vm::new(Meter::new(self.cpu_time_max))
+                .map_err(|error| format!("ERR Lua failed to start: {error}"))?,
+        };
+        let outcome = work(&mut vm)?;
+        self.vm = vm.recycle();
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,151 @@
+//! The limits of one run.
+//!
+//! Work is counted in *steps*. A VM instruction costs two, and native code charges in proportion to its work, so the
+//! same script on the same data always stops at the same point. Bytes are charged *before* native code copies them, so
+//! the steps also bound its buffers and the reply, which Lua's allocator does not see.
+//!
+//! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
+//! among colliding keys. A limit on the thread's CPU time backs the steps up for those.
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+const STEPS_MAX: usize = 10_000_000;
+pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
+/// Lua's heap, with garbage that is not collected yet.
+pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// Instructions between two looks at the clock. They are few because each may be a slow one.
+pub(crate) const HOOK_INSTRUCTIONS: u16 = 8;
+const HOOK_STEPS: usize = 2 * HOOK_INSTRUCTIONS as usize;
+/// Steps of native code between two looks at the clock.
+const CHECK_STEPS: usize = 128;
+/// The cost of moving one value between Lua and Rust.
+pub(crate) const VALUE_STEPS: usize = 6;
+const BYTES_PER_STEP: usize = 8;
+/// Reading the CPU time is a system call, which scripts that end sooner than this never make.
+const UNTIMED: Duration = Duration::from_millis(5);
+
+/// The run is over. The meter knows why.
+#[derive(Debug)]
+pub(crate) struct Stopped;
+
+pub(crate) struct Meter {
+    steps: Cell<usize>,
+    next_check_steps: Cell<usize>,
+    /// The CPU time cannot run out before this moment.
+    next_cpu_check: Cell<Instant>,
+    cpu_time_max: Duration,
+    cpu_deadline: Cell<Option<Duration>>,
+    reason: RefCell<Option<String>>,
+}
+
+impl Meter {
+    pub(crate) fn new(cpu_time_max: Duration) -> Self {
+        Self {
+            cpu_time_max,
+            steps: Cell::new(0),
+            next_check_steps: Cell::new(0),
+            next_cpu_check: Cell::new(Instant::now()),
+            cpu_deadline: Cell::new(None),
+            reason: RefCell::new(None),
+        }
+    }
+
+    /// Begins a run. A meter that has stopped stays so.
+    pub(crate) fn restart(&self) {
+        self.steps.set(0);
+        self.next_check_steps.set(0);
+        self.next_cpu_check.set(Instant::now() + UNTIMED);
+        self.cpu_deadline.set(None);
+    }
+
+    #[inline]
+    pub(crate) fn charge(&self, steps: usize) -> Result<(), Stopped> {
+        let steps = self.steps.get().saturating_add(steps);
+        self.steps.set(steps);
+        if steps < self.next_check_steps.get() { Ok(()) } else { self.check() }
+    }
+
+    /// Charges for [`HOOK_INSTRUCTIONS`].
+    pub(crate) fn charge_instructions(&self) -> Result<(), Stopped> {
+        self.next_check_steps.set(0);
+        self.charge(HOOK_STEPS)
+    }
+
+    /// Charges for bytes that are about to be read or copied.
+    pub(crate) fn charge_bytes(&self, len: usize) -> Result<(), Stopped> {
+        if len > MEMORY_BYTES_MAX {
+            return Err(self.stop_for_memory());
+        }
+        self.charge(len.div_ceil(BYTES_PER_STEP))
+    }
+
+    /// Ends the run: all further charges fail. The first reason counts.
+    pub(crate) fn stop(&self, reason: String) -> Stopped {
+        self.reason.borrow_mut().get_or_insert(reason);
+        self.next_check_steps.set(0);
+        Stopped
+    }
+
+    pub(crate) fn stop_for_memory(&self) -> Stopped {
+        self.stop_at_limit(format_args!("{} MiB of memory", MEMORY_BYTES_MAX >> 20))
+    }
+
+    /// The error for the client, if the run was stopped.
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.reason.borrow().clone()
+    }
+
+    fn stop_at_limit(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
+        self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
+    }
+
+    fn check(&self) -> Result<(), Stopped> {
+        if self.reason.borrow().is_some() {
+            return Err(Stopped);
+        }
+        if self.steps.get() > STEPS_MAX {
+            return Err(self.stop_at_limit(format_args!("{STEPS_MAX} steps")));
+        }
+        let now = Instant::now();
+        if now >= self.next_cpu_check.get() {
+            let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+            let deadline = self.cpu_deadline.get().unwrap_or(used + self.cpu_time_max);
+            let Some(left) = deadline.checked_sub(used) else {
+                return Err(self.stop_at_limit(format_args!("{:?} of CPU time", self.cpu_time_max)));
+            };
+            self.cpu_deadline.set(Some(deadline));
+            self.next_cpu_check.set(now + left);
+        }
+        self.next_check_steps.set(self.steps.get() + CHECK_STEPS);
+        Ok(())
+    }
+}
+
+/// Output of a native function, charged as it grows.
+pub(crate) struct Buffer<'a> {
+    meter: &'a Meter,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Buffer<'a> {
+    pub(crate) fn new(meter: &'a Meter) -> Self {
+        Self { meter, bytes: Vec::new() }
+    }
+
+    pub(crate) fn put(&mut self, bytes: &[u8]) -> Result<(), Stopped> {
+        self.meter.charge_bytes(bytes.len())?;
+        if self.bytes.len() + bytes.len() > MEMORY_BYTES_MAX {
+            return Err(self.meter.stop_for_memory());
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,28 @@
+//! Makes Lua functions of native ones. The wrapper charges for each call, and raises a failure as a Lua error.
+
+use std::rc::Rc;
+
+use mlua::{Function, Lua, MultiValue, Table};
+
+use crate::errors;
+use crate::meter::VALUE_STEPS;
+use crate::native::{CALL_STEPS, Call, Failure, Native, State};
+
+/// Sets fields of `table` to native functions.
+pub(crate) fn register(
+    lua: &Lua,
+    state: &Rc<State>,
+    table: &Table,
+    natives: &[(&str, Native)],
+) -> mlua::Result<()> {
+    natives.iter().try_for_each(|&(name, native)| table.raw_set(name, native_function(lua, state, native)?))
+}
+
+pub(crate) fn native_function(lua: &Lua, state: &Rc<State>, native: Native) -> mlua::Result<Function> {
+    let state = Rc::clone(state);
+    lua.create_function(move |lua, arguments: MultiValue| {
+        let call = Call { lua, state: &state, meter: &state.meter, arguments };
+        let charged = call.meter.charge(CALL_STEPS + call.len() * VALUE_STEPS).map_err(Failure::from);
+        charged.and_then(|()| native(&call)).map_err(|failure| errors::raise(&call, failure))
+    })
+}

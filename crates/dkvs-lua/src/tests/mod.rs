@@ -1,0 +1,191 @@
+//! Tables of scripts and their replies. All scripts of a table share one sandbox.
+
+use std::fmt::Write;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::{Host, STACK_LEN, Sandbox, Script};
+use dkvs_resp::{Reply, Version};
+
+/// Knows a few commands, and one for each type of reply.
+#[derive(Default)]
+struct Commands {
+    count: usize,
+}
+
+impl Host for Commands {
+    fn random(&self) -> u64 {
+        RandomState::new().hash_one(())
+    }
+
+    fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
+        self.count += 1;
+        let pairs = || vec![(Reply::text("a"), Reply::Double(1.5))];
+        Ok(match &*words[0] {
+            b"ping" => Reply::Status("PONG".into()),
+            b"echo" => Reply::Bulk(words[1].clone()),
+            b"rpush" => Reply::count(words.len() - 2),
+            b"map" => Reply::Map(pairs()),
+            b"pairs" => Reply::Pairs(pairs()),
+            b"set" => Reply::Set(vec![Reply::text("a")]),
+            b"nulls" => Reply::Array(vec![Reply::Null, Reply::NullArray, Reply::Integer(3)]),
+            b"others" => Reply::Array(vec![
+                Reply::Verbatim("v".into()),
+                Reply::BigNumber("9".into()),
+                Reply::Boolean(false),
+            ]),
+            b"abort" => return Err("ABORT by the host".into()),
+            _ => Reply::Error("WRONGTYPE not that".into()),
+        })
+    }
+
+    fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
+        (words[0] != "nothing").then_some(words[0] == "ping")
+    }
+}
+
+#[test]
+fn replies_are_those_of_redis() {
+    check(include_str!("as_redis.txt"), Version::Two);
+}
+
+#[test]
+fn scripts_leave_nothing_behind() {
+    check(include_str!("isolation.txt"), Version::Two);
+}
+
+#[test]
+fn no_script_escapes_the_limits() {
+    check(include_str!("limits.txt"), Version::Two);
+}
+
+#[test]
+fn replies_of_commands_follow_the_scripts_protocol_version() {
+    let table = r"
+        return redis.call('map')
+        => *2 $1 a $3 1.5
+        return {redis.call('pairs'), redis.call('set')}
+        => *2 *2 $1 a $3 1.5 *1 $1 a
+        return {redis.call('nulls'), redis.call('others')}
+        => *2 *3 _ _ :3 *3 $1 v $1 9 :0
+        redis.setresp(3) return {redis.call('map'), redis.call('pairs'), redis.call('set')}
+        => *3 %1 $1 a ,1.5 *1 *2 $1 a ,1.5 ~1 $1 a
+        redis.setresp(3) return {redis.call('nulls'), redis.call('nulls')[3], redis.call('others')}
+        => *3 *0 :3 *3 =5 txt:v (9 #f
+        return {true, false, redis.acl_check_cmd('ping'), redis.acl_check_cmd('echo')}
+        => *4 :1 _ :1 _
+        return redis.call('wrong')
+        => -WRONGTYPE not that script: SHA, on @user_script:1.
+        return {redis.pcall('wrong'), pcall(redis.call, 'wrong')}
+        => *3 -WRONGTYPE not that _ $18 WRONGTYPE not that";
+    check(table, Version::Three);
+}
+
+#[test]
+fn no_command_follows_the_hosts_abort() {
+    let catchers = [
+        "redis.pcall('abort')",
+        "pcall(f)",
+        "xpcall(f, f)",
+        "coroutine.resume(coroutine.create(f))",
+        "load(f)",
+    ];
+    for catcher in catchers {
+        let source = format!("local function f() redis.call('abort') end {catcher} redis.call('ping')");
+        let mut host = Commands::default();
+        let outcome = Sandbox::default().run(&Script::new(source.into()), &[], &[], Version::Two, &mut host);
+        assert_eq!((outcome, host.count), (Err("ABORT by the host".into()), 1), "{catcher}");
+    }
+}
+
+#[test]
+fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
+    let script = Script::new("local s = ('x'):rep(1000) while true do redis.call('echo', s) end".into());
+    let mut sandbox = patient();
+    let counts = ["", "for _ = 1, 12345 do end"].map(|earlier| {
+        let mut host = Commands::default();
+        sandbox.run(&Script::new(earlier.into()), &[], &[], Version::Two, &mut host).unwrap();
+        let error = sandbox.run(&script, &[], &[], Version::Two, &mut host).unwrap_err();
+        assert!(error.contains("steps"), "{error}");
+        host.count
+    });
+    assert_eq!(counts[0], counts[1]);
+}
+
+#[test]
+fn a_script_knows_its_digest_and_flags_and_compiles_without_running() {
+    let script = Script::new("return 1+1".into());
+    assert_eq!((script.sha(), script.source_len()), ("a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9", 10));
+    assert!(!script.is_read_only());
+    assert!(Script::new("#!lua flags=allow-oom,no-writes\n".into()).is_read_only());
+
+    let compile = |source: &'static str| Sandbox::default().compile(&Script::new(source.into()));
+    assert_eq!(compile("while true do end"), Ok(()));
+    assert_eq!(compile("#!lua").unwrap_err(), "ERR Invalid script shebang");
+    for source in ["x x", "\x1bLuaQ"] {
+        assert!(
+            compile(source)
+                .unwrap_err()
+                .starts_with("ERR Error compiling script (new function): user_script:1:")
+        );
+    }
+}
+
+#[test]
+fn bytecode_is_no_script() {
+    let mut sandbox = Sandbox::default();
+    let mut run =
+        |source| sandbox.run(&Script::new(source), &[], &[], Version::Two, &mut Commands::default());
+    let Ok(Reply::Bulk(bytecode)) = run("return string.dump(function() return 1 end)".into()) else {
+        panic!()
+    };
+    assert!(matches!(run(bytecode), Ok(Reply::Error(error)) if error.starts_with("ERR Error compiling")));
+}
+
+/// A table has a script on one line, with `@@` for a line feed, and then `=>` and the reply in RESP, with a space for
+/// each CR LF. A line that starts with `-- ` is a comment.
+fn check(table: &'static str, version: Version) {
+    let run = move || {
+        let (mut sandbox, mut differences) = (patient(), String::new());
+        let mut lines =
+            table.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("-- "));
+        while let Some(source) = lines.next() {
+            let expected = lines.next().and_then(|line| line.strip_prefix("=> ")).expect(source);
+            let mut hasty = Sandbox { vm: None, cpu_time_max: Duration::from_millis(50) };
+            let actual = outcome(
+                if expected.ends_with("CPU time") { &mut hasty } else { &mut sandbox },
+                source,
+                version,
+            );
+            if actual != expected {
+                writeln!(differences, "{source}\n  expected {expected}\n  but got  {actual:.300}").unwrap();
+            }
+        }
+        differences
+    };
+    let differences = std::thread::Builder::new().stack_size(STACK_LEN).spawn(run).unwrap().join().unwrap();
+    assert!(differences.is_empty(), "\n{differences}");
+}
+
+/// On a slow machine, the limit on CPU time must not come before the others.
+fn patient() -> Sandbox {
+    Sandbox { vm: None, cpu_time_max: Duration::from_secs(60) }
+}
+
+fn outcome(sandbox: &mut Sandbox, source: &str, version: Version) -> String {
+    let script = Script::new(source.replace("@@", "\n").into());
+    match sandbox.run(&script, &["k".into()], &["a".into(), "2".into()], version, &mut Commands::default()) {
+        Ok(reply) => {
+            let mut bytes = BytesMut::new();
+            reply.encode(version, &mut bytes);
+            let text = bytes.escape_ascii().to_string().replace(r"\r\n", " ").replace(script.sha(), "SHA");
+            text.replace(r"\'", "'").replace("\\\"", "\"").trim_end().to_owned()
+        }
+        Err(error) => {
+            let limit = ["steps", "memory", "CPU time"].into_iter().find(|limit| error.contains(limit));
+            format!("limit: {}", limit.unwrap_or(&error))
+        }
+    }
+}

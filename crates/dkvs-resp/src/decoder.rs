@@ -1,0 +1,232 @@
+//! An incremental decoder of RESP requests.
+//!
+//! ```text
+//!   *3\r\n  $3\r\nSET\r\n  $1\r\na\r\n  $1\r\n1\r\n       an array of 3 byte strings
+//!   SET a 1\r\n                                           the same, as an inline command
+//! ```
+//! The decoder resumes where it stopped, so it scans each byte once, however a request is fragmented. Bulk arguments
+//! are slices of the input buffer, not copies.
+//!
+//! All per-request limits are here. After an error the framing is lost, and the connection must be closed.
+
+use std::fmt;
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+use dkvs_commands::integer;
+
+use crate::inline::words;
+
+/// The longest inline command or length header, in bytes, as in Redis.
+const LINE_LEN_MAX: usize = 64 * 1024;
+
+/// The most arguments of a request. Redis had the same limit up to version 6.
+const ARGUMENTS_MAX: usize = 1024 * 1024;
+
+/// The longest argument, in bytes. No server can be configured to take a longer value.
+pub const BULK_LEN_MAX: usize = 64 * 1024 * 1024;
+
+/// The longest request, in bytes: enough for an `MSET` of many values.
+pub const REQUEST_LEN_MAX: usize = 4 * BULK_LEN_MAX;
+
+/// Limits for an unauthenticated client, as in Redis.
+const STRANGERS_ARGUMENTS_MAX: usize = 10;
+const STRANGERS_BULK_LEN_MAX: usize = 16 * 1024;
+
+/// Caps preallocation for an untrusted argument count.
+const ARGUMENTS_AT_ONCE: usize = 64;
+
+/// Reads requests. Each is a list of arguments, and the first one is the name of the command.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    arguments: Vec<Bytes>,
+    /// Arguments of this request that have not arrived.
+    missing: usize,
+    /// The length of the next argument, if it is known.
+    bulk_len: Option<usize>,
+    /// Bytes that this request occupies.
+    len: usize,
+    /// Bytes at the start of the buffer already searched for a line ending.
+    searched: usize,
+    /// Whether the limits for unauthenticated clients apply.
+    is_strangers: bool,
+}
+
+/// A malformed or oversized request. The messages follow Redis's.
+#[derive(Debug)]
+pub enum ProtocolError {
+    /// A line, a request or a transaction is too long.
+    TooBig(&'static str),
+    /// The argument count is not a number, or too large.
+    InvalidCount,
+    /// An argument's length is not a number, or out of range.
+    InvalidLength,
+    /// An unauthenticated client exceeded its limits.
+    Stranger(&'static str),
+    /// An argument does not begin with `$`.
+    NoBulk(u8),
+    /// A line or an argument does not end with CR LF.
+    NoEnd,
+    /// An inline command has unbalanced quotes.
+    UnbalancedQuotes,
+    /// The connection failed.
+    Io(io::Error),
+}
+
+impl fmt::Display for ProtocolError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooBig(what) => write!(f, "Protocol error: too big {what}"),
+            Self::InvalidCount => f.write_str("Protocol error: invalid multibulk length"),
+            Self::InvalidLength => f.write_str("Protocol error: invalid bulk length"),
+            Self::Stranger(what) => write!(f, "Protocol error: unauthenticated {what} length"),
+            Self::NoBulk(byte) => write!(f, "Protocol error: expected '$', got '{}'", char::from(*byte)),
+            Self::NoEnd => f.write_str("Protocol error: expected CR LF"),
+            Self::UnbalancedQuotes => f.write_str("Protocol error: unbalanced quotes in request"),
+            Self::Io(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for ProtocolError {}
+
+impl From<io::Error> for ProtocolError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl tokio_util::codec::Decoder for Decoder {
+    type Item = Vec<Bytes>;
+    type Error = ProtocolError;
+
+    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Self::Item>, ProtocolError> {
+        while self.missing == 0 {
+            match input.first() {
+                None => return Ok(None),
+                Some(b'*') => {
+                    let Some(line) = self.line(input, "mbulk count string")? else { return Ok(None) };
+                    let count = integer(&line[1..]).ok_or(ProtocolError::InvalidCount)?;
+                    // A count below 1 is an empty request, which has no answer.
+                    self.missing = usize::try_from(count).unwrap_or(0);
+                    if self.missing > ARGUMENTS_MAX {
+                        return Err(ProtocolError::InvalidCount);
+                    }
+                    if self.is_strangers && self.missing > STRANGERS_ARGUMENTS_MAX {
+                        return Err(ProtocolError::Stranger("multibulk"));
+                    }
+                    self.arguments = Vec::with_capacity(self.missing.min(ARGUMENTS_AT_ONCE));
+                }
+                Some(_) => {
+                    let Some(line) = self.typed(input)? else { return Ok(None) };
+                    let words = words(&line).ok_or(ProtocolError::UnbalancedQuotes)?;
+                    if !words.is_empty() {
+                        return Ok(Some(words));
+                    }
+                }
+            }
+        }
+        while self.missing > 0 {
+            let Some(argument) = self.argument(input)? else { return Ok(None) };
+            self.arguments.push(argument);
+            self.missing -= 1;
+        }
+        self.len = 0;
+        Ok(Some(std::mem::take(&mut self.arguments)))
+    }
+}
+
+impl Decoder {
+    /// Whether a request has begun and is not complete.
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        self.missing > 0
+    }
+
+    /// The memory that the current request needs, in bytes, going by the lengths seen so far.
+    #[must_use]
+    pub fn needed(&self) -> usize {
+        self.len
+    }
+
+    /// Sets whether the client is unauthenticated, and so limited to short requests.
+    pub fn set_strangers(&mut self, is_strangers: bool) {
+        self.is_strangers = is_strangers;
+    }
+
+    fn argument(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
+        let len = match self.bulk_len {
+            Some(len) => len,
+            None => {
+                let Some(line) = self.line(input, "bulk count string")? else { return Ok(None) };
+                if line[0] != b'$' {
+                    return Err(ProtocolError::NoBulk(line[0]));
+                }
+                let len = integer(&line[1..]).and_then(|len| usize::try_from(len).ok());
+                let len = len.filter(|len| *len <= BULK_LEN_MAX).ok_or(ProtocolError::InvalidLength)?;
+                if self.is_strangers && len > STRANGERS_BULK_LEN_MAX {
+                    return Err(ProtocolError::Stranger("bulk"));
+                }
+                self.len += len + size_of::<Bytes>();
+                if self.len > REQUEST_LEN_MAX {
+                    return Err(ProtocolError::TooBig("request"));
+                }
+                *self.bulk_len.insert(len)
+            }
+        };
+        if input.len() < len + 2 {
+            return Ok(None);
+        }
+        self.bulk_len = None;
+        let argument = input.split_to(len).freeze();
+        if !input.starts_with(b"\r\n") {
+            return Err(ProtocolError::NoEnd);
+        }
+        input.advance(2);
+        Ok(Some(argument))
+    }
+
+    /// Takes a line that ends in CR LF. It has at least one byte.
+    fn line(&mut self, input: &mut BytesMut, what: &'static str) -> Result<Option<BytesMut>, ProtocolError> {
+        let Some(end) = self.search(input, b'\r', what)? else { return Ok(None) };
+        let Some(next) = input.get(end + 1) else { return Ok(None) };
+        if end == 0 {
+            return Err(ProtocolError::NoBulk(b'\r'));
+        }
+        if *next != b'\n' {
+            return Err(ProtocolError::NoEnd);
+        }
+        self.searched = 0;
+        let line = input.split_to(end);
+        input.advance(2);
+        Ok(Some(line))
+    }
+
+    /// Takes an inline command, which may end in a bare LF.
+    fn typed(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
+        let Some(end) = self.search(input, b'\n', "inline request")? else { return Ok(None) };
+        self.searched = 0;
+        let mut line = input.split_to(end);
+        input.advance(1);
+        if line.ends_with(b"\r") {
+            line.truncate(end - 1);
+        }
+        Ok(Some(line))
+    }
+
+    /// Finds the first `byte`, resuming where the previous search stopped.
+    fn search(
+        &mut self,
+        input: &BytesMut,
+        byte: u8,
+        what: &'static str,
+    ) -> Result<Option<usize>, ProtocolError> {
+        let window = &input[self.searched..input.len().min(LINE_LEN_MAX + 1)];
+        let found = window.iter().position(|candidate| *candidate == byte);
+        self.searched += found.unwrap_or(window.len());
+        if found.is_none() && self.searched > LINE_LEN_MAX {
+            return Err(ProtocolError::TooBig(what));
+        }
+        Ok(found.map(|_| self.searched))
+    }
+}

@@ -1,0 +1,177 @@
+//! Encodes replies in RESP2 and RESP3.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use dkvs_commands::double_text;
+
+/// A connection's protocol version. It starts at 2, and `HELLO 3` switches it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Version {
+    /// RESP2.
+    #[default]
+    Two,
+    /// RESP3.
+    Three,
+}
+
+/// A reply. Types that version 2 lacks become the closest type that it has, as in Redis.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// A short text such as `OK`.
+    Status(Cow<'static, str>),
+    /// An error. Its first word tells programs the kind of error.
+    Error(Cow<'static, str>),
+    /// A number.
+    Integer(i64),
+    /// A binary-safe string.
+    Bulk(Bytes),
+    /// Text for display. A bulk string in version 2.
+    Verbatim(String),
+    /// No value.
+    Null,
+    /// No list. The same as `Null` in version 3.
+    NullArray,
+    /// A list.
+    Array(Vec<Reply>),
+    /// Pairs. A flat array of keys and values in version 2.
+    Map(Vec<(Reply, Reply)>),
+    /// An unordered list. An array in version 2.
+    Set(Vec<Reply>),
+    /// A list of pairs. It is flat in version 2.
+    Pairs(Vec<(Reply, Reply)>),
+    /// A floating-point number. A bulk string in version 2.
+    Double(f64),
+    /// The decimal digits of a number of any size. A bulk string in version 2.
+    BigNumber(String),
+    /// True or false. 1 or 0 in version 2.
+    Boolean(bool),
+    /// A message that answers no request. An array in version 2.
+    Push(Vec<Reply>),
+}
+
+impl Reply {
+    /// `+OK`.
+    pub const OK: Self = Self::Status(Cow::Borrowed("OK"));
+
+    /// A bulk string with this text.
+    pub fn text(text: impl Into<String>) -> Self {
+        Self::Bulk(text.into().into())
+    }
+
+    /// A count.
+    #[must_use]
+    pub fn count(count: usize) -> Self {
+        Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+
+    /// Approximate payload size in bytes.
+    #[must_use]
+    pub fn payload_len(&self) -> usize {
+        match self {
+            Self::Status(text) | Self::Error(text) => text.len(),
+            Self::Integer(_) | Self::Double(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
+            Self::Bulk(value) => value.len(),
+            Self::Verbatim(text) | Self::BigNumber(text) => text.len(),
+            Self::Array(replies) | Self::Set(replies) | Self::Push(replies) => {
+                replies.iter().map(Self::payload_len).sum()
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(key, value)| key.payload_len() + value.payload_len()).sum()
+            }
+        }
+    }
+
+    /// Appends the reply's bytes.
+    pub fn encode(&self, version: Version, out: &mut BytesMut) {
+        match (self, version) {
+            (Self::Status(text), _) => line(out, b'+', text),
+            (Self::Error(text), _) => line(out, b'-', text),
+            (Self::Integer(number), _) => head(out, b':', *number),
+            (Self::Bulk(value), _) => bulk(out, value),
+            (Self::Verbatim(text), Version::Two) => bulk(out, text.as_bytes()),
+            (Self::Verbatim(text), Version::Three) => {
+                length(out, b'=', text.len() + 4);
+                out.put_slice(b"txt:");
+                out.put_slice(text.as_bytes());
+                out.put_slice(b"\r\n");
+            }
+            (Self::Null, Version::Two) => out.put_slice(b"$-1\r\n"),
+            (Self::NullArray, Version::Two) => out.put_slice(b"*-1\r\n"),
+            (Self::Null | Self::NullArray, Version::Three) => out.put_slice(b"_\r\n"),
+            (Self::Array(replies), _) | (Self::Set(replies) | Self::Push(replies), Version::Two) => {
+                all(out, b'*', replies, version);
+            }
+            (Self::Set(replies), Version::Three) => all(out, b'~', replies, version),
+            (Self::Push(replies), Version::Three) => all(out, b'>', replies, version),
+            (Self::Double(number), Version::Two) => bulk(out, double_text(*number).as_bytes()),
+            (Self::Double(number), Version::Three) => line(out, b',', &double_text(*number)),
+            (Self::BigNumber(digits), Version::Two) => bulk(out, digits.as_bytes()),
+            (Self::BigNumber(digits), Version::Three) => line(out, b'(', digits),
+            (Self::Boolean(is_true), Version::Two) => head(out, b':', (*is_true).into()),
+            (Self::Boolean(is_true), Version::Three) => line(out, b'#', if *is_true { "t" } else { "f" }),
+            (Self::Pairs(pairs), Version::Three) => {
+                length(out, b'*', pairs.len());
+                for (first, second) in pairs {
+                    length(out, b'*', 2);
+                    first.encode(version, out);
+                    second.encode(version, out);
+                }
+            }
+            (Self::Map(pairs), _) | (Self::Pairs(pairs), Version::Two) => {
+                match version {
+                    Version::Two => length(out, b'*', pairs.len() * 2),
+                    Version::Three => length(out, b'%', pairs.len()),
+                }
+                for (key, value) in pairs {
+                    key.encode(version, out);
+                    value.encode(version, out);
+                }
+            }
+        }
+    }
+
+    /// Appends a bulk string header. The bytes and CR LF follow.
+    pub fn begin_bulk(len: usize, out: &mut BytesMut) {
+        length(out, b'$', len);
+    }
+
+    /// Appends an array header. The elements follow.
+    pub fn begin_array(len: usize, out: &mut BytesMut) {
+        length(out, b'*', len);
+    }
+}
+
+/// Appends a one-line reply. The text may quote client input, so CR and LF become spaces.
+fn line(out: &mut BytesMut, kind: u8, text: &str) {
+    out.put_u8(kind);
+    if text.bytes().any(|byte| byte == b'\r' || byte == b'\n') {
+        out.put_slice(text.replace(['\r', '\n'], " ").as_bytes());
+    } else {
+        out.put_slice(text.as_bytes());
+    }
+    out.put_slice(b"\r\n");
+}
+
+fn bulk(out: &mut BytesMut, value: &[u8]) {
+    // Reserve once, so that a long value causes no second reallocation.
+    out.reserve(value.len() + 32);
+    length(out, b'$', value.len());
+    out.put_slice(value);
+    out.put_slice(b"\r\n");
+}
+
+fn all(out: &mut BytesMut, kind: u8, replies: &[Reply], version: Version) {
+    length(out, kind, replies.len());
+    replies.iter().for_each(|reply| reply.encode(version, out));
+}
+
+fn length(out: &mut BytesMut, kind: u8, len: usize) {
+    head(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
+}
+
+fn head(out: &mut BytesMut, kind: u8, number: i64) {
+    out.put_u8(kind);
+    out.put_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.put_slice(b"\r\n");
+}
