@@ -14,21 +14,21 @@ use dkvs_tls::Tls;
 use tokio::time::Instant;
 
 use crate::address::Address;
-use crate::backpressure::Backpressure;
 use crate::clients::Clients;
-use crate::coalesce::{Reads, Writes};
-use crate::databases::Databases;
-use crate::drain::Drain;
 use crate::failure::Failure;
+use crate::keyspace::atomic::Registers;
+use crate::keyspace::backpressure::Backpressure;
+use crate::keyspace::databases::Databases;
+use crate::keyspace::quorum::{Reads, Writes};
+use crate::machine::workers::Workers;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
+use crate::peers::drain::Drain;
 use crate::peers::inbox::Inbox;
 use crate::pubsub::Subscriptions;
 use crate::refusals;
-use crate::registers::Registers;
 use crate::scripts::Cache;
 use crate::store::{Cluster, Store};
-use crate::workers::Workers;
 
 /// The settings of the Redis front end.
 #[derive(Clone, Debug)]

@@ -9,11 +9,11 @@ use dkvs_auth::Role;
 use futures::future::{BoxFuture, Either};
 
 use crate::clients::Client;
-use crate::coalesce::{Edit, Fetched, Updated};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
+use crate::keyspace::atomic::Name;
+use crate::keyspace::quorum::{Edit, Fetched, Updated};
 use crate::pubsub::Subscriber;
-use crate::registers::Name;
 use crate::store::{Change, Numbers};
 use dkvs_resp::Version;
 

@@ -10,8 +10,8 @@ use dkvs::{
 };
 use futures::future::{BoxFuture, join_all};
 
-use crate::backpressure::Backpressure;
 use crate::failure::Failure;
+use crate::keyspace::backpressure::Backpressure;
 
 /// A connection's N, R and W. `None` means the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -44,7 +44,7 @@ impl Expiry {
     /// In milliseconds since 1970, for a value that is written now.
     pub(crate) fn time(self) -> i64 {
         let time = match self {
-            Self::After(ttl) => crate::time::in_future(ttl),
+            Self::After(ttl) => crate::machine::time::in_future(ttl),
             Self::At(time) => time,
         };
         i64::try_from(time).unwrap_or(i64::MAX)
@@ -140,7 +140,7 @@ impl<S: Socket> Store for Cluster<S> {
         put = match expires {
             None => put,
             Some(Expiry::After(ttl)) if ttl <= TTL_MAX => put.ttl(ttl),
-            Some(Expiry::After(ttl)) => put.expires_at(crate::time::in_future(ttl)),
+            Some(Expiry::After(ttl)) => put.expires_at(crate::machine::time::in_future(ttl)),
             Some(Expiry::At(time)) => put.expires_at(time),
         };
         // Redis clients see one of the siblings in any case.

@@ -12,14 +12,15 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::Config;
+pub use crate::connection::transport::ByteStream;
+use crate::connection::transport::Transport;
+use crate::front_end::Config;
 use crate::front_end::FrontEnd;
+use crate::listener::{Accepted, serve_all};
+use crate::machine;
 pub use crate::machine::Machine;
 use crate::pubsub::Subscriptions;
 use crate::scripts::Invocation;
-pub use crate::transport::ByteStream;
-use crate::transport::Transport;
-use crate::{Accepted, machine, serve_all};
 use dkvs_lua::Script;
 use dkvs_resp::{Reply, Version};
 

@@ -7,7 +7,7 @@ use std::iter;
 use bytes::Bytes;
 use dkvs_commands::is;
 
-use crate::spec::{Answer, Spec};
+use crate::commands::spec::{Answer, Spec};
 use dkvs_resp::Reply;
 
 /// The release that introduced the commands.
@@ -299,8 +299,8 @@ fn split(arguments: &'static str) -> impl Iterator<Item = (&'static str, bool)> 
 
 #[cfg(test)]
 mod tests {
-    use super::super::COMMANDS;
     use super::*;
+    use crate::commands::table::COMMANDS;
 
     #[test]
     fn every_command_is_described_with_the_arguments_that_it_takes() {

@@ -1,75 +1,10 @@
-//! The commands. [`table`] lists them, and the other modules hold their handlers.
+//! The commands. [`table`] lists them, and [`handlers`] says what they do.
 
-mod checking;
-mod connection;
-mod copy;
-mod expiry;
-mod lcs;
-mod listing;
+pub(crate) mod execute;
+pub(crate) mod handlers;
+pub(crate) mod lookup;
 mod manual;
-mod own;
-mod plans;
-mod pubsub;
-mod rename;
-mod running;
-mod scripting;
-mod sentinel;
-mod server;
-mod table;
-mod values;
-mod waiting;
-
-pub(crate) use checking::checked;
-pub(crate) use pubsub::message;
-pub(crate) use running::{begin, begin_in_line, reply_of};
-pub(crate) use scripting::{eval, load_script, parse_eval};
-pub(crate) use server::time_reply;
-pub(crate) use table::{COMMANDS, refused_by_quorum_keys};
-
-use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream;
-
-use crate::failure::Failure;
-use crate::spec::{Answer, Running};
-use dkvs_resp::Reply;
-
-/// Limit on the keys of one command that are in flight at once.
-const BESIDE_MAX: usize = 64;
-
-/// Spawns a multi-step command, so that it progresses while the connection awaits earlier ones.
-fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
-    start_holding(async { command.await.map(|reply| (reply, ())) })
-}
-
-/// Like [`start`], but keeps `H`, such as permits, alive until the connection takes the reply.
-fn start_holding<H: Send + 'static>(
-    command: impl Future<Output = Result<(Reply, H), Failure>> + Send + 'static,
-) -> Result<Running, Failure> {
-    let task = tokio::spawn(command);
-    Ok(Box::pin(async {
-        let (reply, _held) = task.await.map_err(|_| Failure::STOPPING)??;
-        Ok(reply)
-    }))
-}
-
-/// Runs `act` on the keys concurrently. The results are in the order of the keys.
-async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
-    keys: impl IntoIterator<Item = K>,
-    act: impl Fn(K) -> F,
-) -> Vec<Result<A, Failure>> {
-    stream::iter(keys).map(act).buffered(BESIDE_MAX).collect().await
-}
-
-/// Validates all keys up front, so that a bad key cannot fail a command halfway.
-fn check_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Result<(), Failure> {
-    keys.into_iter()
-        .try_for_each(|key| dkvs::check_key(key).map_err(|error| Failure::from(error).of_key(key)))
-}
-
-/// Collects the results of writes. If only some succeeded, the error says that keys were changed.
-fn all_written<A>(results: Vec<Result<A, Failure>>) -> Result<Vec<A>, Failure> {
-    let has_changed = results.iter().any(Result::is_ok);
-    let failed = |failure: Failure| if has_changed { failure.after_others() } else { failure };
-    results.into_iter().collect::<Result<_, _>>().map_err(failed)
-}
+pub(crate) mod plan;
+pub(crate) mod spec;
+pub(crate) mod table;
+pub(crate) mod tasks;

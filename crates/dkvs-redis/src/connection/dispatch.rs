@@ -7,15 +7,18 @@ use tokio::time::Instant;
 use super::io::WRITE_LEN;
 use super::pipeline::UnderWay;
 use super::{Connection, End};
-use crate::commands::{COMMANDS, begin, begin_in_line, checked, eval, parse_eval};
-use crate::databases::Keyspace;
-use crate::drain::Verdict;
+use crate::commands::execute::{begin, begin_in_line};
+use crate::commands::handlers::scripting::{eval, parse_eval};
+use crate::commands::lookup::checked;
+use crate::commands::spec::{Access, Answer, Handler, Run, Running, Spec};
+use crate::commands::table::COMMANDS;
+use crate::connection::footprint::Footprint;
+use crate::connection::multi::Queue;
 use crate::failure::Failure;
-use crate::footprint::Footprint;
-use crate::queue::Queue;
+use crate::keyspace::databases::Keyspace;
+use crate::peers::drain::Verdict;
 use crate::refusals;
 use crate::session::Replies;
-use crate::spec::{Access, Answer, Handler, Run, Running, Spec};
 use dkvs_resp::Reply;
 
 impl Connection {

@@ -1,7 +1,7 @@
 //! A connection's socket I/O and its memory accounting.
 //!
 //! Many clients send a whole pipeline before they read a reply, so blocking on a write could deadlock. A connection
-//! that cannot write therefore keeps reading into its [`Backlog`](crate::buffers::Backlog), and runs those requests
+//! that cannot write therefore keeps reading into its [`Backlog`](crate::connection::buffers::Backlog), and runs those requests
 //! once the earlier replies are sent.
 
 use std::future::poll_fn;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Connection, End};
 use crate::clients::State;
-use crate::reply_memory::STALL_MAX;
+use crate::reply_budget::STALL_MAX;
 use crate::session::Session;
 use dkvs_resp::ProtocolError;
 

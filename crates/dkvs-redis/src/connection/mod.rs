@@ -16,6 +16,14 @@ mod subscribe;
 
 mod transaction;
 
+mod multi;
+
+mod footprint;
+
+mod buffers;
+
+pub(crate) mod transport;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -28,14 +36,14 @@ use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
 use self::pipeline::UnderWay;
-use crate::buffers::{Backlog, Output};
 use crate::clients::State;
-use crate::databases::Keyspace;
+use crate::connection::buffers::{Backlog, Output};
+use crate::connection::multi::Queue;
+use crate::connection::transport::Transport;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::queue::Queue;
+use crate::keyspace::databases::Keyspace;
 use crate::session::{Session, Watch};
-use crate::transport::Transport;
 use dkvs_resp::{Decoder, ProtocolError};
 
 /// Initial estimate of a reply's length.

@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout};
 
 use super::io::WRITE_LEN;
 use super::{Connection, End};
-use crate::footprint::Footprint;
-use crate::spec::{Answer, Running, Spec};
+use crate::commands::spec::{Answer, Running, Spec};
+use crate::connection::footprint::Footprint;
 use dkvs_resp::{Reply, Version};
 
 /// Limit on a connection's commands in flight.

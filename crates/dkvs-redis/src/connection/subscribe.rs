@@ -5,8 +5,8 @@ use dkvs_proto::message::front_end::TopicKind;
 
 use super::io::WRITE_LEN;
 use super::{Connection, End};
+use crate::commands::spec::Spec;
 use crate::pubsub::Subscriber;
-use crate::spec::Spec;
 use dkvs_resp::Reply;
 
 impl Connection {

@@ -12,14 +12,15 @@ use tokio::time::Instant;
 
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::commands::{load_script, parse_eval, reply_of};
-use crate::databases::Keyspace;
+use crate::commands::execute::reply_of;
+use crate::commands::handlers::scripting::{load_script, parse_eval};
+use crate::commands::plan::{Finish, Plan};
+use crate::commands::spec::{Answer, Run};
+use crate::connection::multi::Queued;
 use crate::failure::Failure;
-use crate::plan::{Finish, Plan};
-use crate::queue::Queued;
-use crate::registers::{Job, Name};
+use crate::keyspace::atomic::{Job, Name};
+use crate::keyspace::databases::Keyspace;
 use crate::session::Watch;
-use crate::spec::{Answer, Run};
 use dkvs_resp::Reply;
 
 const SEVERAL_KEYS: Failure =

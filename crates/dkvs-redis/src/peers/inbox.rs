@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
-use crate::drain::is_unfit;
+use crate::peers::drain::is_unfit;
 use crate::pubsub::Subscriptions;
 
 /// Most requests that wait. Each other front end has one with messages under way.

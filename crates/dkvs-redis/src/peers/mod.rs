@@ -6,6 +6,8 @@ mod outbox;
 
 pub(crate) mod inbox;
 
+pub(crate) mod drain;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,8 +20,8 @@ use self::inbox::Inbox;
 use self::outbox::Outbox;
 pub(crate) use self::outbox::{Peer, Reach};
 use crate::address::Address;
-use crate::drain::{Reason, is_unfit};
 use crate::failure::Failure;
+use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
 
 /// A client of the cluster, without the type of its socket.

@@ -20,7 +20,7 @@ use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
 use crate::address::Address;
-use crate::glob;
+use dkvs_commands::glob;
 
 /// Longest message, with its channel.
 pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;

@@ -8,11 +8,13 @@ use dkvs_commands::Slot;
 use dkvs_proto::message::front_end::Published;
 
 use super::Invocation;
-use crate::commands::{self, checked};
+use crate::commands::handlers::{pubsub, server};
+use crate::commands::lookup::checked;
+use crate::commands::spec::{Answer, Run, Spec};
 use crate::failure::Failure;
+use crate::keyspace::databases;
+use crate::machine;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
-use crate::spec::{Answer, Run, Spec};
-use crate::{databases, machine};
 use dkvs_resp::Reply;
 
 pub(super) struct Host<'a> {
@@ -60,14 +62,14 @@ impl<'a> Host<'a> {
         match (spec.name, words) {
             ("time", _) => {
                 *self.uses_time = true;
-                Ok(commands::time_reply(Duration::from_millis(self.slot.now)))
+                Ok(server::time_reply(Duration::from_millis(self.slot.now)))
             }
             // Nothing is written before the script ends.
             ("wait", _) => Ok(Reply::Integer(0)),
             ("ping", [_]) => Ok(Reply::Status("PONG".into())),
             ("ping" | "echo", [_, text]) => Ok(Reply::Bulk(text.clone())),
             ("ping", _) => Err(Failure::arity("ping")),
-            ("publish" | "spublish", _) => self.publish(commands::message(words)?),
+            ("publish" | "spublish", _) => self.publish(pubsub::message(words)?),
             ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),
             _ if matches!(spec.run, Run::Keys(..)) && !spec.flags.contains(&"noscript")
                 || spec.name == "select" =>

@@ -1,6 +1,6 @@
 //! Scripts on one key: what lies between `EVAL` and the [sandbox](dkvs_lua).
 //!
-//! A script runs on a [worker](crate::workers) as the body of a [transaction](crate::registers), so on a copy of its
+//! A script runs on a [worker](crate::machine::workers) as the body of a [transaction](crate::keyspace::atomic), so on a copy of its
 //! key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see Lua.
 //!
 //! A script that declares several keys, or a quorum key, first runs without any. If it then touches one, that run is
@@ -20,8 +20,8 @@ use dkvs_proto::message::front_end::Published;
 pub(crate) use self::cache::{Cache, SHA_LEN};
 use self::host::Host;
 use crate::failure::Failure;
+use crate::machine::time;
 use crate::pubsub::Subscriptions;
-use crate::time;
 use dkvs_lua::{Sandbox, Script};
 use dkvs_resp::{Reply, Version};
 

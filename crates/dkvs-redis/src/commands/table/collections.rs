@@ -1,19 +1,19 @@
 //! The rows of the command table for collections, bits and streams.
 
-use super::super::copy;
 use super::*;
+use crate::commands::handlers::copy;
 
 /// Runs on its first argument.
-const READS: Run = Keys(Read, Atomic(plans::one));
-const CHANGES: Run = Keys(Change, Atomic(plans::one));
+const READS: Run = Keys(Read, Atomic(values::one));
+const CHANGES: Run = Keys(Change, Atomic(values::one));
 
 /// A `numkeys` tells where the keys are, so the pipeline does not know them.
-const COUNTED: Run = Keys(All, Atomic(plans::several));
+const COUNTED: Run = Keys(All, Atomic(values::several));
 const READ_COUNTED: &[&str] = &["readonly", "movablekeys"];
 const WRITE_COUNTED: &[&str] = &["write", "movablekeys"];
 
-const BLOCKING: Run = Keys(All, Atomic(plans::blocking));
-const STREAM: Run = Keys(All, Atomic(plans::stream));
+const BLOCKING: Run = Keys(All, Atomic(values::blocking));
+const STREAM: Run = Keys(All, Atomic(values::stream));
 
 pub(super) static SPECS: &[Spec] = &[
     // Hashes
@@ -27,7 +27,7 @@ pub(super) static SPECS: &[Spec] = &[
     spec("hlen", 2, READ, FIRST, READS),
     spec("hmget", -3, READ, FIRST, READS),
     spec("hmset", -4, WRITE_NEW, FIRST, CHANGES),
-    spec("hrandfield", -2, READ_ALL, FIRST, Keys(Read, Atomic(plans::random))),
+    spec("hrandfield", -2, READ_ALL, FIRST, Keys(Read, Atomic(values::random))),
     spec("hscan", -3, READ_ALL, FIRST, READS),
     spec("hset", -4, WRITE_NEW, FIRST, CHANGES),
     spec("hsetnx", 4, WRITE_NEW, FIRST, CHANGES),
@@ -42,8 +42,8 @@ pub(super) static SPECS: &[Spec] = &[
     spec("lindex", 3, READ_ALL, FIRST, READS),
     spec("linsert", 5, WRITE_NEW, FIRST, CHANGES),
     spec("llen", 2, READ, FIRST, READS),
-    spec("lmove", 5, WRITE_NEW, TWO, Keys(Change, Atomic(plans::several))),
-    spec("lmpop", -4, WRITE_COUNTED, NONE, Keys(All, Atomic(plans::mpop))),
+    spec("lmove", 5, WRITE_NEW, TWO, Keys(Change, Atomic(values::several))),
+    spec("lmpop", -4, WRITE_COUNTED, NONE, Keys(All, Atomic(values::mpop))),
     spec("lpop", -2, WRITE, FIRST, CHANGES),
     spec("lpos", -3, READ_ALL, FIRST, READS),
     spec("lpush", -3, WRITE_NEW, FIRST, CHANGES),
@@ -53,27 +53,27 @@ pub(super) static SPECS: &[Spec] = &[
     spec("lset", 4, WRITE_NEW, FIRST, CHANGES),
     spec("ltrim", 4, WRITE, FIRST, CHANGES),
     spec("rpop", -2, WRITE, FIRST, CHANGES),
-    spec("rpoplpush", 3, WRITE_NEW, TWO, Keys(Change, Atomic(plans::several))),
+    spec("rpoplpush", 3, WRITE_NEW, TWO, Keys(Change, Atomic(values::several))),
     spec("rpush", -3, WRITE_NEW, FIRST, CHANGES),
     spec("rpushx", -3, WRITE_NEW, FIRST, CHANGES),
     // Sets
     spec("sadd", -3, WRITE_NEW, FIRST, CHANGES),
     spec("scard", 2, READ, FIRST, READS),
-    spec("sdiff", -2, READ_ALL, EACH, Keys(Read, Atomic(plans::several))),
-    spec("sdiffstore", -3, WRITE_NEW, EACH, Keys(Change, Atomic(plans::several))),
-    spec("sinter", -2, READ_ALL, EACH, Keys(Read, Atomic(plans::several))),
+    spec("sdiff", -2, READ_ALL, EACH, Keys(Read, Atomic(values::several))),
+    spec("sdiffstore", -3, WRITE_NEW, EACH, Keys(Change, Atomic(values::several))),
+    spec("sinter", -2, READ_ALL, EACH, Keys(Read, Atomic(values::several))),
     spec("sintercard", -3, READ_COUNTED, NONE, COUNTED),
-    spec("sinterstore", -3, WRITE_NEW, EACH, Keys(Change, Atomic(plans::several))),
+    spec("sinterstore", -3, WRITE_NEW, EACH, Keys(Change, Atomic(values::several))),
     spec("sismember", 3, READ, FIRST, READS),
     spec("smembers", 2, READ_ALL, FIRST, READS),
     spec("smismember", -3, READ, FIRST, READS),
-    spec("smove", 4, WRITE, TWO, Keys(Change, Atomic(plans::several))),
-    spec("spop", -2, WRITE, FIRST, Keys(Change, Atomic(plans::random))),
-    spec("srandmember", -2, READ_ALL, FIRST, Keys(Read, Atomic(plans::random))),
+    spec("smove", 4, WRITE, TWO, Keys(Change, Atomic(values::several))),
+    spec("spop", -2, WRITE, FIRST, Keys(Change, Atomic(values::random))),
+    spec("srandmember", -2, READ_ALL, FIRST, Keys(Read, Atomic(values::random))),
     spec("srem", -3, WRITE, FIRST, CHANGES),
     spec("sscan", -3, READ_ALL, FIRST, READS),
-    spec("sunion", -2, READ_ALL, EACH, Keys(Read, Atomic(plans::several))),
-    spec("sunionstore", -3, WRITE_NEW, EACH, Keys(Change, Atomic(plans::several))),
+    spec("sunion", -2, READ_ALL, EACH, Keys(Read, Atomic(values::several))),
+    spec("sunionstore", -3, WRITE_NEW, EACH, Keys(Change, Atomic(values::several))),
     // Sorted sets
     spec("bzmpop", -5, WRITE, NONE, BLOCKING),
     spec("bzpopmax", -3, WRITE, NONE, BLOCKING),
@@ -82,21 +82,21 @@ pub(super) static SPECS: &[Spec] = &[
     spec("zcard", 2, READ, FIRST, READS),
     spec("zcount", 4, READ, FIRST, READS),
     spec("zdiff", -3, READ_COUNTED, NONE, COUNTED),
-    spec("zdiffstore", -4, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::several))),
+    spec("zdiffstore", -4, WRITE_NEW, FIRST, Keys(Change, Atomic(values::several))),
     spec("zincrby", 4, WRITE_NEW, FIRST, CHANGES),
     spec("zinter", -3, READ_COUNTED, NONE, COUNTED),
     spec("zintercard", -3, READ_COUNTED, NONE, COUNTED),
-    spec("zinterstore", -4, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::several))),
+    spec("zinterstore", -4, WRITE_NEW, FIRST, Keys(Change, Atomic(values::several))),
     spec("zlexcount", 4, READ, FIRST, READS),
-    spec("zmpop", -4, WRITE_COUNTED, NONE, Keys(All, Atomic(plans::mpop))),
+    spec("zmpop", -4, WRITE_COUNTED, NONE, Keys(All, Atomic(values::mpop))),
     spec("zmscore", -3, READ, FIRST, READS),
     spec("zpopmax", -2, WRITE, FIRST, CHANGES),
     spec("zpopmin", -2, WRITE, FIRST, CHANGES),
-    spec("zrandmember", -2, READ_ALL, FIRST, Keys(Read, Atomic(plans::random))),
+    spec("zrandmember", -2, READ_ALL, FIRST, Keys(Read, Atomic(values::random))),
     spec("zrange", -4, READ_ALL, FIRST, READS),
     spec("zrangebylex", -4, READ_ALL, FIRST, READS),
     spec("zrangebyscore", -4, READ_ALL, FIRST, READS),
-    spec("zrangestore", -5, WRITE_NEW, TWO, Keys(Change, Atomic(plans::several))),
+    spec("zrangestore", -5, WRITE_NEW, TWO, Keys(Change, Atomic(values::several))),
     spec("zrank", -3, READ, FIRST, READS),
     spec("zrem", -3, WRITE, FIRST, CHANGES),
     spec("zremrangebylex", 4, WRITE, FIRST, CHANGES),
@@ -109,7 +109,7 @@ pub(super) static SPECS: &[Spec] = &[
     spec("zscan", -3, READ_ALL, FIRST, READS),
     spec("zscore", 3, READ, FIRST, READS),
     spec("zunion", -3, READ_COUNTED, NONE, COUNTED),
-    spec("zunionstore", -4, WRITE_NEW, FIRST, Keys(Change, Atomic(plans::several))),
+    spec("zunionstore", -4, WRITE_NEW, FIRST, Keys(Change, Atomic(values::several))),
     // Streams
     spec("xack", -4, WRITE, NONE, STREAM),
     spec("xadd", -5, WRITE_NEW, NONE, STREAM),
@@ -131,7 +131,7 @@ pub(super) static SPECS: &[Spec] = &[
     spec("bitfield", -2, WRITE_NEW, FIRST, CHANGES),
     spec("bitfield_ro", -2, READ, FIRST, READS),
     spec("bitpos", -3, READ_ALL, FIRST, READS),
-    spec("bitop", -4, WRITE_NEW, NONE, Keys(All, Atomic(plans::bitop))),
+    spec("bitop", -4, WRITE_NEW, NONE, Keys(All, Atomic(values::bitop))),
     spec("getbit", 3, READ, FIRST, READS),
     spec("setbit", 4, WRITE_NEW, FIRST, CHANGES),
     // Several kinds

@@ -1,0 +1,209 @@
+//! Starts a command in the keyspace of the selected database.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs::register::Value;
+use dkvs_commands::{Command, Reply as StepReply, Slot};
+use futures::future::Either;
+use futures::{StreamExt, stream};
+
+use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
+use crate::commands::plan::{Finish, Plan, Step};
+use crate::commands::spec::{Answer, Handler, Running, Spec};
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::keyspace::atomic::{Charged, Done, Job, Name};
+use crate::keyspace::databases::Keyspace;
+use crate::keyspace::quorum::Fetched;
+use crate::machine::time;
+use crate::reply_budget::Gathered;
+use crate::scripts::Returned;
+use crate::session::{Keys, shown};
+use dkvs_resp::Reply;
+
+/// Starts a command, whether or not the result is polled.
+pub(crate) fn begin(
+    keys: &Keys,
+    spec: &Spec,
+    handler: Handler,
+    keyspace: Keyspace,
+    arguments: &[Bytes],
+) -> Result<Running, Failure> {
+    match (handler, keyspace) {
+        (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(keys, arguments),
+        (Handler::Database(start), _) => start(keys, keyspace, arguments),
+        (Handler::Atomic(plan), Keyspace::Quorum) => {
+            // Another database would not cure a mistake in the arguments.
+            plan(arguments)?;
+            Err(keys.front_end.refuse(&spec.name.to_uppercase()))
+        }
+        (Handler::Sequence(_), Keyspace::Quorum) => Err(keys.front_end.refuse(&spec.name.to_uppercase())),
+        (Handler::Sequence(start), Keyspace::Atomic(db)) => start(keys, db, arguments),
+        (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
+            run(keys, keyspace, plan(arguments)?)
+        }
+    }
+}
+
+/// Starts a command on one register as a transaction, behind the earlier transactions of that key.
+pub(crate) fn begin_in_line(
+    keys: &Keys,
+    db: u8,
+    Plan { mut steps, finish }: Plan,
+) -> Result<Running, Failure> {
+    let Step { key, command, count } = steps.remove(0);
+    enqueue(keys, Name { db, key }, Job::Command(command, count), Some(finish))
+}
+
+/// Queues a job as a transaction of its own. A command needs its plan's `finish`. A script's messages leave when the
+/// connection takes the reply, and so in the order of its pipeline.
+pub(crate) fn enqueue(keys: &Keys, name: Name, job: Job, finish: Option<Finish>) -> Result<Running, Failure> {
+    keys.unsettled.add_register();
+    let front_end = keys.front_end.clone();
+    let transaction = front_end.registers.transact(name, vec![job], None);
+    Ok(Box::pin(async move {
+        let (results, _charge) = transaction.await?;
+        let done =
+            results.and_then(|mut results| results.pop()).expect("without a watch, each job has a result");
+        reply_of(&front_end, done, finish).await
+    }))
+}
+
+/// The client's reply for a job that is done.
+pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
+    match done {
+        Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
+        Done::Script(returned) => finish_script(front_end, returned).await,
+        Done::Refused(failure) => Err(failure),
+    }
+}
+
+/// Publishes a script's messages at once. The result is its reply, once they have arrived.
+pub(super) fn finish_script(
+    front_end: &FrontEnd,
+    returned: Returned,
+) -> impl Future<Output = Result<Reply, Failure>> + use<> {
+    // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
+    let sent: Vec<_> =
+        returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
+    async move {
+        futures::future::join_all(sent).await;
+        if let Reply::Error(text) = returned.reply {
+            Err(Failure::new(text.into_owned()))
+        } else {
+            Ok(returned.reply)
+        }
+    }
+}
+
+/// Makes a plan's reply. `LCS`, `SINTER` and the like combine whole values, which may take long, so a worker does that.
+async fn finished(
+    front_end: &FrontEnd,
+    finish: Finish,
+    replies: impl AsRef<[StepReply]> + Send + 'static,
+) -> Answer {
+    if replies.as_ref().iter().any(|reply| matches!(reply, StepReply::Whole(Some(_)))) {
+        Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
+    } else {
+        finish(replies.as_ref())
+    }
+}
+
+/// Spawns a plan's steps. Their replies stay packed, and `H` stays alive, until the connection takes the result.
+fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
+    front_end: Arc<FrontEnd>,
+    finish: Finish,
+    steps: impl Future<Output = Result<(R, H), Failure>> + Send + 'static,
+) -> Running {
+    let task = tokio::spawn(steps);
+    Box::pin(async move {
+        let (replies, _held) = task.await.map_err(|_| Failure::STOPPING)??;
+        finished(&front_end, finish, replies).await
+    })
+}
+
+/// Runs the steps of a plan concurrently. On quorum keys they must be reads.
+fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
+    let is_read = plan.is_read();
+    if !is_read {
+        keys.unsettled.add_register();
+    }
+    if plan.steps.len() > 1 {
+        return if is_read {
+            Ok(read_all(keys.clone(), keyspace, plan))
+        } else {
+            write_all(keys.clone(), keyspace, plan)
+        };
+    }
+    let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
+    let (step, front_end) = (run_step(keys, keyspace, key, command), keys.front_end.clone());
+    let mut gathered = (count > 1).then(|| Gathered::new(&front_end.budget));
+    let step = async move {
+        let (reply, charge) = step.await?;
+        if let Some(gathered) = &mut gathered {
+            gathered.add(reply.carried_len(), count).await?;
+        }
+        Ok::<_, Failure>(([reply], (charge, gathered)))
+    };
+    Ok(match keyspace {
+        // The read is under way, and needs no task.
+        Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, step.await?.0).await }),
+        Keyspace::Atomic(_) => start_steps(front_end, finish, step),
+    })
+}
+
+fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
+    start_steps(keys.front_end.clone(), finish, async move {
+        let (mut gathered, mut replies) =
+            (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
+        let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
+        let read = |Step { key, command, .. }| run_step(&keys, keyspace, key, command);
+        let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);
+        while let Some(read) = reads.next().await {
+            let (reply, _) = read?;
+            gathered.add(reply.carried_len(), counts[replies.len()]).await?;
+            replies.push(reply);
+        }
+        Ok((replies, gathered))
+    })
+}
+
+fn write_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
+    // A bad key must not fail the command halfway. A register's key may be empty.
+    check_keys(steps.iter().map(|step| &step.key).filter(|key| !key.is_empty()))?;
+    start(async move {
+        let write = |Step { key, command, .. }| {
+            let written = run_step(&keys, keyspace, key.clone(), command);
+            async move { written.await.map(|(reply, _)| reply).map_err(|failure| failure.of_key(&key)) }
+        };
+        finish(&all_written(each(steps, write).await)?)
+    })
+}
+
+/// Runs a command on one key. For a quorum key it must be a read, and starts before the future is polled.
+pub(super) fn run_step(
+    keys: &Keys,
+    keyspace: Keyspace,
+    key: Bytes,
+    command: Command,
+) -> impl Future<Output = Result<Charged<StepReply>, Failure>> + use<> {
+    match keyspace {
+        Keyspace::Quorum => {
+            let got = keys.get(&key);
+            Either::Left(async move { Ok((command.run(&mut slot(&*got.await?)), None)) })
+        }
+        Keyspace::Atomic(db) => {
+            let registers = keys.front_end.registers.clone();
+            // Boxed, to keep the future of a quorum read small.
+            Either::Right(Box::pin(async move { registers.run(Name { db, key }, command).await }))
+        }
+    }
+}
+
+/// A quorum key as commands see it.
+fn slot(got: &Fetched) -> Slot {
+    let value =
+        shown(got).map(|(bytes, version)| Value { expires: version.expires, ..Value::string(bytes.clone()) });
+    Slot::new(value, time::now().unsigned_abs())
+}

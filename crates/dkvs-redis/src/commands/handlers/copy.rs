@@ -1,0 +1,44 @@
+//! `COPY` of a register: a read, and then a write of the value with its expiry.
+
+use bytes::Bytes;
+use dkvs_commands::{Command, Reply as StepReply, is};
+
+use crate::commands::plan::answer;
+use crate::commands::spec::Running;
+use crate::commands::tasks::start;
+use crate::failure::Failure;
+use crate::keyspace::atomic::Name;
+use crate::keyspace::databases::{self, Keyspace};
+use crate::session::Keys;
+use dkvs_resp::Reply;
+
+/// `COPY source destination [DB number] [REPLACE]`
+pub(crate) fn copy(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let [from, mut to] = [1, 2].map(|place| Name { db, key: arguments[place].clone() });
+    let (mut replaces, mut options) = (false, arguments[3..].iter());
+    while let Some(option) = options.next() {
+        if is(option, "REPLACE") {
+            replaces = true;
+        } else {
+            to.db = databases::parse(options.next().filter(|_| is(option, "DB")).ok_or(Failure::SYNTAX)?)?;
+        }
+    }
+    if from == to {
+        return Err(Failure::fixed("ERR source and destination objects are the same"));
+    }
+    let front_end = keys.front_end.clone();
+    keys.unsettled.add_register();
+    start(async move {
+        if to.db == 0 && front_end.databases.await_db0().await? == Keyspace::Quorum {
+            return Err(front_end.refuse("COPY"));
+        }
+        let (StepReply::Whole(value @ Some(_)), _charge) =
+            front_end.registers.run(from, Command::Fetch).await?
+        else {
+            return Ok(Reply::Integer(0));
+        };
+        let write = if replaces { Command::Store { value, ttl_ms: None } } else { Command::Create(value) };
+        let created = answer(&front_end.registers.run(to, write).await?.0)?;
+        Ok(if replaces { Reply::Integer(1) } else { created })
+    })
+}

@@ -1,0 +1,108 @@
+//! The `DKVS.*` extensions, for programs that merge siblings and choose quorums. They reach quorum keys in
+//! every database.
+
+use bytes::Bytes;
+use dkvs::{Context, KeyReport, Partition, ServerName};
+use dkvs_commands::{CommandError, ParseError};
+
+use super::quorum_values;
+use crate::commands::spec::{Answer, Running};
+use crate::commands::tasks::start;
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::session::{Keys, Session};
+use crate::store::{Change, Numbers};
+use dkvs_commands::integer;
+use dkvs_resp::Reply;
+
+/// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
+pub(crate) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let got = keys.get(&arguments[1]);
+    Ok(Box::pin(async move {
+        let got = got.await?;
+        let siblings = got.siblings().iter().map(|value| value.clone().map_or(Reply::Null, Reply::Bulk));
+        Ok(Reply::Array(vec![Reply::text(got.context().to_string()), Reply::Array(siblings.collect())]))
+    }))
+}
+
+/// `DKVS.PUT key context value [EX seconds | PX milliseconds | EXAT time | PXAT time]`: replaces the values that
+/// the context covers, and returns a new context.
+pub(crate) fn put(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let change = quorum_values::change(b"set", &arguments[1], &arguments[3..]).map_err(|error| {
+        if matches!(error, ParseError::Argument(CommandError::ExpireTime(_))) {
+            Failure::fixed("ERR invalid expire time in 'dkvs.put' command")
+        } else {
+            error.into()
+        }
+    });
+    let change = change?.map_err(|_| Failure::SYNTAX)?;
+    replace(keys, change, &arguments[2])
+}
+
+/// `DKVS.DEL key context`: deletes the values that the context covers, and returns a new context.
+pub(crate) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    replace(keys, Change::delete(arguments[1].clone()), &arguments[2])
+}
+
+fn replace(keys: &Keys, change: Change, context: &[u8]) -> Result<Running, Failure> {
+    let context = std::str::from_utf8(context).ok().and_then(|text| text.parse::<Context>().ok());
+    let context = context.ok_or(Failure::fixed("ERR the context is not one that DKVS.GET has returned"))?;
+    let keys = keys.clone();
+    start(async move {
+        let context = keys.put(Change { context: Some(context), ..change }).await?;
+        Ok(Reply::text(context.to_string()))
+    })
+}
+
+/// `DKVS.QUORUM [n r w]`: sets N, R and W for this connection, where 0 means the cluster's default. Returns the quorum
+/// in force.
+pub(crate) fn quorum(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+    match &arguments[1..] {
+        [] => {}
+        [n, r, w] => {
+            let number = |text: &Bytes| {
+                let number = integer(text).and_then(|number| usize::try_from(number).ok());
+                number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
+            };
+            let numbers = Numbers { n: number(n)?, r: number(r)?, w: number(w)? };
+            front_end.store.quorum(numbers)?;
+            session.keys.numbers = numbers;
+        }
+        _ => return Err(Failure::arity("dkvs.quorum")),
+    }
+    let quorum = front_end.store.quorum(session.keys.numbers)?;
+    let pairs = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())];
+    Ok(Reply::Map(pairs.map(|(name, number)| (Reply::text(name), Reply::count(number))).to_vec()))
+}
+
+/// `DKVS.EXPLAIN key`: the key's partition, and the copy of each owner.
+pub(crate) fn explain(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (keys, key) = (keys.clone(), arguments[1].clone());
+    start(async move {
+        dkvs::check_key(&key)?;
+        let n = keys.front_end.store.quorum(keys.numbers)?.n();
+        let partition = Partition::of_key(&key);
+        let copies = keys.front_end.store.copies(key, n).await;
+        let copies = copies.into_iter().map(|(server, report)| copy(&server, report)).collect();
+        Ok(pairs(vec![("partition", Reply::text(partition.to_string())), ("owners", Reply::Array(copies))]))
+    })
+}
+
+fn copy(server: &ServerName, report: Result<KeyReport, dkvs::Error>) -> Reply {
+    let server = ("server", Reply::text(server.to_string()));
+    match report {
+        Ok(report) => pairs(vec![
+            server,
+            ("record", Reply::text(format!("{:?}", report.hash))),
+            ("siblings", Reply::count(report.siblings.len())),
+            ("bytes", Reply::Integer(i64::try_from(report.bytes).unwrap_or(i64::MAX))),
+            ("damaged", Reply::Integer(report.is_damaged.into())),
+            ("hints", Reply::count(report.hints.len())),
+        ]),
+        Err(error) => pairs(vec![server, ("error", Reply::text(error.to_string()))]),
+    }
+}
+
+fn pairs(pairs: Vec<(&str, Reply)>) -> Reply {
+    Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
+}

@@ -1,0 +1,16 @@
+//! The handlers that the table names, by topic.
+
+pub(crate) mod connection;
+pub(crate) mod copy;
+pub(crate) mod extensions;
+pub(crate) mod lcs;
+pub(crate) mod listing;
+pub(crate) mod pubsub;
+pub(crate) mod quorum_expiry;
+pub(crate) mod quorum_values;
+pub(crate) mod rename;
+pub(crate) mod scripting;
+pub(crate) mod sentinel;
+pub(crate) mod server;
+pub(crate) mod values;
+pub(crate) mod wait;

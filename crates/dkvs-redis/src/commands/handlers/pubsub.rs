@@ -1,0 +1,90 @@
+//! `PUBLISH` and `PUBSUB`. Their numbers are sums over all servers that are up.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_proto::limits::LIST_LEN_MAX;
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
+
+use super::server::too_many;
+use crate::commands::spec::Running;
+use crate::commands::tasks::start;
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::pubsub::MESSAGE_LEN_MAX;
+use crate::session::Keys;
+use dkvs_resp::Reply;
+
+/// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
+pub(crate) fn publish(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let receivers = keys.front_end.publish(message(arguments)?)?;
+    Ok(Box::pin(async { Ok(Reply::count(receivers.await)) }))
+}
+
+/// The message of a `PUBLISH` or `SPUBLISH`.
+pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
+    if arguments[1].len() + arguments[2].len() > MESSAGE_LEN_MAX {
+        return Err(Failure::other(format_args!(
+            "a message and its channel have at most {MESSAGE_LEN_MAX} bytes"
+        )));
+    }
+    // Copy them, because a slice would pin the whole request buffer.
+    let [name, payload] = [1, 2].map(|place| Bytes::copy_from_slice(&arguments[place]));
+    Ok(Published { topic: Topic { kind: kind(&arguments[0]), name }, payload })
+}
+
+/// `PUBSUB NUMSUB [channel …]` and `PUBSUB SHARDNUMSUB [channel …]`
+pub(crate) fn numsub(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (front_end, kind) = (keys.front_end.clone(), kind(&arguments[1]));
+    let topics: Vec<_> = arguments[2..].iter().map(|name| Topic { kind, name: name.clone() }).collect();
+    if topics.len() > LIST_LEN_MAX || arguments.iter().map(Bytes::len).sum::<usize>() > MESSAGE_LEN_MAX {
+        return Err(Failure::fixed("ERR too many channels: ask for fewer at once"));
+    }
+    start(async move {
+        let mut sums: Vec<_> =
+            topics.iter().map(|topic| front_end.subscriptions.subscribers(topic)).collect();
+        for answer in front_end.peers.ask_all(&FrontEndAsk::Subscribers(topics.clone())).await {
+            if let FrontEndAnswer::Counts(counts) = answer {
+                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as usize);
+            }
+        }
+        let pairs = topics
+            .into_iter()
+            .zip(sums)
+            .flat_map(|(topic, sum)| [Reply::Bulk(topic.name), Reply::count(sum)]);
+        Ok(Reply::Array(pairs.collect()))
+    })
+}
+
+/// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
+pub(crate) fn channels(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    if arguments.len() > 3 {
+        return Err(too_many("PUBSUB", &arguments[1]));
+    }
+    let names = names(keys.front_end.clone(), kind(&arguments[1]), arguments.get(2).cloned());
+    start(async { Ok(Reply::Array(names.await.into_iter().map(Reply::Bulk).collect())) })
+}
+
+/// `PUBSUB NUMPAT`
+pub(crate) fn numpat(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
+    let names = names(keys.front_end.clone(), TopicKind::Pattern, None);
+    start(async { Ok(Reply::count(names.await.len())) })
+}
+
+/// The names that have a subscriber on any server.
+async fn names(front_end: Arc<FrontEnd>, kind: TopicKind, pattern: Option<Bytes>) -> BTreeSet<Bytes> {
+    let pattern = Topic { kind, name: pattern.unwrap_or(Bytes::from_static(b"*")) };
+    let mut topics = front_end.subscriptions.topics(&pattern);
+    for answer in front_end.peers.ask_all(&FrontEndAsk::Topics(pattern)).await {
+        if let FrontEndAnswer::Topics(more) = answer {
+            topics.extend(more);
+        }
+    }
+    topics.into_iter().map(|topic| topic.name).collect()
+}
+
+/// The names of all commands and subcommands for shard channels begin with an S, and no others do.
+fn kind(command: &[u8]) -> TopicKind {
+    if matches!(command, [b's' | b'S', ..]) { TopicKind::Shard } else { TopicKind::Channel }
+}

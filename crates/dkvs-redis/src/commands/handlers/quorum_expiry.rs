@@ -1,0 +1,88 @@
+//! Commands that change the expiry of a quorum key.
+//!
+//! A change reads the value and rewrites it with the read's context and its original timestamp. So a session that is
+//! refreshed while its user logs out stays deleted, and the old value never replaces a concurrent write.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::EXPIRES_MAX;
+use dkvs_commands::{Command, CommandError, KeyCommand, Lifetime, StringCommand, Time, Unit};
+
+use crate::commands::spec::Running;
+use crate::failure::Failure;
+use crate::keyspace::quorum::Edit;
+use crate::machine::time;
+use crate::session::{Keys, shown};
+use crate::store::Expiry;
+use dkvs_resp::Reply;
+
+/// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`, each with `key time [NX | XX | GT | LT]`
+pub(crate) fn expire(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let Command::Key(KeyCommand::Expire(time, conditions)) = Command::parse(&arguments[0], &arguments[2..])?
+    else {
+        unreachable!("the table has this handler only for EXPIRE and its kin");
+    };
+    let edit = edit(time)?;
+    let time = time.at(time::now())?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
+    count_edit(keys, &arguments[1], move |end| if conditions.allow(end, time) { edit } else { Edit::Keep })
+}
+
+/// `PERSIST key`
+pub(crate) fn persist(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    count_edit(keys, &arguments[1], remove_end)
+}
+
+/// `GETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST]`
+pub(crate) fn getex(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let Command::String(StringCommand::GetEx(lifetime)) = Command::parse(b"getex", &arguments[2..])? else {
+        unreachable!("GETEX is parsed as itself");
+    };
+    let edit = lifetime.and_then(|lifetime| match lifetime {
+        Lifetime::Keep => Ok(Edit::Keep),
+        Lifetime::Forever => Ok(Edit::Expire(None)),
+        Lifetime::Until(time) => edit(time),
+    });
+    let updated = keys.update(arguments[1].clone(), move |end| match edit {
+        Ok(Edit::Expire(None)) => remove_end(end),
+        edit => edit.unwrap_or(Edit::Keep),
+    });
+    Ok(Box::pin(async move {
+        let updated = updated.await?;
+        let Some((value, _)) = updated.found.as_ref().and_then(|got| shown(got)) else {
+            return Ok(Reply::Null);
+        };
+        // Like Redis, report an invalid time only if there is a value.
+        Ok(edit.map(|_| Reply::Bulk(value.clone()))?)
+    }))
+}
+
+/// The expiry that a command asks for. `None` if it has passed. A duration stays relative, so that the server measures
+/// it on its own clock.
+pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
+    let now = time::now();
+    let (time, number) = (asked.at(now)?, asked.number.unsigned_abs());
+    Ok((time > now).then(|| match asked.unit {
+        Unit::Seconds => Expiry::After(Duration::from_secs(number)),
+        Unit::Milliseconds => Expiry::After(Duration::from_millis(number)),
+        Unit::UnixSeconds | Unit::UnixMilliseconds => Expiry::At(time::wall(time)),
+    }))
+}
+
+/// Replies 1 if the value was edited, and otherwise 0.
+fn count_edit(
+    keys: &Keys,
+    key: &Bytes,
+    edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
+) -> Result<Running, Failure> {
+    let updated = keys.update(key.clone(), edit);
+    Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
+}
+
+fn edit(time: Time) -> Result<Edit, CommandError> {
+    Ok(expiry(time)?.map_or(Edit::ExpireNow, |expiry| Edit::Expire(Some(expiry))))
+}
+
+fn remove_end(end: Option<i64>) -> Edit {
+    end.map_or(Edit::Keep, |_| Edit::Expire(None))
+}

@@ -1,0 +1,84 @@
+//! `SENTINEL`: failover for clients that know Redis Sentinel.
+//!
+//! Such a client has a list of sentinels, asks the first that answers for the master, and asks again when its
+//! connection breaks. Every server takes writes, so each front end is a sentinel that names itself. There is no
+//! election. One that [drains](crate::peers::drain) does not get here: it closes the connection, so that clients ask the next.
+
+use bytes::Bytes;
+use sha1::{Digest, Sha1};
+
+use crate::address::Address;
+use crate::commands::spec::Answer;
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::session::Session;
+use dkvs_resp::Reply;
+
+/// `SENTINEL GET-MASTER-ADDR-BY-NAME name`
+pub(crate) fn master_address(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+    if check_name(front_end, arguments).is_err() {
+        return Ok(Reply::NullArray);
+    }
+    let Address { host, port } = &session.client.announced;
+    Ok(Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())]))
+}
+
+/// `SENTINEL MASTER name`
+pub(crate) fn master(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+    check_name(front_end, arguments).map(|()| describe_master(session, front_end))
+}
+
+/// `SENTINEL MASTERS`
+pub(crate) fn masters(session: &mut Session, front_end: &FrontEnd, _: &[Bytes]) -> Answer {
+    Ok(Reply::Array(vec![describe_master(session, front_end)]))
+}
+
+/// `SENTINEL SENTINELS name`: the other front ends that have ever answered.
+pub(crate) fn sentinels(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+    check_name(front_end, arguments)?;
+    let described = front_end.peers.all().into_iter().filter_map(|peer| {
+        let flags = if peer.takes_clients() { "sentinel" } else { "s_down,sentinel,disconnected" };
+        peer.address.map(|address| describe(&id(&address), &address, flags, &[]))
+    });
+    Ok(Reply::Array(described.collect()))
+}
+
+/// `SENTINEL REPLICAS name` and `SENTINEL SLAVES name`: there are only masters.
+pub(crate) fn replicas(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+    check_name(front_end, arguments).map(|()| Reply::Array(Vec::new()))
+}
+
+/// `SENTINEL MYID`
+pub(crate) fn myid(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+    Ok(Reply::text(id(&session.client.announced)))
+}
+
+fn check_name(front_end: &FrontEnd, arguments: &[Bytes]) -> Result<(), Failure> {
+    let is_known = arguments[2] == front_end.config.master_name;
+    if is_known { Ok(()) } else { Err(Failure::fixed("ERR No such master with that name")) }
+}
+
+fn describe_master(session: &Session, front_end: &FrontEnd) -> Reply {
+    let others = front_end.peers.all().iter().filter(|peer| peer.address.is_some()).count();
+    let more = [
+        ("role-reported", "master"),
+        ("config-epoch", "0"),
+        ("num-slaves", "0"),
+        ("num-other-sentinels", &others.to_string()),
+        ("quorum", "1"),
+    ];
+    describe(&front_end.config.master_name, &session.client.announced, "master", &more)
+}
+
+fn describe(name: &str, address: &Address, flags: &str, more: &[(&str, &str)]) -> Reply {
+    let (port, id) = (address.port.to_string(), id(address));
+    let fields = [("name", name), ("ip", &address.host), ("port", &port), ("runid", &id), ("flags", flags)];
+    Reply::Map(
+        fields.iter().chain(more).map(|(name, value)| (Reply::text(*name), Reply::text(*value))).collect(),
+    )
+}
+
+/// Forty hex digits, as clients expect of an id.
+fn id(Address { host, port }: &Address) -> String {
+    Sha1::digest(format!("{host}:{port}")).iter().map(|byte| format!("{byte:02x}")).collect()
+}

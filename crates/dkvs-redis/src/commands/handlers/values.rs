@@ -1,0 +1,192 @@
+//! The [plans](Plan) of commands on values. `dkvs-commands` knows what each step does.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dkvs::register::Kind;
+use dkvs_commands::{
+    Command, CommandError, KeyCommand, Reply as StepReply, SeveralKeys, StringCommand, integer, is,
+};
+
+use crate::commands::plan::{Distinct, Plan, Step, answer};
+use crate::failure::Failure;
+use crate::machine;
+use dkvs_resp::Reply;
+
+const EXISTS: Command = Command::Key(KeyCommand::Exists);
+const YES: StepReply = StepReply::Integer(1);
+
+/// Any command whose first argument is its only key.
+pub(crate) fn one(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(Plan::one(&arguments[1], Command::parse(&arguments[0], &arguments[2..])?, answer))
+}
+
+/// Like [`one`], for a command that draws random elements.
+pub(crate) fn random(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let command = Command::parse(&arguments[0], &arguments[2..])?;
+    Ok(Plan::one(&arguments[1], command.seeded(machine::random()), answer))
+}
+
+/// A command on collections with several keys. A read takes them one by one, and a change needs them to be the same.
+pub(crate) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(match SeveralKeys::parse(&arguments[0], &arguments[1..])? {
+        SeveralKeys::Same(key, command) => Plan::one(key, command, answer),
+        SeveralKeys::Combined(keys, combination) => Plan::each(keys, &Command::Fetch, move |replies| {
+            let values = replies
+                .into_iter()
+                .map(|reply| if let StepReply::Whole(value) = reply { value.as_ref() } else { None });
+            answer(&combination.run(&Vec::from_iter(values)))
+        }),
+    })
+}
+
+/// `LMPOP` and `ZMPOP`: a pop whose reply names the key.
+pub(crate) fn mpop(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let Plan { steps, finish } = several(arguments)?;
+    let key = Reply::Bulk(steps[0].key.clone());
+    let named = move |replies: &[StepReply]| {
+        let popped = finish(replies)?;
+        let popped = if let Reply::Pairs(pairs) = popped {
+            // These pairs are nested in RESP2 too.
+            pairs.into_iter().map(|(member, score)| Reply::Array(vec![member, score])).collect()
+        } else if let Reply::Array(elements) = popped {
+            elements
+        } else {
+            Vec::new()
+        };
+        Ok(if popped.is_empty() { Reply::NullArray } else { Reply::Array(vec![key, Reply::Array(popped)]) })
+    };
+    Ok(Plan { steps, finish: Box::new(named) })
+}
+
+/// `BLPOP` and its kin.
+pub(crate) fn blocking(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
+    let advice = match &*name {
+        "BLMOVE" | "BRPOPLPUSH" => {
+            "LPOP or RPOP, and then push the element. A crash between these two steps loses it".into()
+        }
+        name => format!("{}, one key at a time", name.strip_prefix('B').unwrap_or(name)),
+    };
+    Err(Failure::other(format_args!(
+        "{name} is not supported: DKVS cannot wait for a key to change. Poll with {advice}"
+    )))
+}
+
+/// `BITOP operation destination key [key …]`
+pub(crate) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
+    Err(Failure::fixed("ERR BITOP is not supported: DKVS cannot reach several keys in one step"))
+}
+
+/// `XADD` and its kin.
+pub(crate) fn stream(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
+    Err(Failure::other(format_args!(
+        "{name} is not supported: DKVS has no streams, because a value has at most 1 MiB and nobody can wait for it"
+    )))
+}
+
+/// `MGET key [key …]`: a value that is no string is nil.
+pub(crate) fn mget(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(Plan::each(&arguments[1..], &Command::String(StringCommand::Get), |replies| {
+        Ok(Reply::Array(replies.into_iter().map(|reply| answer(reply).unwrap_or(Reply::Null)).collect()))
+    }))
+}
+
+/// `EXISTS key [key …]` and `TOUCH key [key …]`: a key counts each time that it is named.
+pub(crate) fn exists(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(Plan::each(&arguments[1..], &EXISTS, count))
+}
+
+/// `DEL key [key …]` and `UNLINK key [key …]`
+pub(crate) fn del(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(Plan::each(&Distinct::of(&arguments[1..]).names, &Command::DELETE, count))
+}
+
+fn count(replies: Vec<&StepReply>) -> Result<Reply, Failure> {
+    Ok(Reply::count(replies.into_iter().filter(|reply| **reply == YES).count()))
+}
+
+/// The keys and values of `MSET`. The last value of a key wins.
+pub(crate) fn pairs(arguments: &[Bytes]) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
+    let pairs = arguments[1..].chunks_exact(2);
+    if !pairs.remainder().is_empty() {
+        return Err(Failure::arity(&String::from_utf8_lossy(&arguments[0]).to_lowercase()));
+    }
+    Ok(pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+}
+
+/// `MSET key value [key value …]`
+pub(crate) fn mset(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let step = |(key, value)| {
+        let command = Command::parse(b"set", &[value])?;
+        // No key is written if one value is too long.
+        if command.is_too_long() {
+            return Err(Failure::from(CommandError::TooLong));
+        }
+        Ok(Step { key, command, count: 1 })
+    };
+    let steps = pairs(arguments)?.into_iter().map(step).collect::<Result<_, _>>()?;
+    Ok(Plan {
+        steps,
+        finish: Box::new(|replies| replies.iter().try_fold(Reply::OK, |_, reply| answer(reply))),
+    })
+}
+
+/// `MSETNX key value [key value …]`
+pub(crate) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    match &Vec::from_iter(pairs(arguments)?)[..] {
+        [(key, value)] => Ok(Plan::one(key, Command::String(StringCommand::SetNx(value.clone())), answer)),
+        _ => {
+            Err(Failure::fixed("ERR MSETNX takes one key here: DKVS cannot change several keys in one step"))
+        }
+    }
+}
+
+/// `OBJECT ENCODING key`: strings are kept as they come. A collection is one block, like a listpack of Redis.
+pub(crate) fn encoding(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    Ok(Plan::one(&arguments[2], Command::Key(KeyCommand::Type), |kind| {
+        let StepReply::Kind(Some(kind)) = kind else { return Ok(Reply::Null) };
+        Ok(Reply::text(if *kind == Kind::STRING { "raw" } else { "listpack" }))
+    }))
+}
+
+/// `OBJECT REFCOUNT key`: no two keys share a value.
+pub(crate) fn refcount(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    if_any(&arguments[2], Ok(Reply::Integer(1)))
+}
+
+/// `OBJECT IDLETIME key`
+pub(crate) fn idletime(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    if_any(&arguments[2], Err(Failure::fixed("ERR DKVS does not remember when a key was read")))
+}
+
+/// `OBJECT FREQ key`
+pub(crate) fn freq(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    if_any(&arguments[2], Err(Failure::fixed("ERR DKVS does not count how often a key is read")))
+}
+
+/// Replies with `reply`, or nil if the key has no value.
+fn if_any(key: &Bytes, reply: Result<Reply, Failure>) -> Result<Plan, Failure> {
+    Ok(Plan::one(key, EXISTS, |exists| if *exists == YES { reply } else { Ok(Reply::Null) }))
+}
+
+/// `MEMORY USAGE key [SAMPLES count]`: the bytes of the key and its value. The length is known without samples.
+pub(crate) fn memory_usage(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let key = &arguments[2];
+    for option in arguments[3..].chunks(2) {
+        match option {
+            [name, count] if is(name, "SAMPLES") => {
+                if integer(count).ok_or(Failure::NO_INTEGER)? < 0 {
+                    return Err(Failure::SYNTAX);
+                }
+            }
+            _ => return Err(Failure::SYNTAX),
+        }
+    }
+    let key_len = key.len();
+    Ok(Plan::one(key, Command::FetchShort(0), move |reply| {
+        let len = if let StepReply::Integer(len) = reply { usize::try_from(*len).unwrap_or(0) } else { 0 };
+        Ok(if *reply == StepReply::Whole(None) { Reply::Null } else { Reply::count(key_len + len) })
+    }))
+}

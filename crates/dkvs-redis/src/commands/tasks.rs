@@ -1,0 +1,49 @@
+//! What handlers share: a task for a command, and many keys side by side.
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream;
+
+use crate::commands::spec::{Answer, Running};
+use crate::failure::Failure;
+use dkvs_resp::Reply;
+
+/// Limit on the keys of one command that are in flight at once.
+pub(crate) const BESIDE_MAX: usize = 64;
+
+/// Spawns a multi-step command, so that it progresses while the connection awaits earlier ones.
+pub(crate) fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
+    start_holding(async { command.await.map(|reply| (reply, ())) })
+}
+
+/// Like [`start`], but keeps `H`, such as permits, alive until the connection takes the reply.
+pub(crate) fn start_holding<H: Send + 'static>(
+    command: impl Future<Output = Result<(Reply, H), Failure>> + Send + 'static,
+) -> Result<Running, Failure> {
+    let task = tokio::spawn(command);
+    Ok(Box::pin(async {
+        let (reply, _held) = task.await.map_err(|_| Failure::STOPPING)??;
+        Ok(reply)
+    }))
+}
+
+/// Runs `act` on the keys concurrently. The results are in the order of the keys.
+pub(crate) async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
+    keys: impl IntoIterator<Item = K>,
+    act: impl Fn(K) -> F,
+) -> Vec<Result<A, Failure>> {
+    stream::iter(keys).map(act).buffered(BESIDE_MAX).collect().await
+}
+
+/// Validates all keys up front, so that a bad key cannot fail a command halfway.
+pub(crate) fn check_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Result<(), Failure> {
+    keys.into_iter()
+        .try_for_each(|key| dkvs::check_key(key).map_err(|error| Failure::from(error).of_key(key)))
+}
+
+/// Collects the results of writes. If only some succeeded, the error says that keys were changed.
+pub(crate) fn all_written<A>(results: Vec<Result<A, Failure>>) -> Result<Vec<A>, Failure> {
+    let has_changed = results.iter().any(Result::is_ok);
+    let failed = |failure: Failure| if has_changed { failure.after_others() } else { failure };
+    results.into_iter().collect::<Result<_, _>>().map_err(failed)
+}

@@ -1,0 +1,97 @@
+//! Decides which commands of a pipeline may run concurrently.
+//!
+//! Commands on the same key keep their order. That includes reads: if two went out as separate requests, the later one
+//! could see the older value.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::commands::spec::{Access, Spec};
+
+/// A command with more keys than this waits for all others, because comparing the keys would take too long.
+const KEYS_MAX: usize = 16;
+
+/// The keys that a command touches, and how.
+pub(crate) struct Footprint {
+    access: Access,
+    /// Hashes of the keys. A collision only makes a command wait.
+    keys: SmallVec<[u64; 2]>,
+    /// The [generation](crate::keyspace::quorum::Reads::generation) in which the command starts. `None` for a multi-key
+    /// command, which issues its reads later.
+    generation: Option<u64>,
+}
+
+impl Footprint {
+    pub(crate) fn new(spec: &Spec, access: Access, arguments: &[Bytes]) -> Self {
+        let generation = (usize::try_from(spec.places.last) == Ok(spec.places.first)).then_some(0);
+        Self { generation, ..Self::of(access, spec.places.keys(arguments)) }
+    }
+
+    pub(crate) fn of<'a>(access: Access, keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
+        let hash = |key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+        let keys: SmallVec<_> = keys.into_iter().take(KEYS_MAX + 1).map(hash).collect();
+        let access = if keys.len() > KEYS_MAX { Access::All } else { access };
+        Self { access, keys, generation: None }
+    }
+
+    /// Lets a command on one register join the transactions of its key instead of waiting for `earlier`, if `earlier`
+    /// is one of them or `is_worth` it. Returns whether it does.
+    pub(crate) fn join(&mut self, earlier: &Self, is_worth: bool) -> bool {
+        let joins = self.access == Access::Change
+            && self.keys.len() == 1
+            && self.keys == earlier.keys
+            && (is_worth || earlier.access == Access::Replace);
+        if joins {
+            self.access = Access::Replace;
+        }
+        joins
+    }
+
+    /// Records the generation in which the command would start now.
+    pub(crate) fn begin_in(&mut self, generation: u64) {
+        self.generation = self.generation.map(|_| generation);
+    }
+
+    /// Whether a later command has to wait for this one.
+    pub(crate) fn excludes(&self, later: &Self) -> bool {
+        match (self.access, later.access) {
+            (Access::Replace, Access::Replace) | (Access::Publish, Access::Publish) => false,
+            (Access::All | Access::Publish, _) | (_, Access::All | Access::Publish) => true,
+            (Access::Read, Access::Read)
+                if self.generation.is_some() && self.generation == later.generation =>
+            {
+                false
+            }
+            (
+                Access::Read | Access::Replace | Access::Change,
+                Access::Read | Access::Replace | Access::Change,
+            ) => self.keys.iter().any(|key| later.keys.contains(key)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::table::COMMANDS;
+
+    fn read(command: &'static str, generation: u64) -> Footprint {
+        let arguments: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+        let spec = COMMANDS.iter().find(|spec| spec.name == arguments[0]).unwrap();
+        let mut footprint = Footprint::new(spec, Access::Read, &arguments);
+        footprint.begin_in(generation);
+        footprint
+    }
+
+    #[test]
+    fn reads_of_one_key_run_side_by_side_only_if_they_share_their_result() {
+        assert!(!read("get a", 1).excludes(&read("ttl a", 1)));
+        assert!(!read("get a", 1).excludes(&read("get b", 2)));
+        assert!(!read("mget a b", 1).excludes(&read("mget c d", 1)));
+        assert!(read("get a", 1).excludes(&read("get a", 2)));
+        assert!(read("mget b a", 1).excludes(&read("get a", 1)));
+        assert!(read("exists a", 1).excludes(&read("mget a", 1)));
+    }
+}

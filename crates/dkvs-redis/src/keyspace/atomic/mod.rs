@@ -1,0 +1,122 @@
+//! Runs commands on registers, within the front end's memory limits.
+//!
+//! Reads and short changes go straight to the cluster, where the proposer coalesces them. Other changes are
+//! [transactions]. Long values wait for the same [`Backpressure`] as those of quorum keys. A read learns from its first
+//! request whether its value is long, so short values never queue behind long ones.
+
+mod store;
+
+mod transactions;
+
+mod jobs;
+
+mod forecasts;
+
+mod work_queue;
+
+use std::sync::{Arc, Mutex};
+
+use dkvs::register::Changed;
+use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
+use dkvs_metrics::{Budget, LenEstimate, Permit};
+
+use self::forecasts::Forecasts;
+pub(crate) use self::jobs::{Done, Job};
+pub(crate) use self::store::{Name, RegisterStore};
+use self::transactions::Arrivals;
+use self::work_queue::WorkQueue;
+use crate::failure::Failure;
+use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
+use crate::machine::workers::Workers;
+use crate::reply_budget;
+
+/// Reads a value if it is short, and otherwise its length.
+#[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
+const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
+
+pub(crate) struct Registers {
+    pub(crate) store: Arc<dyn RegisterStore>,
+    backpressure: Arc<Backpressure>,
+    /// The budget of replies.
+    budget: Budget,
+    work_queue: Arc<WorkQueue>,
+    arrivals: Arrivals,
+    forecasts: Mutex<Forecasts>,
+    /// The length of the values that recent transactions have found.
+    transacted_len: LenEstimate,
+}
+
+/// A result that counts against the budget of replies until it is dropped.
+pub(crate) type Charged<A> = (A, Option<Permit>);
+
+impl Registers {
+    pub(crate) fn new(
+        store: Arc<dyn RegisterStore>,
+        backpressure: Arc<Backpressure>,
+        budget: Budget,
+        workers: Arc<Workers>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store,
+            backpressure,
+            budget,
+            work_queue: WorkQueue::new(workers),
+            arrivals: Arrivals::default(),
+            forecasts: Mutex::default(),
+            transacted_len: LenEstimate::new(0),
+        })
+    }
+
+    /// Runs a command of any class.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        name: Name,
+        command: Command,
+    ) -> Result<Charged<Reply>, Failure> {
+        if command.class() != Class::Long || command.is_too_long() {
+            return self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
+        }
+        let (results, charge) = self.transact(name, vec![Job::Command(command, 1)], None).await?;
+        let Some(Done::Command(reply)) = results.and_then(|mut results| results.pop()) else {
+            unreachable!("without a watch, each command has a reply");
+        };
+        Ok((reply, charge))
+    }
+
+    /// Runs a read or a short change, and tells the version too.
+    pub(crate) async fn run_directly(
+        &self,
+        name: &Name,
+        command: &Command,
+    ) -> Result<Charged<Changed<Reply>>, Failure> {
+        let ran = if command.is_too_long() {
+            return Err(CommandError::TooLong.into());
+        } else if returns_value(command) {
+            self.read_value(name, command).await?
+        } else {
+            let turn = self.backpressure.write_turn(command.carried_len()).await;
+            self.store.run(name, command, turn.as_ref().map(|turn| turn.timeout)).await?
+        };
+        let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
+        Ok((ran, charge))
+    }
+
+    async fn read_value(&self, name: &Name, command: &Command) -> Result<Changed<Reply>, Failure> {
+        let mut read = self.store.run(name, &FETCH_SHORT, None).await?;
+        if let Reply::Whole(value) = &mut read.result {
+            // Reading a value does not depend on the time.
+            read.result = command.run(&mut Slot::new(value.take(), 0));
+            return Ok(read);
+        }
+        let Reply::Integer(len) = read.result else { return Ok(read) };
+        let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0)).await?;
+        Ok(self.store.run(name, command, Some(turn.timeout)).await?)
+    }
+}
+
+/// Whether the reply to a read may be as long as the value.
+fn returns_value(command: &Command) -> bool {
+    use StringCommand::{Get, GetEx, GetRange};
+    matches!(command, Command::Fetch | Command::String(Get | GetRange(..) | GetEx(Ok(Lifetime::Keep))))
+        || matches!(command, Command::Collection(command) if command.reads_many())
+}

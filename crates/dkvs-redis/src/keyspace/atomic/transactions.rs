@@ -1,0 +1,150 @@
+//! Transactions: scripts, `MULTI` on one key, and changes whose reply may be long.
+//!
+//! Each key has one queue here, and one [transaction of the client library](dkvs::register::Transaction) under way.
+//! Those in the queue run in order on its copy of the value, and share its commit. So many connections on a hot key
+//! neither conflict nor each wait for a sync.
+//!
+//! A command's read and its time must lie between its arrival and its reply. [`super::jobs`] keeps that rule.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dkvs::register::Basis;
+use dkvs_commands::Reply;
+use tokio::sync::oneshot;
+
+use super::jobs::{Batch, JOBS_MAX, Job, Outcome, Ran, Results, Transaction};
+use super::{Charged, FETCH_SHORT, Name, Registers};
+use crate::failure::Failure;
+use crate::keyspace::backpressure::Turn;
+use crate::reply_budget;
+
+/// Transactions run on the front end's own thread if they have no script, and touch at most this many bytes.
+const INLINE_LEN_MAX: usize = 1 << 20;
+
+/// What a job counts as, beside the bytes that it touches.
+const JOB_LEN: usize = 4 << 10;
+
+/// The keys that have a task, each with the transactions that the task has not seen yet.
+#[derive(Default)]
+pub(super) struct Arrivals(Mutex<HashMap<Name, Vec<Queued>>>);
+
+struct Queued {
+    transaction: Arc<Transaction>,
+    caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
+}
+
+impl Registers {
+    /// Runs `jobs` in one step, if the register still has the `watched` version. They are queued at once, so the
+    /// transactions of a key run in the order of these calls.
+    pub(crate) fn transact(
+        self: &Arc<Self>,
+        name: Name,
+        jobs: Vec<Job>,
+        watched: Option<u64>,
+    ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
+        let (caller, outcome) = oneshot::channel();
+        let queued = Queued { transaction: Arc::new(Transaction { jobs, watched }), caller };
+        match lock(&self.arrivals.0).entry(name) {
+            Entry::Occupied(mut arrivals) => arrivals.get_mut().push(queued),
+            Entry::Vacant(vacant) => {
+                tokio::spawn(self.clone().serve(vacant.key().clone()));
+                vacant.insert(vec![queued]);
+            }
+        }
+        async { outcome.await.map_err(|_| Failure::STOPPING)? }
+    }
+
+    /// Answers a key's transactions until none is left.
+    async fn serve(self: Arc<Self>, name: Name) {
+        let mut queue = VecDeque::new();
+        loop {
+            self.take_arrivals(&name, &mut queue);
+            if queue.is_empty() {
+                lock(&self.arrivals.0).remove(&name);
+                return;
+            }
+            let outcomes = self.decide(&name, &mut queue).await;
+            for (Queued { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
+                let charged =
+                    outcome.map(|(results, len)| (results, reply_budget::charge(&self.budget, len)));
+                // A connection may have ended meanwhile.
+                drop(caller.send(charged));
+            }
+        }
+    }
+
+    fn take_arrivals(&self, name: &Name, queue: &mut VecDeque<Queued>) {
+        queue.extend(lock(&self.arrivals.0).get_mut(name).map(std::mem::take).unwrap_or_default());
+    }
+
+    /// The outcomes of a non-empty prefix of `queue`, after at most one write.
+    async fn decide(&self, name: &Name, queue: &mut VecDeque<Queued>) -> Vec<Outcome> {
+        let turn = match self.wait_for_memory(name, queue).await {
+            Ok(turn) => turn,
+            Err(failure) => return vec![Err(failure); queue.len()],
+        };
+        let forecast = lock(&self.forecasts).take(name);
+        let mut transaction = self.store.transaction(name, forecast, turn.as_ref().map(|turn| turn.timeout));
+        loop {
+            self.take_arrivals(name, queue);
+            let before_read = queue.len();
+            let basis = match transaction.read().await {
+                Ok(basis) => basis,
+                Err(error) => return vec![Err(error.into()); before_read],
+            };
+            self.take_arrivals(name, queue);
+            let older_len = if basis.is_guess { 0 } else { before_read };
+            let Ran { slot, outcomes, has_used_time } = self.run_batch(name, queue, basis, older_len).await;
+            match transaction.end(slot).await {
+                Ok(Some(_)) => {
+                    let forecast = transaction.into_forecast();
+                    let forecast = if has_used_time { forecast.without_guess() } else { forecast };
+                    lock(&self.forecasts).put(name, forecast);
+                    return outcomes;
+                }
+                Ok(None) => {}
+                Err(error) => return vec![Err(error.into()); outcomes.len()],
+            }
+        }
+    }
+
+    /// Waits until long values may be read and written.
+    async fn wait_for_memory(&self, name: &Name, queue: &VecDeque<Queued>) -> Result<Option<Turn>, Failure> {
+        if self.budget.is_overdrawn()
+            && matches!(self.store.run(name, &FETCH_SHORT, None).await?.result, Reply::Integer(_))
+        {
+            reply_budget::admit(&self.budget).await?;
+        }
+        let jobs = queue.iter().flat_map(|queued| &queued.transaction.jobs);
+        let len = jobs.map(Job::carried_len).fold(self.transacted_len.get(), usize::max);
+        Ok(self.backpressure.write_turn(len).await)
+    }
+
+    /// Runs a prefix of `queue`, on a worker if that may take long.
+    async fn run_batch(&self, name: &Name, queue: &VecDeque<Queued>, basis: Basis, older_len: usize) -> Ran {
+        let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
+        self.transacted_len.saw(value_len);
+        let transactions = queue.iter().take(JOBS_MAX).map(|queued| queued.transaction.clone()).collect();
+        let batch = Batch { key: name.key.clone(), version: basis.version, transactions, older_len };
+        let cost = |job: &Job| {
+            if matches!(job, Job::Script(_)) { usize::MAX } else { JOB_LEN + value_len + job.carried_len() }
+        };
+        let jobs = batch.transactions.iter().flat_map(|transaction| &transaction.jobs);
+        if jobs.map(cost).fold(0, usize::saturating_add) <= INLINE_LEN_MAX {
+            return batch.run(basis.slot);
+        }
+        let slot = basis.slot.clone();
+        let ran = self.work_queue.run(move || batch.run(slot)).await;
+        ran.unwrap_or_else(|failure| Ran {
+            slot: basis.slot,
+            outcomes: vec![Err(failure)],
+            has_used_time: false,
+        })
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

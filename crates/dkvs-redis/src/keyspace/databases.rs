@@ -1,0 +1,124 @@
+//! Which keys a database number stands for.
+//!
+//! Databases 1 to 15 are registers. For database 0 the cluster's view decides, and the front end follows it. A front
+//! end whose setting contradicts the view serves neither kind of key there: its clients expect the other one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use dkvs::register::{DATABASES, Db0};
+use dkvs_commands::integer;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::failure::Failure;
+use crate::keyspace::atomic::RegisterStore;
+
+/// How often the front end fetches the view.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often it does so while commands wait for the view.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a command waits for the servers of a new cluster to meet.
+const MEETING_MAX: Duration = Duration::from_secs(5);
+
+/// How long after its start a front end expects the view to change to its setting.
+const VOTE_MAX: Duration = Duration::from_secs(2);
+
+/// The keys of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keyspace {
+    Quorum,
+    /// The registers of this namespace.
+    Atomic(u8),
+}
+
+/// Follows the mode of database 0.
+pub(crate) struct Databases {
+    store: Arc<dyn RegisterStore>,
+    setting: Option<Db0>,
+    started: Instant,
+    /// Set after the first attempt to fetch the view. Before it, the client may know only a list of servers.
+    has_asked: AtomicBool,
+    /// Wakes [`Databases::follow`] early.
+    is_awaited: Notify,
+}
+
+/// Reads the argument of `SELECT`.
+pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
+    let number = integer(text).ok_or(Failure::NO_INTEGER)?;
+    if i32::try_from(number).is_err() {
+        let (min, max) = (i32::MIN, i32::MAX);
+        return Err(Failure::other(format_args!(
+            "value is out of range, value must between {min} and {max}"
+        )));
+    }
+    u8::try_from(number)
+        .ok()
+        .filter(|db| *db < DATABASES)
+        .ok_or(Failure::fixed("ERR DB index is out of range"))
+}
+
+impl Databases {
+    pub(crate) fn new(store: Arc<dyn RegisterStore>, setting: Option<Db0>) -> Self {
+        let (has_asked, is_awaited) = Default::default();
+        Self { store, setting, started: Instant::now(), has_asked, is_awaited }
+    }
+
+    /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
+    pub(crate) async fn follow(&self, refreshed: impl Fn()) {
+        loop {
+            self.store.refresh().await;
+            refreshed();
+            self.has_asked.store(true, Ordering::Relaxed);
+            sleep(POLL_INTERVAL).await;
+            let _ = timeout(REFRESH_INTERVAL, self.is_awaited.notified()).await;
+        }
+    }
+
+    /// The keys of database 0, if the front end can serve it now.
+    pub(crate) fn db0(&self) -> Option<Keyspace> {
+        let mode = self.store.redis_db0();
+        let agrees =
+            self.has_asked.load(Ordering::Relaxed) && self.setting.is_none_or(|setting| setting == mode);
+        agrees.then_some(match mode {
+            Db0::Quorum => Keyspace::Quorum,
+            Db0::Atomic => Keyspace::Atomic(0),
+        })
+    }
+
+    /// Like [`Databases::db0`], but waits briefly for a view that is about to be decided.
+    pub(crate) async fn await_db0(&self) -> Result<Keyspace, Failure> {
+        let asked = Instant::now();
+        loop {
+            if let Some(keyspace) = self.db0() {
+                return Ok(keyspace);
+            }
+            let is_decided = self.has_asked.load(Ordering::Relaxed) && self.store.has_registers();
+            if is_decided && self.started.elapsed() >= VOTE_MAX {
+                // The view may be about to change.
+                self.is_awaited.notify_one();
+                return Err(self.contradiction());
+            }
+            if asked.elapsed() >= MEETING_MAX {
+                return Err(Failure::fixed(
+                    "TRYAGAIN the cluster has not decided the mode of database 0 yet: all its servers must have met \
+                     once, and none may be too old for atomic keys",
+                ));
+            }
+            self.is_awaited.notify_one();
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn contradiction(&self) -> Failure {
+        let mode = self.store.redis_db0();
+        let (theirs, ours) = (mode.name(), self.setting.unwrap_or(mode).name());
+        Failure::other(format_args!(
+            "database 0 has {theirs} keys in this cluster, but this server is set to {ours}: start all servers with \
+             --redis-db0 {ours}, or this one without that setting (redis_db0)"
+        ))
+    }
+}

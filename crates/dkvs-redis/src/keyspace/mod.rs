@@ -1,0 +1,6 @@
+//! The keys of the cluster.
+
+pub(crate) mod atomic;
+pub(crate) mod backpressure;
+pub(crate) mod databases;
+pub(crate) mod quorum;

@@ -1,0 +1,54 @@
+//! What a front end takes from its machine: the wall clock, randomness and threads.
+//!
+//! A simulation replaces them with a [`Machine`]. It runs many front ends on one thread, each in its own Tokio runtime,
+//! so the current runtime tells whose machine is meant.
+
+pub(crate) mod time;
+pub(crate) mod workers;
+
+use std::cell::RefCell;
+use std::future::pending;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dkvs::WallMs;
+use tokio::runtime::{Handle, Id};
+
+/// A simulated machine.
+pub trait Machine: Send + Sync {
+    /// Reads its wall clock.
+    fn wall_ms(&self) -> WallMs;
+
+    /// Draws a number.
+    fn random(&self) -> u64;
+
+    /// Draws the time that a worker takes for one piece of work, such as a script.
+    fn work_time(&self) -> Duration;
+}
+
+thread_local! {
+    static SIMULATED: RefCell<Vec<(Id, Weak<dyn Machine>)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Puts the current runtime on `machine`, until that runtime ends.
+pub(crate) fn simulate(machine: Arc<dyn Machine>) {
+    let runtime = Handle::current().id();
+    SIMULATED.with_borrow_mut(|all| {
+        all.retain(|(other, machine)| *other != runtime && machine.strong_count() > 0);
+        all.push((runtime, Arc::downgrade(&machine)));
+    });
+    tokio::spawn(async move {
+        let _kept = machine;
+        pending::<()>().await;
+    });
+}
+
+/// The machine of the current runtime, or `None` on a real one.
+pub(crate) fn simulated() -> Option<Arc<dyn Machine>> {
+    let is_current = |runtime: &Id| Handle::try_current().is_ok_and(|current| current.id() == *runtime);
+    SIMULATED.with_borrow(|all| all.iter().find(|(runtime, _)| is_current(runtime))?.1.upgrade())
+}
+
+pub(crate) fn random() -> u64 {
+    simulated().map_or_else(rand::random, |machine| machine.random())
+}

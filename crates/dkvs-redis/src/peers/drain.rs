@@ -1,0 +1,204 @@
+//! Draining: a front end sends its clients away while another server would serve them better.
+//!
+//! ```text
+//!   a reason lasts ──2 s──> PING and Sentinel questions fail ──1 s──> all connections close, once
+//! ```
+//! The checks fail first, so that a client that reconnects is sent elsewhere. Commands on keys are never refused for
+//! this: a client that knows no other server comes back, and keeps whatever still works.
+//!
+//! A server cannot tell whether it is cut off, or most other machines are down. It assumes the first, unless their
+//! ports refuse connections.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs::HealthState;
+use tokio::time::Instant;
+
+use crate::commands::spec::{Access, Run, Spec};
+use crate::failure::Failure;
+use crate::peers::{Peer, Reach};
+
+/// How often the front end looks for a reason.
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A reason that may pass must last so long. After a pause of this process, all others seem silent for a moment.
+const HOLD: Duration = Duration::from_secs(2);
+
+/// Time for proxies to notice, and for clients that were just told this address to connect.
+const NOTICE: Duration = Duration::from_secs(1);
+
+/// Why clients are better off elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// Most servers may be running, but do not answer.
+    CutOff,
+    /// Its server is no part of the cluster.
+    Outside(HealthState),
+    /// Its server is unfit, and another front end is not.
+    Unfit(HealthState),
+}
+
+/// What a draining front end does with a command.
+pub(crate) enum Verdict {
+    Serve,
+    Refuse(Failure),
+    /// Each client library takes some error or nil for final. All of them ask the next sentinel after a closed connection.
+    Close,
+}
+
+#[derive(Default)]
+pub(crate) struct Drain {
+    /// Spares commands the lock.
+    is_on: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, Default)]
+enum State {
+    #[default]
+    Starting,
+    Serving,
+    Doubting {
+        since: Instant,
+    },
+    Draining {
+        reason: Reason,
+        close_at: Option<Instant>,
+    },
+}
+
+/// Whether a front end should get no clients while its server is in this state.
+pub(crate) fn is_unfit(health: HealthState) -> bool {
+    !health.is_ready() || health == HealthState::Db0Differs
+}
+
+impl Reason {
+    /// Judges a front end by its server's `health`, the other servers, and the number of servers in its own process.
+    pub(crate) fn of(health: HealthState, peers: &[Peer], local: usize) -> Option<Self> {
+        let silent = peers.iter().filter(|peer| peer.reach == Reach::Silent).count();
+        // On an empty disk, the front end still follows the cluster and gets its messages.
+        if health.is_excluded() && health != HealthState::EmptyDisk {
+            Some(Self::Outside(health))
+        } else if 2 * silent > peers.len() + local {
+            Some(Self::CutOff)
+        } else {
+            (is_unfit(health) && peers.iter().any(Peer::takes_clients)).then_some(Self::Unfit(health))
+        }
+    }
+
+    pub(crate) fn verdict(self, spec: &Spec) -> Verdict {
+        let is_pubsub = matches!(spec.run, Run::Subscribe(_) | Run::Keys(Access::Publish, _));
+        let refusal = || Failure::new(format!("MASTERDOWN this server {self}: use another one"));
+        match (spec.name, self) {
+            ("role" | "sentinel|get-master-addr-by-name" | "sentinel|master" | "sentinel|masters", _) => {
+                Verdict::Close
+            }
+            ("ping", _) => Verdict::Refuse(refusal()),
+            (_, Self::CutOff | Self::Outside(_)) if is_pubsub => Verdict::Refuse(refusal()),
+            (_, Self::CutOff | Self::Outside(_) | Self::Unfit(_)) => Verdict::Serve,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CutOff => f.write_str("is cut off from most servers"),
+            Self::Outside(health) | Self::Unfit(health) => f.write_str(health.summary()),
+        }
+    }
+}
+
+impl Drain {
+    /// Why the front end is draining, if it is.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        if !self.is_on.load(Ordering::Relaxed) {
+            return None;
+        }
+        if let State::Draining { reason, .. } = *self.lock() { Some(reason) } else { None }
+    }
+
+    /// Takes the latest finding. Returns whether all connections must close now.
+    pub(crate) fn follow(&self, found: Option<Reason>, now: Instant) -> bool {
+        let before = self.reason();
+        let must_close = self.lock().advance(found, now);
+        self.is_on.store(matches!(*self.lock(), State::Draining { .. }), Ordering::Relaxed);
+        match self.reason() {
+            after if after == before => {}
+            Some(reason) => tracing::warn!("sending Redis clients to other servers: this one {reason}"),
+            None => tracing::warn!("taking Redis clients again"),
+        }
+        must_close
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn advance(&mut self, found: Option<Reason>, now: Instant) -> bool {
+        let begin = |reason| Self::Draining { reason, close_at: Some(now + NOTICE) };
+        *self = match (*self, found) {
+            (_, None) => Self::Serving,
+            (Self::Draining { close_at, .. }, Some(reason)) => Self::Draining { reason, close_at },
+            // Nobody was told to come here.
+            (Self::Starting, Some(reason @ Reason::Outside(_))) => Self::Draining { reason, close_at: None },
+            (Self::Serving | Self::Doubting { .. }, Some(reason @ Reason::Outside(_))) => begin(reason),
+            (Self::Doubting { since }, Some(reason)) if now >= since + HOLD => begin(reason),
+            (Self::Doubting { since }, Some(_)) => Self::Doubting { since },
+            (Self::Starting | Self::Serving, Some(_)) => Self::Doubting { since: now },
+        };
+        let Self::Draining { close_at, .. } = self else { return false };
+        close_at.take_if(|close_at| now >= *close_at).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::address::Address;
+
+    fn peers(reaches: &[Reach]) -> Vec<Peer> {
+        let address = Some(Address { host: "other".into(), port: 1 });
+        reaches.iter().map(|&reach| Peer { reach, address: address.clone() }).collect()
+    }
+
+    #[test]
+    fn clients_are_sent_away_only_if_another_server_may_be_better() {
+        use HealthState::{ClockOff, DiskFull, Left, Ok};
+        use Reach::{Fit, Silent, Stopped, Unfit};
+        let table: [(_, &[_], _); 9] = [
+            (Ok, &[Silent, Silent], Some(Reason::CutOff)),
+            (Ok, &[Stopped, Stopped], None),
+            (Ok, &[Silent, Stopped], None),
+            (Ok, &[Silent, Silent, Fit], None),
+            (DiskFull, &[Stopped, Fit], Some(Reason::Unfit(DiskFull))),
+            (DiskFull, &[Stopped, Unfit], None),
+            (DiskFull, &[], None),
+            (ClockOff, &[Fit, Fit], None),
+            (Left, &[], Some(Reason::Outside(Left))),
+        ];
+        for (health, reaches, reason) in table {
+            assert_eq!(Reason::of(health, &peers(reaches), 1), reason, "{health:?} with {reaches:?}");
+        }
+    }
+
+    #[test]
+    fn checks_fail_before_connections_close_and_those_close_once() {
+        let (drain, start) = (Drain::default(), Instant::now());
+        let at = |second: u32, found| {
+            let closes = drain.follow(found, start + Duration::from_secs(second.into()));
+            (drain.reason().is_some(), closes)
+        };
+        let cut_off = Some(Reason::CutOff);
+        assert_eq!([at(0, cut_off), at(1, cut_off), at(2, None)], [(false, false); 3], "a short silence");
+        let long: Vec<_> = (3..9).map(|second| at(second, cut_off)).collect();
+        let (serves, drains, closes) = ((false, false), (true, false), (true, true));
+        assert_eq!(long, [serves, serves, drains, closes, drains, drains]);
+        assert_eq!(at(9, None), serves);
+    }
+}

@@ -1,0 +1,86 @@
+//! One budget for all memory that waits on clients: fetched values, unsent replies, and requests read ahead.
+//!
+//! Memory is charged when it is allocated, even beyond the limit. While the budget is overdrawn, long reads wait,
+//! connections stop reading ahead, and stalled clients are evicted. Short commands never wait for it.
+
+use std::time::Duration;
+
+use dkvs_metrics::{Budget, Permit};
+use tokio::time::timeout_at;
+
+use crate::failure::Failure;
+use dkvs_resp::BULK_LEN_MAX;
+
+/// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
+pub(crate) const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;
+
+/// Longer values are referenced instead of copied, so clients that read the same value share its memory.
+pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
+
+/// Shorter results are not charged. A connection has only a few hundred of them.
+pub(crate) const FREE_LEN_MAX: usize = 2 * 1024;
+
+/// [`Gathered`] charges its values in steps of this many bytes.
+const CHARGE_LEN: usize = 64 * 1024;
+
+/// Reads of short values bypass the budget, so [`Gathered`] waits for it itself after this many bytes of them.
+const SHORT_VALUES_LEN: usize = 1024 * 1024;
+
+/// A client that makes no progress for this long is evicted while the budget is overdrawn.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
+
+/// Long reads fail once the budget has been overdrawn for this long. This breaks the deadlock in which unfinished
+/// `MGET`s hold all of it.
+const EXHAUSTED_MAX: Duration = Duration::from_secs(5);
+
+const EXHAUSTED: Failure =
+    Failure::fixed("TRYAGAIN the memory for replies is taken by replies that clients have not read yet");
+
+/// The values of one reply, while a command reads them. They count against the budget until this is dropped.
+pub(crate) struct Gathered {
+    budget: Budget,
+    charges: Vec<Permit>,
+    len: usize,
+    charged: usize,
+    short_len: usize,
+}
+
+impl Gathered {
+    pub(crate) fn new(budget: &Budget) -> Self {
+        Self { budget: budget.clone(), charges: Vec::new(), len: 0, charged: 0, short_len: 0 }
+    }
+
+    /// Counts a value that the reply has `count` times.
+    pub(crate) async fn add(&mut self, value_len: usize, count: usize) -> Result<(), Failure> {
+        self.len += value_len * count;
+        self.short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };
+        if self.len > VALUES_LEN_MAX {
+            let text = format_args!("the values have more than {VALUES_LEN_MAX} bytes: ask for fewer keys");
+            return Err(Failure::other(text));
+        }
+        if self.len - self.charged >= CHARGE_LEN {
+            if self.short_len >= SHORT_VALUES_LEN {
+                admit(&self.budget).await?;
+            }
+            self.charges.push(self.budget.charge(self.len - self.charged));
+            self.charged = self.len;
+        }
+        Ok(())
+    }
+}
+
+/// Charges a result of `len` bytes, unless it is short.
+pub(crate) fn charge(budget: &Budget, len: usize) -> Option<Permit> {
+    (len > FREE_LEN_MAX).then(|| budget.charge(len))
+}
+
+/// Waits until the budget is no longer overdrawn, or fails after [`EXHAUSTED_MAX`].
+pub(crate) async fn admit(budget: &Budget) -> Result<(), Failure> {
+    while let Some(since) = budget.overdrawn_since() {
+        if since.elapsed() >= EXHAUSTED_MAX {
+            return Err(EXHAUSTED);
+        }
+        let _ = timeout_at(since + EXHAUSTED_MAX, budget.until_overdrawn(false)).await;
+    }
+    Ok(())
+}
