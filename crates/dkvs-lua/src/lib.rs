@@ -14,6 +14,7 @@
 //!
 //! Replies and error texts are those of Redis 7.2.
 
+mod cache;
 mod convert;
 mod environment;
 mod errors;
@@ -31,10 +32,12 @@ mod settings;
 mod tests;
 mod vm;
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::cache::{SHA_LEN, ScriptCache};
 pub use self::host::Host;
 use self::meter::{CPU_TIME_MAX, Meter};
 pub use self::script::Script;
@@ -59,6 +62,12 @@ impl Default for Sandbox {
 }
 
 impl Sandbox {
+    /// Lends out the sandbox of this thread.
+    pub fn of_this_thread<T>(work: impl FnOnce(&mut Self) -> T) -> T {
+        thread_local!(static SANDBOX: RefCell<Sandbox> = RefCell::default());
+        SANDBOX.with_borrow_mut(work)
+    }
+
     /// Checks the syntax and the shebang. The error starts with its code word.
     pub fn compile(&mut self, script: &Script) -> Result<(), String> {
         self.with_vm(|vm| vm.compile(script))?

@@ -1,90 +1,38 @@
-//! The settings and state that all connections share.
+//! The state that all connections share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use dkvs::register::{DATABASES, Db0};
+use dkvs::register::DATABASES;
 use dkvs::{Client, Socket};
-use dkvs_auth::Keys;
+use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
-use dkvs_tls::Tls;
 use tokio::time::Instant;
 
-use crate::address::Address;
 use crate::clients::Clients;
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
 use crate::keyspace::backpressure::Backpressure;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::quorum::{Reads, Writes};
 use crate::machine::workers::Workers;
-use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
-use crate::peers::inbox::Inbox;
 use crate::pubsub::Subscriptions;
 use crate::refusals;
-use crate::scripts::Cache;
-use crate::store::{Cluster, Store};
-
-/// The settings of the Redis front end.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The most connections at the same time.
-    pub connections_max: usize,
-    /// After this time without a request, a connection is closed. `None` for never.
-    pub idle_max: Option<Duration>,
-    /// Memory for long requests, in bytes.
-    pub request_bytes_max: usize,
-    /// Memory for unsent replies and for the requests read ahead behind them, in bytes.
-    pub reply_bytes_max: usize,
-    /// The keys that verify clients' credentials. Clients need none if the keys are [open](Keys::open).
-    pub credentials: Keys,
-    /// The certificate. Without one, connections are not encrypted.
-    pub tls: Option<Tls>,
-    /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
-    pub flush: bool,
-    /// The mode that database 0 must have. `None` follows the cluster.
-    pub db0: Option<Db0>,
-    /// The name by which Sentinel clients ask for the master.
-    pub master_name: String,
-    /// The address that Sentinel clients are given. `None` for the one at which each has reached the front end.
-    pub announce: Option<Address>,
-    /// Where the server of this process leaves the requests of other front ends.
-    pub inbox: Inbox,
-    /// Where the front end counts its requests and connections.
-    pub metrics: Arc<Metrics>,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            connections_max: 10_000,
-            idle_max: Some(Duration::from_secs(60 * 60)),
-            request_bytes_max: 512 * 1024 * 1024,
-            reply_bytes_max: 512 * 1024 * 1024,
-            credentials: Keys::open(),
-            tls: None,
-            flush: false,
-            db0: None,
-            master_name: "mymaster".into(),
-            announce: None,
-            inbox: Inbox::default(),
-            metrics: Arc::default(),
-        }
-    }
-}
 
 pub(crate) struct FrontEnd {
-    pub(crate) store: Arc<dyn Store>,
+    pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) backpressure: Arc<Backpressure>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) registers: Arc<Registers>,
     pub(crate) databases: Databases,
-    pub(crate) scripts: Cache,
+    pub(crate) scripts: ScriptCache,
     pub(crate) workers: Arc<Workers>,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) peers: Arc<Peers>,
@@ -109,21 +57,23 @@ pub(crate) struct FrontEnd {
 impl FrontEnd {
     pub(crate) fn new<S: Socket>(client: Client<S>, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
-        let backpressure = Backpressure::new(client.timeout(), budget.clone());
+        let timeout = client.timeout();
+        let cluster: Arc<dyn Cluster> = Arc::new(client);
+        let backpressure = Backpressure::new(cluster.clone(), timeout, budget.clone());
         let workers = Arc::<Workers>::default();
         let registers =
-            Registers::new(Arc::new(client.clone()), backpressure.clone(), budget.clone(), workers.clone());
+            Registers::new(cluster.clone(), backpressure.clone(), budget.clone(), workers.clone());
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
-        let peers = Peers::new(Arc::new(client.clone()), subscriptions.clone(), config.inbox.clone());
-        let store: Arc<dyn Store> = Arc::new(Cluster::new(client, backpressure));
-        let reads = Reads::new(store.clone(), budget.clone());
+        let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
+        let reads = Reads::new(backpressure.clone(), budget.clone());
         Self {
-            writes: Writes::new(store.clone(), reads.clone()),
+            writes: Writes::new(backpressure.clone(), reads.clone(), cluster.value_len_max()),
             reads,
-            store,
-            databases: Databases::new(registers.store.clone(), config.db0),
+            backpressure,
+            databases: Databases::new(cluster.clone(), config.db0),
+            cluster,
             registers,
-            scripts: Cache::default(),
+            scripts: ScriptCache::default(),
             workers,
             subscriptions,
             peers,

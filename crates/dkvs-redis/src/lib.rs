@@ -18,7 +18,9 @@
 
 mod address;
 mod clients;
+mod cluster;
 mod commands;
+mod config;
 mod connection;
 mod failure;
 mod front_end;
@@ -32,12 +34,11 @@ mod refusals;
 mod reply_budget;
 mod scripts;
 mod session;
-mod store;
 #[doc(hidden)]
 pub mod testing;
 
 pub use address::Address;
-pub use front_end::Config;
+pub use config::Config;
 pub use listener::serve;
 pub use metrics::Metrics;
 pub use peers::inbox::Inbox;

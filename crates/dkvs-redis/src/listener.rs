@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
 use crate::commands::table;
+use crate::config::Config;
 use crate::connection;
 use crate::connection::transport::Transport;
-use crate::front_end::Config;
 use crate::front_end::FrontEnd;
 use crate::peers::drain;
 use crate::session::Session;

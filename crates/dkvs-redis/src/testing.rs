@@ -12,10 +12,11 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
 use crate::connection::transport::Transport;
-use crate::front_end::Config;
 use crate::front_end::FrontEnd;
+use crate::keyspace::atomic::ScriptRun;
 use crate::listener::{Accepted, serve_all};
 use crate::machine;
 pub use crate::machine::Machine;

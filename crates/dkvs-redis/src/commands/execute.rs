@@ -9,58 +9,65 @@ use futures::future::Either;
 use futures::{StreamExt, stream};
 
 use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
+use crate::cluster::RegisterName;
 use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::{Charged, Done, Job, Name};
+use crate::keyspace::atomic::Returned;
+use crate::keyspace::atomic::{Charged, Done, Job};
 use crate::keyspace::databases::Keyspace;
 use crate::keyspace::quorum::Fetched;
+use crate::keyspace::quorum::shown;
 use crate::machine::time;
 use crate::reply_budget::Gathered;
-use crate::scripts::Returned;
-use crate::session::{Keys, shown};
+use crate::session::Caller;
 use dkvs_resp::Reply;
 
 /// Starts a command, whether or not the result is polled.
 pub(crate) fn begin(
-    keys: &Keys,
+    caller: &Caller,
     spec: &Spec,
     handler: Handler,
     keyspace: Keyspace,
     arguments: &[Bytes],
 ) -> Result<Running, Failure> {
     match (handler, keyspace) {
-        (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(keys, arguments),
-        (Handler::Database(start), _) => start(keys, keyspace, arguments),
+        (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(caller, arguments),
+        (Handler::Database(start), _) => start(caller, keyspace, arguments),
         (Handler::Atomic(plan), Keyspace::Quorum) => {
             // Another database would not cure a mistake in the arguments.
             plan(arguments)?;
-            Err(keys.front_end.refuse(&spec.name.to_uppercase()))
+            Err(caller.front_end.refuse(&spec.name.to_uppercase()))
         }
-        (Handler::Sequence(_), Keyspace::Quorum) => Err(keys.front_end.refuse(&spec.name.to_uppercase())),
-        (Handler::Sequence(start), Keyspace::Atomic(db)) => start(keys, db, arguments),
+        (Handler::Sequence(_), Keyspace::Quorum) => Err(caller.front_end.refuse(&spec.name.to_uppercase())),
+        (Handler::Sequence(start), Keyspace::Atomic(db)) => start(caller, db, arguments),
         (Handler::Reads(plan), _) | (Handler::Both(plan, _) | Handler::Atomic(plan), Keyspace::Atomic(_)) => {
-            run(keys, keyspace, plan(arguments)?)
+            run(caller, keyspace, plan(arguments)?)
         }
     }
 }
 
 /// Starts a command on one register as a transaction, behind the earlier transactions of that key.
 pub(crate) fn begin_in_line(
-    keys: &Keys,
+    caller: &Caller,
     db: u8,
     Plan { mut steps, finish }: Plan,
 ) -> Result<Running, Failure> {
     let Step { key, command, count } = steps.remove(0);
-    enqueue(keys, Name { db, key }, Job::Command(command, count), Some(finish))
+    enqueue(caller, RegisterName { db, key }, Job::Command(command, count), Some(finish))
 }
 
 /// Queues a job as a transaction of its own. A command needs its plan's `finish`. A script's messages leave when the
 /// connection takes the reply, and so in the order of its pipeline.
-pub(crate) fn enqueue(keys: &Keys, name: Name, job: Job, finish: Option<Finish>) -> Result<Running, Failure> {
-    keys.unsettled.add_register();
-    let front_end = keys.front_end.clone();
+pub(crate) fn enqueue(
+    caller: &Caller,
+    name: RegisterName,
+    job: Job,
+    finish: Option<Finish>,
+) -> Result<Running, Failure> {
+    caller.changed_register();
+    let front_end = caller.front_end.clone();
     let transaction = front_end.registers.transact(name, vec![job], None);
     Ok(Box::pin(async move {
         let (results, _charge) = transaction.await?;
@@ -80,7 +87,7 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
 }
 
 /// Publishes a script's messages at once. The result is its reply, once they have arrived.
-pub(super) fn finish_script(
+pub(crate) fn finish_script(
     front_end: &FrontEnd,
     returned: Returned,
 ) -> impl Future<Output = Result<Reply, Failure>> + use<> {
@@ -124,20 +131,20 @@ fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
 }
 
 /// Runs the steps of a plan concurrently. On quorum keys they must be reads.
-fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
+fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
     let is_read = plan.is_read();
     if !is_read {
-        keys.unsettled.add_register();
+        caller.changed_register();
     }
     if plan.steps.len() > 1 {
         return if is_read {
-            Ok(read_all(keys.clone(), keyspace, plan))
+            Ok(read_all(caller.clone(), keyspace, plan))
         } else {
-            write_all(keys.clone(), keyspace, plan)
+            write_all(caller.clone(), keyspace, plan)
         };
     }
     let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
-    let (step, front_end) = (run_step(keys, keyspace, key, command), keys.front_end.clone());
+    let (step, front_end) = (run_step(caller, keyspace, key, command), caller.front_end.clone());
     let mut gathered = (count > 1).then(|| Gathered::new(&front_end.budget));
     let step = async move {
         let (reply, charge) = step.await?;
@@ -153,12 +160,12 @@ fn run(keys: &Keys, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failu
     })
 }
 
-fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
-    start_steps(keys.front_end.clone(), finish, async move {
+fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
+    start_steps(caller.front_end.clone(), finish, async move {
         let (mut gathered, mut replies) =
-            (Gathered::new(&keys.front_end.budget), Vec::with_capacity(steps.len()));
+            (Gathered::new(&caller.front_end.budget), Vec::with_capacity(steps.len()));
         let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
-        let read = |Step { key, command, .. }| run_step(&keys, keyspace, key, command);
+        let read = |Step { key, command, .. }| run_step(&caller, keyspace, key, command);
         let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);
         while let Some(read) = reads.next().await {
             let (reply, _) = read?;
@@ -169,12 +176,12 @@ fn read_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Run
     })
 }
 
-fn write_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
+fn write_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
     // A bad key must not fail the command halfway. A register's key may be empty.
     check_keys(steps.iter().map(|step| &step.key).filter(|key| !key.is_empty()))?;
     start(async move {
         let write = |Step { key, command, .. }| {
-            let written = run_step(&keys, keyspace, key.clone(), command);
+            let written = run_step(&caller, keyspace, key.clone(), command);
             async move { written.await.map(|(reply, _)| reply).map_err(|failure| failure.of_key(&key)) }
         };
         finish(&all_written(each(steps, write).await)?)
@@ -182,21 +189,21 @@ fn write_all(keys: Keys, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Re
 }
 
 /// Runs a command on one key. For a quorum key it must be a read, and starts before the future is polled.
-pub(super) fn run_step(
-    keys: &Keys,
+pub(crate) fn run_step(
+    caller: &Caller,
     keyspace: Keyspace,
     key: Bytes,
     command: Command,
 ) -> impl Future<Output = Result<Charged<StepReply>, Failure>> + use<> {
     match keyspace {
         Keyspace::Quorum => {
-            let got = keys.get(&key);
+            let got = caller.get(&key);
             Either::Left(async move { Ok((command.run(&mut slot(&*got.await?)), None)) })
         }
         Keyspace::Atomic(db) => {
-            let registers = keys.front_end.registers.clone();
+            let registers = caller.front_end.registers.clone();
             // Boxed, to keep the future of a quorum read small.
-            Either::Right(Box::pin(async move { registers.run(Name { db, key }, command).await }))
+            Either::Right(Box::pin(async move { registers.run(RegisterName { db, key }, command).await }))
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::commands::plan::Plan;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
-use crate::session::{Keys, Session};
+use crate::session::{Caller, Session};
 use dkvs_resp::Reply;
 
 pub(crate) type Answer = Result<Reply, Failure>;
@@ -67,7 +67,7 @@ pub(crate) enum Handler {
     /// The selected database does not matter.
     Own(Start),
     /// Works on the whole database, of either kind.
-    Database(fn(&Keys, Keyspace, &[Bytes]) -> Result<Running, Failure>),
+    Database(fn(&Caller, Keyspace, &[Bytes]) -> Result<Running, Failure>),
     /// Its plan only reads, so it suits both kinds.
     Reads(Planner),
     /// Has a plan for registers, and a function for quorum keys.
@@ -75,10 +75,10 @@ pub(crate) enum Handler {
     /// Has a plan for registers. Quorum keys refuse it.
     Atomic(Planner),
     /// Changes registers of the given database one after the other. Quorum keys refuse it.
-    Sequence(fn(&Keys, u8, &[Bytes]) -> Result<Running, Failure>),
+    Sequence(fn(&Caller, u8, &[Bytes]) -> Result<Running, Failure>),
 }
 
-pub(crate) type Start = fn(&Keys, &[Bytes]) -> Result<Running, Failure>;
+pub(crate) type Start = fn(&Caller, &[Bytes]) -> Result<Running, Failure>;
 pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
 
 /// How a command is ordered against the others in its pipeline.
@@ -121,7 +121,7 @@ impl Spec {
     /// Checks that a client may run it.
     pub(crate) fn check(&self, session: &Session) -> Result<(), Failure> {
         match session.role {
-            None if session.is_strangers() && !self.is_for_strangers() => Err(Failure::NO_CREDENTIAL),
+            None if session.must_authenticate() && !self.is_for_strangers() => Err(Failure::NO_CREDENTIAL),
             Some(role) if role < self.role() => Err(Failure::forbidden(self.name)),
             _ if session.is_listening() && !self.is_for_listeners() => Err(Failure::other(format_args!(
                 "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \

@@ -8,7 +8,6 @@ use super::io::WRITE_LEN;
 use super::pipeline::UnderWay;
 use super::{Connection, End};
 use crate::commands::execute::{begin, begin_in_line};
-use crate::commands::handlers::scripting::{eval, parse_eval};
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Access, Answer, Handler, Run, Running, Spec};
 use crate::commands::table::COMMANDS;
@@ -18,6 +17,7 @@ use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::Verdict;
 use crate::refusals;
+use crate::scripts::eval::{eval, parse_eval};
 use crate::session::Replies;
 use dkvs_resp::Reply;
 
@@ -35,16 +35,16 @@ impl Connection {
             Ok(spec) => spec,
             Err((spec, failure)) => {
                 if spec.is_none()
-                    && !self.session.is_strangers()
+                    && !self.session.must_authenticate()
                     && let Some(command) = refusals::missing(&arguments)
                 {
-                    self.session.keys.front_end.note_refusal(command, RefusalReason::Unsupported);
+                    self.session.front_end().note_refusal(command, RefusalReason::Unsupported);
                 }
                 return self.reject(spec, failure).await;
             }
         };
         // Before the credential, which a proxy's health check does not have.
-        match self.session.keys.front_end.drain.reason().map(|reason| reason.verdict(spec)) {
+        match self.session.front_end().drain.reason().map(|reason| reason.verdict(spec)) {
             None | Some(Verdict::Serve) => {}
             Some(Verdict::Refuse(failure)) => return self.reject(Some(spec), failure).await,
             Some(Verdict::Close) => return Err(End::Asked),
@@ -83,7 +83,7 @@ impl Connection {
                 // Another database would not cure what the plan refuses.
                 let failure = spec.planner().and_then(|plan| plan(&arguments).err());
                 let failure =
-                    failure.unwrap_or_else(|| self.session.keys.front_end.refuse(&spec.name.to_uppercase()));
+                    failure.unwrap_or_else(|| self.session.front_end().refuse(&spec.name.to_uppercase()));
                 return self.reject(Some(spec), failure).await;
             }
             Ok(_) => {}
@@ -99,7 +99,7 @@ impl Connection {
     /// Rejects a command. Inside `MULTI`, that also makes `EXEC` abort.
     async fn reject(&mut self, spec: Option<&'static Spec>, failure: Failure) -> Result<(), End> {
         if let Some(spec) = spec {
-            self.session.keys.front_end.note_failure(spec.name, &failure);
+            self.session.front_end().note_failure(spec.name, &failure);
         }
         let is_exec = spec.is_some_and(|spec| matches!(spec.run, Run::Exec));
         let failure = match &mut self.queue {
@@ -121,7 +121,7 @@ impl Connection {
         if db != 0 {
             return Ok(Keyspace::Atomic(db));
         }
-        let databases = &self.session.keys.front_end.databases;
+        let databases = &self.session.front_end().databases;
         let db0 = match self.db0.take().or_else(|| databases.db0().map(Ok)) {
             Some(db0) => db0,
             None => Box::pin(databases.await_db0()).await,
@@ -150,7 +150,7 @@ impl Connection {
             Run::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
             Run::Session(run) => {
                 self.settle().await?;
-                let front_end = self.session.keys.front_end.clone();
+                let front_end = self.session.caller.front_end.clone();
                 let answer = run(&mut self.session, &front_end, &arguments);
                 self.answer_to(spec.name, answer).await
             }
@@ -190,7 +190,7 @@ impl Connection {
         let begun = Instant::now();
         let mut keyspace = self.keyspace_of(spec, self.session.db).await;
         if access == Access::Publish
-            && let Err(failure) = Box::pin(self.session.keys.front_end.peers.check_protocol()).await
+            && let Err(failure) = Box::pin(self.session.front_end().peers.check_protocol()).await
         {
             keyspace = Err(failure);
         }
@@ -203,10 +203,10 @@ impl Connection {
             is_ordered && self.under_way.iter().any(|earlier| footprint.join(&earlier.footprint, is_worth))
         });
         self.make_way(&mut footprint).await?;
-        let keys = &self.session.keys;
+        let caller = &self.session.caller;
         let running = keyspace.and_then(|keyspace| match in_line {
-            Some(plan) => begin_in_line(keys, self.session.db, plan(arguments)?),
-            None => begin(keys, spec, handler, keyspace, arguments),
+            Some(plan) => begin_in_line(caller, self.session.db, plan(arguments)?),
+            None => begin(caller, spec, handler, keyspace, arguments),
         });
         self.push(spec, footprint, running, begun);
         Ok(())
@@ -224,7 +224,7 @@ impl Connection {
         let key = invocation.only_key().filter(|_| matches!(keyspace, Ok(Keyspace::Atomic(_))));
         let mut footprint = Footprint::of(if key.is_some() { Access::Replace } else { Access::All }, key);
         self.make_way(&mut footprint).await?;
-        let running = keyspace.and_then(|keyspace| eval(&self.session.keys, keyspace, invocation));
+        let running = keyspace.and_then(|keyspace| eval(&self.session.caller, keyspace, invocation));
         self.push(spec, footprint, running, begun);
         Ok(())
     }
@@ -244,7 +244,7 @@ impl Connection {
     /// Like [`Self::answer`], for a reply that may be a refusal.
     pub(super) async fn answer_to(&mut self, command: &str, answer: Answer) -> Result<(), End> {
         if let Err(failure) = &answer {
-            self.session.keys.front_end.note_failure(command, failure);
+            self.session.front_end().note_failure(command, failure);
         }
         self.answer(answer).await
     }

@@ -111,9 +111,9 @@ impl Connection {
 
     /// Waits for the client to read its replies. Evicts it if it stalls while the budget is overdrawn.
     async fn write_and_read_ahead(&mut self) -> std::io::Result<()> {
-        let mut is_reading = !self.session.is_strangers();
-        let Self { stream, output, backlog, session: Session { client, keys, .. }, .. } = self;
-        let budget = &keys.front_end.budget;
+        let mut is_reading = !self.session.must_authenticate();
+        let Self { stream, output, backlog, session: Session { client, caller, .. }, .. } = self;
+        let budget = &caller.front_end.budget;
         let _charge = budget.charge(output.len());
         client.enter(State::Stalled);
         let mut moved_at = Instant::now();
@@ -146,7 +146,7 @@ impl Connection {
                 progress = progress => progress?,
                 () = budget.until_overdrawn(false), if wants_more && is_exhausted => continue,
                 () = evicted => {
-                    keys.front_end.config.metrics.evicted();
+                    caller.front_end.config.metrics.evicted();
                     tracing::warn!(
                         client = %client.address,
                         "a Redis client does not read its replies, so its connection is closed: others need the memory"

@@ -91,7 +91,7 @@ impl Connection {
             input: BytesMut::new(),
             backlog: Backlog::default(),
             output: Output::default(),
-            request_bytes: session.keys.front_end.request_bytes.empty_permit(),
+            request_bytes: session.front_end().request_bytes.empty_permit(),
             session,
             queue: None,
             db0: None,
@@ -124,8 +124,8 @@ impl Connection {
     /// Answers with the error after all other replies.
     async fn refuse(&mut self, error: &ProtocolError) -> bool {
         tracing::debug!(client = %self.session.client.address, %error, "closing a connection");
-        if matches!(error, ProtocolError::TooBig(_)) && !self.session.is_strangers() {
-            self.session.keys.front_end.note_refusal("(request)", RefusalReason::Limit);
+        if matches!(error, ProtocolError::TooBig(_)) && !self.session.must_authenticate() {
+            self.session.front_end().note_refusal("(request)", RefusalReason::Limit);
         }
         if self.settle().await.is_err() {
             return false;
@@ -142,7 +142,7 @@ impl Connection {
             *is_told = true;
         }
         loop {
-            self.decoder.set_strangers(self.session.is_strangers());
+            self.decoder.set_strangers(self.session.must_authenticate());
             match self.decoder.decode(&mut self.input) {
                 Ok(Some(arguments)) => self.begin(arguments).await?,
                 Ok(None) => break,
@@ -153,7 +153,7 @@ impl Connection {
                 return Err(End::Asked);
             }
         }
-        self.session.keys.front_end.count_commands(commands);
+        self.session.front_end().count_commands(commands);
         self.settle().await?;
         if self.session.subscriber.is_some() {
             self.deliver().await?;
@@ -165,7 +165,7 @@ impl Connection {
 
 /// Serves a client until it leaves or its `closed` token is cancelled.
 pub(crate) async fn serve(stream: Transport, session: Session, stop: CancellationToken) {
-    let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.keys.front_end.clone());
+    let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.caller.front_end.clone());
     let _open = front_end.config.metrics.connected();
     let serving = async {
         client.enter(State::Stalled);

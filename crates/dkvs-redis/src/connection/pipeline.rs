@@ -57,7 +57,7 @@ impl Connection {
     pub(super) async fn make_way(&mut self, footprint: &mut Footprint) -> Result<(), End> {
         let most = (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX);
         loop {
-            footprint.begin_in(self.session.keys.front_end.reads.generation());
+            footprint.begin_in(self.session.front_end().reads.generation());
             let is_excluded = self.under_way.iter().any(|other| other.footprint.excludes(footprint));
             if self.under_way.len() < most && !is_excluded {
                 return Ok(());
@@ -77,10 +77,10 @@ impl Connection {
         let UnderWay { spec, running, begun, version, .. } = under_way;
         let answer = if spec.name == "wait" { self.unless_gone(running).await? } else { running.await };
         if let Some(operation) = spec.operation() {
-            self.session.keys.front_end.config.metrics.answered(operation, outcome(&answer), begun.elapsed());
+            self.session.front_end().config.metrics.answered(operation, outcome(&answer), begun.elapsed());
         }
         if let Err(failure) = &answer {
-            self.session.keys.front_end.note_failure(spec.name, failure);
+            self.session.front_end().note_failure(spec.name, failure);
         }
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.payload_len().max(self.value_len - self.value_len / 8);

@@ -19,9 +19,7 @@ impl Connection {
     ) -> Result<(), End> {
         self.settle().await?;
         for name in names {
-            let session = &mut self.session;
-            let new = || Box::new(Subscriber::new(session.keys.front_end.clone(), session.client.clone()));
-            if let Err(failure) = session.subscriber.get_or_insert_with(new).subscribe(kind, name) {
+            if let Err(failure) = self.session.subscriber().subscribe(kind, name) {
                 return self.answer(Err(failure)).await;
             }
             self.confirm(spec, kind, Reply::Bulk(name.clone()));
@@ -49,7 +47,7 @@ impl Connection {
         for name in names {
             self.session.subscriber.iter_mut().for_each(|subscriber| subscriber.unsubscribe(kind, &name));
             // No message may follow the confirmation, nor stand in the reply to `EXEC`.
-            if !self.session.keys.is_batch {
+            if !self.session.caller.is_in_exec {
                 self.deliver().await?;
             }
             self.confirm(spec, kind, Reply::Bulk(name));

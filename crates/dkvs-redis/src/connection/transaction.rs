@@ -8,18 +8,21 @@ use std::collections::VecDeque;
 use std::iter;
 
 use bytes::Bytes;
+use dkvs_commands::Command;
 use tokio::time::Instant;
 
 use super::pipeline::outcome;
 use super::{Connection, End};
+use crate::cluster::RegisterName;
 use crate::commands::execute::reply_of;
-use crate::commands::handlers::scripting::{load_script, parse_eval};
+use crate::commands::handlers::scripting::load_script;
 use crate::commands::plan::{Finish, Plan};
 use crate::commands::spec::{Answer, Run};
 use crate::connection::multi::Queued;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{Job, Name};
+use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
+use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 use dkvs_resp::Reply;
 
@@ -29,7 +32,7 @@ const SEVERAL_KEYS: Failure =
 /// What a queued command does.
 enum Part {
     /// It works on this register. A command comes with the finish of its plan.
-    Job(Name, Job, Option<Finish>),
+    Job(RegisterName, Job, Option<Finish>),
     /// Its arguments are wrong.
     Wrong(Failure),
     /// It touches no key, and runs after the transaction.
@@ -39,13 +42,13 @@ enum Part {
 }
 
 impl Part {
-    fn name(&self) -> Option<&Name> {
+    fn name(&self) -> Option<&RegisterName> {
         if let Self::Job(name, ..) = self { Some(name) } else { None }
     }
 }
 
 /// The register, if the watched one and those of all commands are the same.
-fn only_register(watched: Option<Name>, parts: &VecDeque<(Part, Queued)>) -> Option<Name> {
+fn only_register(watched: Option<RegisterName>, parts: &VecDeque<(Part, Queued)>) -> Option<RegisterName> {
     let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name().cloned()))?;
     let fits = |part: &Part| !matches!(part, Part::Alone) && part.name().is_none_or(|own| *own == name);
     parts.iter().all(|(part, _)| fits(part)).then_some(name)
@@ -59,17 +62,17 @@ impl Connection {
             if keys.iter().any(|key| *key != keys[0]) {
                 return Err(SEVERAL_KEYS);
             }
-            return Err(self.session.keys.front_end.refuse("WATCH"));
+            return Err(self.session.front_end().refuse("WATCH"));
         }
         // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
         let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
         let db = keyspace.map(|_| self.session.db)?;
         // Copy the key, because a slice would pin the whole request buffer.
-        let name = Name { db, key: Bytes::copy_from_slice(&keys[0]) };
+        let name = RegisterName { db, key: Bytes::copy_from_slice(&keys[0]) };
         let is_one_key = keys.iter().all(|key| *key == name.key);
         let version = match before.map(|watch| *watch) {
             None | Some(Watch::Failed { is_told: true }) if is_one_key => {
-                self.session.keys.front_end.registers.store.version(&name).await?
+                self.session.front_end().cluster.run(&name, &Command::FetchShort(0), None).await?.version
             }
             Some(Watch::Key(watched, version)) if is_one_key && watched == name => version,
             Some(Watch::Failed { is_told: false }) => {
@@ -120,7 +123,7 @@ impl Connection {
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> Part {
         if spec.name == "script|load" {
             // A later `EVALSHA` must find it. The command tells its error when it runs.
-            let _ = load_script(&self.session.keys.front_end, &arguments[2]).await;
+            let _ = load_script(&self.session.caller.front_end, &arguments[2]).await;
         }
         let (key, job, finish) = if matches!(spec.run, Run::Script) {
             match parse_eval(&self.session, *db, spec, arguments).await {
@@ -141,7 +144,7 @@ impl Connection {
             }
         };
         match self.keyspace(*db).await {
-            Ok(Keyspace::Atomic(db)) => Part::Job(Name { db, key }, job, finish),
+            Ok(Keyspace::Atomic(db)) => Part::Job(RegisterName { db, key }, job, finish),
             Ok(Keyspace::Quorum) | Err(_) => Part::Alone,
         }
     }
@@ -169,12 +172,12 @@ impl Connection {
     /// Runs the jobs among `parts` in one step. `is_whole` if they are all that `EXEC` replies with.
     async fn transact(
         &mut self,
-        name: Name,
+        name: RegisterName,
         parts: Vec<(Part, Queued)>,
         watched: Option<u64>,
         is_whole: bool,
     ) -> Result<(), End> {
-        let (front_end, begun) = (self.session.keys.front_end.clone(), Instant::now());
+        let (front_end, begun) = (self.session.caller.front_end.clone(), Instant::now());
         let count = |queued: &Queued, answer: &Answer| {
             if let Some(operation) = queued.spec.operation() {
                 front_end.config.metrics.answered(operation, outcome(answer), begun.elapsed());
@@ -190,7 +193,7 @@ impl Connection {
             Part::Keyless | Part::Alone => None,
         };
         let parts: Vec<_> = parts.into_iter().map(|(part, queued)| (split(part), queued)).collect();
-        self.session.keys.unsettled.add_register();
+        self.session.caller.changed_register();
         let (results, _charge) = match front_end.registers.transact(name, jobs, watched).await {
             Ok((Some(results), charge)) => (results, charge),
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
@@ -235,9 +238,9 @@ impl Connection {
     }
 
     async fn execute_queued(&mut self, Queued { spec, arguments, .. }: Queued) -> Result<(), End> {
-        self.session.keys.is_batch = true;
+        self.session.caller.is_in_exec = true;
         Box::pin(self.execute(spec, arguments)).await?;
-        self.session.keys.is_batch = false;
+        self.session.caller.is_in_exec = false;
         Ok(())
     }
 }

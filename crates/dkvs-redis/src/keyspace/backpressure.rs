@@ -5,18 +5,20 @@
 //!
 //! A value's length is unknown until it is read. A batch fetches cached values of up to 256 KiB, and counts as long as
 //! recent ones were. Of the keys that it leaves, a few at a time are fetched outright. The rest ask for [short values
-//! only](Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long ones. Long
+//! only](dkvs::Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long ones. Long
 //! reads also wait while [`crate::reply_budget`] is overdrawn.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, Error, Get, Got, Put, Socket, Written};
+use dkvs::{Error, Got, Written};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::time::{Instant, sleep};
 
+use crate::cluster::{Call, Change, Cluster, QuorumChoice};
 use crate::failure::Failure;
+use crate::reply_budget;
 
 /// Budget for reads in flight. Batches of reads have another of the same size, and so have writes.
 const BYTES_MAX: usize = 16 << 20;
@@ -42,6 +44,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The budgets of a front end.
 pub(crate) struct Backpressure {
+    cluster: Arc<dyn Cluster>,
     reads: Budget,
     read_queue: tokio::sync::Mutex<()>,
     batches: Budget,
@@ -64,8 +67,9 @@ pub(crate) struct Turn {
 
 impl Backpressure {
     /// `timeout` is the client's usual timeout.
-    pub(crate) fn new(timeout: Duration, replies: Budget) -> Arc<Self> {
+    pub(crate) fn new(cluster: Arc<dyn Cluster>, timeout: Duration, replies: Budget) -> Arc<Self> {
         Arc::new(Self {
+            cluster,
             reads: Budget::new(BYTES_MAX),
             read_queue: tokio::sync::Mutex::default(),
             batches: Budget::new(BYTES_MAX),
@@ -78,13 +82,14 @@ impl Backpressure {
         })
     }
 
-    pub(crate) async fn get<S: Socket>(self: Arc<Self>, get: Get<S>) -> Result<Got, Failure> {
+    pub(crate) async fn get(self: Arc<Self>, key: Bytes, choice: QuorumChoice) -> Result<Got, Failure> {
         let began = Instant::now();
+        let get = |timeout| self.cluster.get(key.clone(), choice, timeout);
         let first = match self.reads.try_take(UNKNOWN_LEN) {
             Some(_permit) if !self.replies.is_overdrawn() => {
-                get.clone().await.map(Some).inspect(|got| self.saw(got.as_ref()))
+                get(None).await.map(Some).inspect(|got| self.saw(got.as_ref()))
             }
-            Some(_) | None => get.clone().if_short().await,
+            Some(_) | None => self.cluster.get_if_short(key.clone(), choice).await,
         };
         match first {
             Ok(Some(got)) => return Ok(got),
@@ -93,18 +98,17 @@ impl Backpressure {
             Err(Error::Unavailable(_)) if self.has_long_since(began) => {}
             Err(error) => return Err(error.into()),
         }
-        let get = get.timeout(self.timeout);
         let send = || async {
             let _permit = {
                 // Estimate the length at the head of the queue, when the earlier reads have refined the estimate.
                 let _head = self.read_queue.lock().await;
                 let permit = self.reads.take(self.recent_len.get().max(LEN_MIN)).await;
-                if let Err(failure) = crate::reply_budget::admit(&self.replies).await {
+                if let Err(failure) = reply_budget::admit(&self.replies).await {
                     return Ok(Err(failure));
                 }
                 permit
             };
-            get.clone().await.inspect(|got| self.saw(Some(got))).map(Ok)
+            get(Some(self.timeout)).await.inspect(|got| self.saw(Some(got))).map(Ok)
         };
         // Boxed, to keep the future of a short read small.
         Box::pin(persist(send)).await?
@@ -112,36 +116,41 @@ impl Backpressure {
 
     /// Reads a batch, if the budget has space for as many values of the recent length. Otherwise each key is left to
     /// [`Backpressure::get`].
-    pub(crate) async fn get_many<S: Socket>(
+    pub(crate) async fn get_many(
         &self,
-        client: &Client<S>,
         keys: Vec<Bytes>,
-        (n, r): (Option<usize>, Option<usize>),
-        mut found: impl FnMut(usize, Got),
+        choice: QuorumChoice,
+        mut found: impl FnMut(usize, Got) + Send,
     ) {
         let (count, mut total_len) = (keys.len(), 0);
         let expected = self.batched_len.get().saturating_mul(count).clamp(BATCH_LEN_MIN, BYTES_MAX);
         let Some(_permit) = self.batches.try_take(expected).filter(|_| !self.replies.is_overdrawn()) else {
             return;
         };
-        let found = |index, got| {
+        let mut found = |index, got| {
             total_len += len(&got);
             found(index, got);
         };
-        client.try_get_each(keys, n, r, found).await;
+        self.cluster.try_get_each(keys, choice, &mut found).await;
         self.batched_len.saw(total_len / count.max(1));
     }
 
-    /// Writes a value of `len` bytes.
-    pub(crate) async fn put<S: Socket>(self: Arc<Self>, put: Put<S>, len: usize) -> Result<Written, Error> {
-        let (_permit, put) = (self.writes.take(len).await, put.timeout(self.timeout));
-        persist(|| put.clone().into_future()).await
+    pub(crate) fn put(self: &Arc<Self>, change: Change, choice: QuorumChoice) -> Call<'static, Written> {
+        let len = change.value.as_ref().map_or(0, Bytes::len);
+        if !Self::is_long(len) {
+            return self.cluster.put(change, choice, None);
+        }
+        let this = self.clone();
+        Box::pin(async move {
+            let _permit = this.writes.take(len).await;
+            persist(|| this.cluster.put(change.clone(), choice, Some(this.timeout))).await
+        })
     }
 
     /// Waits until a register's long value of `len` bytes may be read.
     pub(crate) async fn read_turn(&self, len: usize) -> Result<Turn, Failure> {
         let permit = self.reads.take(len.max(LEN_MIN)).await;
-        crate::reply_budget::admit(&self.replies).await?;
+        reply_budget::admit(&self.replies).await?;
         Ok(Turn { timeout: self.timeout, _permit: permit })
     }
 
@@ -154,8 +163,7 @@ impl Backpressure {
         }
     }
 
-    /// Whether a write of `len` bytes has to go through [`Backpressure::put`].
-    pub(crate) fn is_long(len: usize) -> bool {
+    fn is_long(len: usize) -> bool {
         len > SHORT_LEN
     }
 

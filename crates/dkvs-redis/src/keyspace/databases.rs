@@ -12,8 +12,8 @@ use dkvs_commands::integer;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::keyspace::atomic::RegisterStore;
 
 /// How often the front end fetches the view.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub(crate) enum Keyspace {
 
 /// Follows the mode of database 0.
 pub(crate) struct Databases {
-    store: Arc<dyn RegisterStore>,
+    cluster: Arc<dyn Cluster>,
     setting: Option<Db0>,
     started: Instant,
     /// Set after the first attempt to fetch the view. Before it, the client may know only a list of servers.
@@ -62,15 +62,15 @@ pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
 }
 
 impl Databases {
-    pub(crate) fn new(store: Arc<dyn RegisterStore>, setting: Option<Db0>) -> Self {
+    pub(crate) fn new(cluster: Arc<dyn Cluster>, setting: Option<Db0>) -> Self {
         let (has_asked, is_awaited) = Default::default();
-        Self { store, setting, started: Instant::now(), has_asked, is_awaited }
+        Self { cluster, setting, started: Instant::now(), has_asked, is_awaited }
     }
 
     /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
     pub(crate) async fn follow(&self, refreshed: impl Fn()) {
         loop {
-            self.store.refresh().await;
+            self.cluster.refresh().await;
             refreshed();
             self.has_asked.store(true, Ordering::Relaxed);
             sleep(POLL_INTERVAL).await;
@@ -80,7 +80,7 @@ impl Databases {
 
     /// The keys of database 0, if the front end can serve it now.
     pub(crate) fn db0(&self) -> Option<Keyspace> {
-        let mode = self.store.redis_db0();
+        let mode = self.cluster.redis_db0();
         let agrees =
             self.has_asked.load(Ordering::Relaxed) && self.setting.is_none_or(|setting| setting == mode);
         agrees.then_some(match mode {
@@ -96,7 +96,7 @@ impl Databases {
             if let Some(keyspace) = self.db0() {
                 return Ok(keyspace);
             }
-            let is_decided = self.has_asked.load(Ordering::Relaxed) && self.store.has_registers();
+            let is_decided = self.has_asked.load(Ordering::Relaxed) && self.cluster.has_registers();
             if is_decided && self.started.elapsed() >= VOTE_MAX {
                 // The view may be about to change.
                 self.is_awaited.notify_one();
@@ -114,7 +114,7 @@ impl Databases {
     }
 
     fn contradiction(&self) -> Failure {
-        let mode = self.store.redis_db0();
+        let mode = self.cluster.redis_db0();
         let (theirs, ours) = (mode.name(), self.setting.unwrap_or(mode).name());
         Failure::other(format_args!(
             "database 0 has {theirs} keys in this cluster, but this server is set to {ours}: start all servers with \

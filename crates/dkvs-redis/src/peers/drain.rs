@@ -17,9 +17,9 @@ use std::time::Duration;
 use dkvs::HealthState;
 use tokio::time::Instant;
 
+use super::outbox::{Peer, Reach};
 use crate::commands::spec::{Access, Run, Spec};
 use crate::failure::Failure;
-use crate::peers::{Peer, Reach};
 
 /// How often the front end looks for a reason.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(250);

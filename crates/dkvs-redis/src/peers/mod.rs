@@ -11,36 +11,22 @@ pub(crate) mod drain;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dkvs::{Client, Error, ServerName, Socket};
+use dkvs::ServerName;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::inbox::Inbox;
 use self::outbox::Outbox;
-pub(crate) use self::outbox::{Peer, Reach};
+pub(crate) use self::outbox::Peer;
 use crate::address::Address;
+use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
 
-/// A client of the cluster, without the type of its socket.
-pub(crate) trait Servers: Send + Sync + 'static {
-    /// See [`Client::remote_servers`].
-    fn remote(&self) -> (Vec<ServerName>, usize);
-
-    /// Whether all servers understand [`Servers::ask`].
-    fn is_ready(&self) -> bool;
-
-    fn await_ready(&self) -> BoxFuture<'_, Result<(), Error>>;
-
-    fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>>;
-
-    fn has_stopped<'a>(&'a self, server: &'a ServerName) -> BoxFuture<'a, bool>;
-}
-
 pub(crate) struct Peers {
-    servers: Arc<dyn Servers>,
+    cluster: Arc<dyn Cluster>,
     /// Told when a front end goes down.
     subscriptions: Arc<Subscriptions>,
     /// Knows the health of this front end's own server.
@@ -51,17 +37,17 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(
-        servers: Arc<dyn Servers>,
+        cluster: Arc<dyn Cluster>,
         subscriptions: Arc<Subscriptions>,
         inbox: Inbox,
     ) -> Arc<Self> {
-        Arc::new(Self { servers, subscriptions, inbox, outboxes: Mutex::default() })
+        Arc::new(Self { cluster, subscriptions, inbox, outboxes: Mutex::default() })
     }
 
     /// Fails while a server may be too old for pub/sub.
     pub(crate) async fn check_protocol(&self) -> Result<(), Failure> {
-        if !self.servers.is_ready() {
-            self.servers.await_ready().await.map_err(|error| {
+        if !self.cluster.has_registers() {
+            self.cluster.await_protocol().await.map_err(|error| {
                 Failure::new(format!("TRYAGAIN pub/sub begins together with atomic keys: {error}"))
             })?;
         }
@@ -70,7 +56,7 @@ impl Peers {
 
     /// Opens and closes outboxes to match the client's ring, and returns them.
     pub(crate) fn follow_ring(self: &Arc<Self>) -> Vec<Arc<Outbox>> {
-        let remote = if self.servers.is_ready() { self.servers.remote().0 } else { Vec::new() };
+        let remote = if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
         let mut left = Vec::new();
         self.lock().retain(|name, (outbox, _)| {
             let stays = remote.contains(name);
@@ -84,7 +70,7 @@ impl Peers {
             let peers = Arc::downgrade(self);
             let went_down =
                 move |address| peers.upgrade().into_iter().for_each(|peers| peers.went_down(&address));
-            let sending = outbox.clone().run(self.servers.clone(), went_down);
+            let sending = outbox.clone().run(self.cluster.clone(), went_down);
             tokio::spawn(closed.clone().run_until_cancelled_owned(sending));
             (outbox, closed.drop_guard())
         };
@@ -108,7 +94,8 @@ impl Peers {
     pub(crate) async fn ask_all(self: &Arc<Self>, ask: &FrontEndAsk) -> Vec<FrontEndAnswer> {
         let outboxes = self.follow_ring();
         let up = outboxes.iter().filter(|outbox| outbox.peer().is_up());
-        let answers = join_all(up.map(|outbox| self.servers.ask(&outbox.server, ask.clone()))).await;
+        let answers =
+            join_all(up.map(|outbox| self.cluster.ask_front_end(&outbox.server, ask.clone()))).await;
         answers.into_iter().flatten().collect()
     }
 
@@ -118,7 +105,7 @@ impl Peers {
 
     /// Why clients would be better off at another server.
     pub(crate) fn drain_reason(self: &Arc<Self>) -> Option<Reason> {
-        Reason::of(self.inbox.health(), &self.all(), self.servers.remote().1)
+        Reason::of(self.inbox.health(), &self.all(), self.cluster.remote_servers().1)
     }
 
     /// Some clients follow any sentinel that tells of a failover, so one that does not want them must stay silent.
@@ -130,27 +117,5 @@ impl Peers {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>> {
         self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<S: Socket> Servers for Client<S> {
-    fn remote(&self) -> (Vec<ServerName>, usize) {
-        self.remote_servers()
-    }
-
-    fn is_ready(&self) -> bool {
-        self.has_registers()
-    }
-
-    fn await_ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.await_protocol())
-    }
-
-    fn ask<'a>(&'a self, server: &'a ServerName, ask: FrontEndAsk) -> BoxFuture<'a, Option<FrontEndAnswer>> {
-        Box::pin(self.ask_front_end(server, ask))
-    }
-
-    fn has_stopped<'a>(&'a self, server: &'a ServerName) -> BoxFuture<'a, bool> {
-        Box::pin(self.has_stopped(server))
     }
 }

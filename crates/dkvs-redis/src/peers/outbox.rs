@@ -14,8 +14,8 @@ use futures::future::join;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Servers;
 use crate::address::Address;
+use crate::cluster::Cluster;
 use crate::pubsub::message_len;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -105,16 +105,16 @@ impl Outbox {
 
     /// Sends messages and probes. It never returns. `went_down` gets the address of a front end that has failed, or
     /// sends its clients away.
-    pub(super) async fn run(self: Arc<Self>, servers: Arc<dyn Servers>, went_down: impl Fn(Address)) {
+    pub(super) async fn run(self: Arc<Self>, cluster: Arc<dyn Cluster>, went_down: impl Fn(Address)) {
         let (mut next_probe, mut failures) = (Instant::now(), 0_u32);
         loop {
             let before = self.peer();
             let reach = if Instant::now() >= next_probe {
-                let reach = self.probe(&*servers, before.is_up()).await;
+                let reach = self.probe(&*cluster, before.is_up()).await;
                 next_probe = Instant::now() + PROBE_INTERVAL;
                 reach
             } else if let Some(batch) = self.take() {
-                match (self.send(&*servers, batch).await, before.reach) {
+                match (self.send(&*cluster, batch).await, before.reach) {
                     (true, Reach::Silent | Reach::Stopped) => Reach::Fit,
                     (false, Reach::Fit | Reach::Unfit) => Reach::Silent,
                     (_, same) => same,
@@ -139,24 +139,25 @@ impl Outbox {
         }
     }
 
-    async fn probe(&self, servers: &dyn Servers, was_up: bool) -> Reach {
-        let has_stopped = async { !was_up && servers.has_stopped(&self.server).await };
-        let (host, port) = match join(servers.ask(&self.server, FrontEndAsk::Address), has_stopped).await {
-            (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
-            (Some(FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_)), _) => {
-                return Reach::Unfit;
-            }
-            (None, true) => return Reach::Stopped,
-            (None, false) => return Reach::Silent,
-        };
+    async fn probe(&self, cluster: &dyn Cluster, was_up: bool) -> Reach {
+        let has_stopped = async { !was_up && cluster.has_stopped(&self.server).await };
+        let (host, port) =
+            match join(cluster.ask_front_end(&self.server, FrontEndAsk::Address), has_stopped).await {
+                (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
+                (Some(FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_)), _) => {
+                    return Reach::Unfit;
+                }
+                (None, true) => return Reach::Stopped,
+                (None, false) => return Reach::Silent,
+            };
         let host = if host.is_empty() { self.server.host().to_string() } else { host };
         self.lock().peer.address = Some(Address { host, port });
         Reach::Fit
     }
 
-    async fn send(&self, servers: &dyn Servers, batch: Vec<Waiting>) -> bool {
+    async fn send(&self, cluster: &dyn Cluster, batch: Vec<Waiting>) -> bool {
         let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let answer = servers.ask(&self.server, FrontEndAsk::Publish(messages)).await;
+        let answer = cluster.ask_front_end(&self.server, FrontEndAsk::Publish(messages)).await;
         if let Some(FrontEndAnswer::Counts(counts)) = &answer {
             for (publisher, count) in publishers.into_iter().zip(counts) {
                 // The publisher may have left.

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dkvs_metrics::Permit;
+use dkvs_metrics::{Budget, Permit};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use tokio::sync::Notify;
 
-use super::{ENTRY_LEN, message_len};
+use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::metrics::Metrics;
 use dkvs_resp::Reply;
 
@@ -20,7 +19,8 @@ const WAITING_LEN_MAX: usize = 32 << 20;
 
 /// Dropping it ends all its subscriptions.
 pub(crate) struct Subscriber {
-    front_end: Arc<FrontEnd>,
+    subscriptions: Arc<Subscriptions>,
+    request_bytes: Budget,
     mailbox: Arc<Mailbox>,
     /// Indexed by [`TopicKind`]. The names count against the budget of requests.
     names: [BTreeMap<Bytes, Permit>; 3],
@@ -47,10 +47,14 @@ pub(super) struct Delivery {
 }
 
 impl Subscriber {
-    pub(crate) fn new(front_end: Arc<FrontEnd>, client: Arc<Client>) -> Self {
-        let metrics = front_end.config.metrics.clone();
+    pub(crate) fn new(
+        client: Arc<Client>,
+        subscriptions: Arc<Subscriptions>,
+        request_bytes: Budget,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let mailbox = Mailbox { client, metrics, waiting: Mutex::default(), has_messages: Notify::new() };
-        Self { front_end, mailbox: Arc::new(mailbox), names: Default::default() }
+        Self { subscriptions, request_bytes, mailbox: Arc::new(mailbox), names: Default::default() }
     }
 
     pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &Bytes) -> Result<(), Failure> {
@@ -58,10 +62,10 @@ impl Subscriber {
             return Ok(());
         }
         let full = Failure::fixed("OOM subscriptions and long requests take all of redis_request_bytes_max");
-        let permit = self.front_end.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(full)?;
+        let permit = self.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(full)?;
         // Copy the name, because a slice would pin the whole request buffer.
         let name = Bytes::copy_from_slice(name);
-        self.front_end.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
+        self.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
         self.names[kind as usize].insert(name, permit);
         self.mailbox.client.about().subscriptions[kind as usize] += 1;
         Ok(())
@@ -69,7 +73,7 @@ impl Subscriber {
 
     pub(crate) fn unsubscribe(&mut self, kind: TopicKind, name: &Bytes) {
         if self.names[kind as usize].remove(name).is_some() {
-            self.front_end.subscriptions.remove(kind, name, self.mailbox.client.id);
+            self.subscriptions.remove(kind, name, self.mailbox.client.id);
             self.mailbox.client.about().subscriptions[kind as usize] -= 1;
         }
     }

@@ -6,29 +6,22 @@
 //! A script that declares several keys, or a quorum key, first runs without any. If it then touches one, that run is
 //! thrown away, and the key is known.
 
-mod cache;
+pub(crate) mod eval;
 mod host;
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::Slot;
-use dkvs_proto::message::front_end::Published;
 
-pub(crate) use self::cache::{Cache, SHA_LEN};
 use self::host::Host;
 use crate::failure::Failure;
+use crate::keyspace::atomic::{Returned, ScriptRun};
 use crate::machine::time;
 use crate::pubsub::Subscriptions;
 use dkvs_lua::{Sandbox, Script};
-use dkvs_resp::{Reply, Version};
-
-thread_local! {
-    /// Only workers use it.
-    static SANDBOX: RefCell<Sandbox> = RefCell::new(Sandbox::default());
-}
+use dkvs_resp::Version;
 
 /// One `EVAL`, with what it needs of its caller.
 pub(crate) struct Invocation {
@@ -42,24 +35,11 @@ pub(crate) struct Invocation {
     pub(crate) subscriptions: Arc<Subscriptions>,
 }
 
-/// A script's result.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Returned {
-    pub(crate) reply: Reply,
-    /// To publish once its writes are done.
-    pub(crate) messages: Vec<Published>,
-}
-
 /// How a run without a key has ended.
 pub(crate) enum Keyless {
     Returned(Returned),
     /// The script needs this key.
     Touched(Bytes),
-}
-
-/// Checks the syntax and the shebang of a script. Only for workers.
-pub(crate) fn compile(script: &Script) -> Result<(), String> {
-    SANDBOX.with_borrow_mut(|sandbox| sandbox.compile(script))
 }
 
 impl Invocation {
@@ -70,22 +50,6 @@ impl Invocation {
     /// The key, if the script declares exactly one.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
         self.keys.first().filter(|first| self.keys.iter().all(|key| key == *first))
-    }
-
-    /// The length of the longest argument, which the script may store.
-    pub(crate) fn carried_len(&self) -> usize {
-        self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
-    }
-
-    /// Runs the script on the value of `key`, and sets `uses_time` if its result depends on the slot's time. After an
-    /// error, the caller must undo its changes. Only for workers.
-    pub(crate) fn run(
-        &self,
-        key: &Bytes,
-        slot: &mut Slot,
-        uses_time: &mut bool,
-    ) -> Result<Returned, Failure> {
-        self.run_in(&mut Host::new(self, Some(key), slot, uses_time))
     }
 
     /// Runs the script until it touches a key. Only for workers.
@@ -101,7 +65,17 @@ impl Invocation {
         let run = |sandbox: &mut Sandbox| {
             sandbox.run(&self.script, &self.keys, &self.arguments, self.version, host)
         };
-        let reply = SANDBOX.with_borrow_mut(run).map_err(Failure::new)?;
+        let reply = Sandbox::of_this_thread(run).map_err(Failure::new)?;
         Ok(Returned { reply, messages: std::mem::take(&mut host.messages) })
+    }
+}
+
+impl ScriptRun for Invocation {
+    fn carried_len(&self) -> usize {
+        self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
+    }
+
+    fn run(&self, key: &Bytes, slot: &mut Slot, uses_time: &mut bool) -> Result<Returned, Failure> {
+        self.run_in(&mut Host::new(self, Some(key), slot, uses_time))
     }
 }

@@ -7,12 +7,12 @@ use dkvs_auth::Credential;
 use dkvs_commands::is;
 
 use crate::clients::{Client, DEFAULT_USER};
+use crate::cluster::QuorumChoice;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases;
 use crate::session::{Replies, Session};
-use crate::store::Numbers;
 use dkvs_commands::integer;
 use dkvs_resp::{Reply, Version};
 
@@ -46,7 +46,7 @@ pub(crate) fn quit(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
 /// `RESET`: the state of a new connection. The names of the client library stay.
 pub(crate) fn reset(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
     (session.version, session.replies, session.role) = (Version::Two, Replies::On, None);
-    (session.keys.numbers, session.db, session.watch) = (Numbers::default(), 0, None);
+    (session.caller.quorum_choice, session.db, session.watch) = (QuorumChoice::default(), 0, None);
     session.subscriber = None;
     let mut about = session.client.about();
     about.db = 0;
@@ -132,7 +132,7 @@ pub(crate) fn hello(session: &mut Session, front_end: &FrontEnd, arguments: &[By
             }
         };
     }
-    if session.is_strangers() {
+    if session.must_authenticate() {
         return Err(Failure::fixed(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same \

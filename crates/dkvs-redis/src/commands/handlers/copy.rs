@@ -3,18 +3,19 @@
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply as StepReply, is};
 
+use crate::cluster::RegisterName;
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-use crate::keyspace::atomic::Name;
+
 use crate::keyspace::databases::{self, Keyspace};
-use crate::session::Keys;
+use crate::session::Caller;
 use dkvs_resp::Reply;
 
 /// `COPY source destination [DB number] [REPLACE]`
-pub(crate) fn copy(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let [from, mut to] = [1, 2].map(|place| Name { db, key: arguments[place].clone() });
+pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let [from, mut to] = [1, 2].map(|place| RegisterName { db, key: arguments[place].clone() });
     let (mut replaces, mut options) = (false, arguments[3..].iter());
     while let Some(option) = options.next() {
         if is(option, "REPLACE") {
@@ -26,8 +27,8 @@ pub(crate) fn copy(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, 
     if from == to {
         return Err(Failure::fixed("ERR source and destination objects are the same"));
     }
-    let front_end = keys.front_end.clone();
-    keys.unsettled.add_register();
+    let front_end = caller.front_end.clone();
+    caller.changed_register();
     start(async move {
         if to.db == 0 && front_end.databases.await_db0().await? == Keyspace::Quorum {
             return Err(front_end.refuse("COPY"));

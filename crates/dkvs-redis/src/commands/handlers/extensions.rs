@@ -5,19 +5,22 @@ use bytes::Bytes;
 use dkvs::{Context, KeyReport, Partition, ServerName};
 use dkvs_commands::{CommandError, ParseError};
 
+use futures::FutureExt;
+use futures::future::join_all;
+
 use super::quorum_values;
+use crate::cluster::{Change, QuorumChoice};
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::session::{Keys, Session};
-use crate::store::{Change, Numbers};
+use crate::session::{Caller, Session};
 use dkvs_commands::integer;
 use dkvs_resp::Reply;
 
 /// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
-pub(crate) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let got = keys.get(&arguments[1]);
+pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let got = caller.get(&arguments[1]);
     Ok(Box::pin(async move {
         let got = got.await?;
         let siblings = got.siblings().iter().map(|value| value.clone().map_or(Reply::Null, Reply::Bulk));
@@ -27,7 +30,7 @@ pub(crate) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> 
 
 /// `DKVS.PUT key context value [EX seconds | PX milliseconds | EXAT time | PXAT time]`: replaces the values that
 /// the context covers, and returns a new context.
-pub(crate) fn put(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn put(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let change = quorum_values::change(b"set", &arguments[1], &arguments[3..]).map_err(|error| {
         if matches!(error, ParseError::Argument(CommandError::ExpireTime(_))) {
             Failure::fixed("ERR invalid expire time in 'dkvs.put' command")
@@ -36,20 +39,20 @@ pub(crate) fn put(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> 
         }
     });
     let change = change?.map_err(|_| Failure::SYNTAX)?;
-    replace(keys, change, &arguments[2])
+    replace(caller, change, &arguments[2])
 }
 
 /// `DKVS.DEL key context`: deletes the values that the context covers, and returns a new context.
-pub(crate) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    replace(keys, Change::delete(arguments[1].clone()), &arguments[2])
+pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    replace(caller, Change::delete(arguments[1].clone()), &arguments[2])
 }
 
-fn replace(keys: &Keys, change: Change, context: &[u8]) -> Result<Running, Failure> {
+fn replace(caller: &Caller, change: Change, context: &[u8]) -> Result<Running, Failure> {
     let context = std::str::from_utf8(context).ok().and_then(|text| text.parse::<Context>().ok());
     let context = context.ok_or(Failure::fixed("ERR the context is not one that DKVS.GET has returned"))?;
-    let keys = keys.clone();
+    let caller = caller.clone();
     start(async move {
-        let context = keys.put(Change { context: Some(context), ..change }).await?;
+        let context = caller.put(Change { context: Some(context), ..change }).await?;
         Ok(Reply::text(context.to_string()))
     })
 }
@@ -64,26 +67,29 @@ pub(crate) fn quorum(session: &mut Session, front_end: &FrontEnd, arguments: &[B
                 let number = integer(text).and_then(|number| usize::try_from(number).ok());
                 number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
             };
-            let numbers = Numbers { n: number(n)?, r: number(r)?, w: number(w)? };
-            front_end.store.quorum(numbers)?;
-            session.keys.numbers = numbers;
+            let choice = QuorumChoice { n: number(n)?, r: number(r)?, w: number(w)? };
+            front_end.cluster.quorum(choice)?;
+            session.caller.quorum_choice = choice;
         }
         _ => return Err(Failure::arity("dkvs.quorum")),
     }
-    let quorum = front_end.store.quorum(session.keys.numbers)?;
+    let quorum = front_end.cluster.quorum(session.caller.quorum_choice)?;
     let pairs = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())];
     Ok(Reply::Map(pairs.map(|(name, number)| (Reply::text(name), Reply::count(number))).to_vec()))
 }
 
 /// `DKVS.EXPLAIN key`: the key's partition, and the copy of each owner.
-pub(crate) fn explain(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (keys, key) = (keys.clone(), arguments[1].clone());
+pub(crate) fn explain(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (caller, key) = (caller.clone(), arguments[1].clone());
     start(async move {
         dkvs::check_key(&key)?;
-        let n = keys.front_end.store.quorum(keys.numbers)?.n();
+        let n = caller.front_end.cluster.quorum(caller.quorum_choice)?.n();
         let partition = Partition::of_key(&key);
-        let copies = keys.front_end.store.copies(key, n).await;
-        let copies = copies.into_iter().map(|(server, report)| copy(&server, report)).collect();
+        let ring = caller.front_end.cluster.ring();
+        let owners = ring.owners_of_key(&key, n).iter().map(|&owner| &ring.servers()[owner].name);
+        let asked = owners
+            .map(|name| caller.front_end.cluster.explain(name, key.clone()).map(|report| copy(name, report)));
+        let copies = join_all(asked).await;
         Ok(pairs(vec![("partition", Reply::text(partition.to_string())), ("owners", Reply::Array(copies))]))
     })
 }

@@ -13,14 +13,14 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::cluster::{Change, Listing};
 use crate::commands::execute::run_step;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine;
-use crate::session::Keys;
-use crate::store::Change;
+use crate::session::Caller;
 use dkvs_commands::glob;
 use dkvs_commands::integer;
 use dkvs_resp::Reply;
@@ -45,7 +45,7 @@ const COUNTED_MAX: usize = 10_000;
 const INFO_COUNTED_MAX: usize = 256;
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(crate) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn scan(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
     let cursor = cursor(&arguments[1]).ok_or(Failure::fixed("ERR invalid cursor"))?;
     let (mut count, mut pattern, mut kind) = (COUNT_DEFAULT, None, None);
     for option in arguments[2..].chunks(2) {
@@ -59,14 +59,14 @@ pub(crate) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Resu
             _ => return Err(Failure::SYNTAX),
         }
     }
-    let keys = keys.clone();
+    let caller = caller.clone();
     start(async move {
         // A cursor beyond the last partition ends the scan.
         let mut next = u16::try_from(cursor).ok().map(Partition::new);
         let (mut found, mut records) = (Vec::new(), count);
         for _ in 0..PAGES_MAX {
             let Some(from) = next else { break };
-            let page = page(&keys, keyspace, from, records).await?;
+            let page = page(&caller, keyspace, from, records).await?;
             next = page.next;
             found.extend(page.keys);
             if found.len() >= count {
@@ -76,7 +76,7 @@ pub(crate) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Resu
         }
         found.retain(|key| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)));
         if let Some(kind) = kind {
-            found = of_kind(&keys, keyspace, found, &kind).await?;
+            found = of_kind(&caller, keyspace, found, &kind).await?;
         }
         let next = next.map_or(0, Partition::number);
         let found = found.into_iter().map(Reply::Bulk).collect();
@@ -86,7 +86,7 @@ pub(crate) fn scan(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Resu
 
 /// Those of `found` whose values are of the kind with this name.
 async fn of_kind(
-    keys: &Keys,
+    caller: &Caller,
     keyspace: Keyspace,
     found: Vec<Bytes>,
     name: &[u8],
@@ -95,26 +95,26 @@ async fn of_kind(
         return Ok(if is(name, "string") { found } else { Vec::new() });
     }
     let check = |key: Bytes| async move {
-        let (reply, _) = run_step(keys, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
+        let (reply, _) = run_step(caller, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
         Ok(matches!(reply, StepReply::Kind(Some(kind)) if is(name, kind.name())).then_some(key))
     };
     each(found, check).await.into_iter().filter_map(Result::transpose).collect()
 }
 
 /// `KEYS pattern`
-pub(crate) fn keys(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (keys, pattern) = (keys.clone(), arguments[1].clone());
+pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (caller, pattern) = (caller.clone(), arguments[1].clone());
     start(async move {
         if glob::is_plain(&pattern) {
             let exists = (keyspace != Keyspace::Quorum || !pattern.is_empty())
-                && run_step(&keys, keyspace, pattern.clone(), Command::Key(KeyCommand::Exists)).await?.0
+                && run_step(&caller, keyspace, pattern.clone(), Command::Key(KeyCommand::Exists)).await?.0
                     == StepReply::Integer(1);
             return Ok(Reply::Array(if exists { vec![Reply::Bulk(pattern)] } else { Vec::new() }));
         }
         let mut found = Vec::new();
         let mut next = Some(Partition::new(0));
         while let Some(from) = next {
-            let page = page(&keys, keyspace, from, PAGE).await?;
+            let page = page(&caller, keyspace, from, PAGE).await?;
             next = page.next;
             found.extend(page.keys.into_iter().filter(|key| glob::matches(&pattern, key)).map(Reply::Bulk));
             if found.len() > KEYS_MAX {
@@ -127,35 +127,35 @@ pub(crate) fn keys(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Resu
 }
 
 /// `DBSIZE`: exact up to [`COUNTED_MAX`] keys, then an estimate.
-pub(crate) fn dbsize(keys: &Keys, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
-    let keys = keys.clone();
-    start(async move { Ok(Reply::count(count(&keys, keyspace, COUNTED_MAX).await?)) })
+pub(crate) fn dbsize(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
+    let caller = caller.clone();
+    start(async move { Ok(Reply::count(count(&caller, keyspace, COUNTED_MAX).await?)) })
 }
 
 /// Counts up to `counted_max` keys, and estimates the rest.
-async fn count(keys: &Keys, keyspace: Keyspace, counted_max: usize) -> Result<usize, Failure> {
+async fn count(caller: &Caller, keyspace: Keyspace, counted_max: usize) -> Result<usize, Failure> {
     let (mut counted, mut next) = (0, Some(Partition::new(0)));
     while let Some(from) = next {
         if counted > counted_max {
             // Keys are spread evenly over the partitions.
             return Ok(counted.saturating_mul(1 << 16) / usize::from(from.number()).max(1));
         }
-        let page = page(keys, keyspace, from, PAGE.min(counted_max + 1)).await?;
+        let page = page(caller, keyspace, from, PAGE.min(counted_max + 1)).await?;
         (counted, next) = (counted + page.keys.len(), page.next);
     }
     Ok(counted)
 }
 
 /// Updates the front end's counts of registers. One count runs at a time, and goes on if its caller stops waiting.
-pub(crate) async fn count_registers(keys: &Keys) {
-    let (keys, counting) = (keys.clone(), keys.front_end.counting.clone());
-    let store = keys.front_end.registers.store.clone();
-    if let (true, Ok(guard)) = (store.has_registers(), counting.clone().try_lock_owned()) {
+pub(crate) async fn count_registers(caller: &Caller) {
+    let (caller, counting) = (caller.clone(), caller.front_end.counting.clone());
+    let cluster = caller.front_end.cluster.clone();
+    if let (true, Ok(guard)) = (cluster.has_registers(), counting.clone().try_lock_owned()) {
         tokio::spawn(async move {
-            let (keys, first) = (&keys, u8::from(store.redis_db0() == Db0::Quorum));
+            let (caller, first) = (&caller, u8::from(cluster.redis_db0() == Db0::Quorum));
             let counts = (first..DATABASES).map(|db| async move {
-                if let Ok(count) = count(keys, Keyspace::Atomic(db), INFO_COUNTED_MAX).await {
-                    keys.front_end.register_counts[usize::from(db)].store(count as u64, Ordering::Relaxed);
+                if let Ok(count) = count(caller, Keyspace::Atomic(db), INFO_COUNTED_MAX).await {
+                    caller.front_end.register_counts[usize::from(db)].store(count as u64, Ordering::Relaxed);
                 }
             });
             join_all(counts).await;
@@ -166,14 +166,14 @@ pub(crate) async fn count_registers(keys: &Keys) {
 }
 
 /// `RANDOMKEY`
-pub(crate) fn randomkey(keys: &Keys, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
-    let keys = keys.clone();
+pub(crate) fn randomkey(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
+    let caller = caller.clone();
     start(async move {
         let mut random = StdRng::seed_from_u64(machine::random());
         let start = Partition::new(random.random());
         let (mut from, mut has_wrapped) = (start, false);
         loop {
-            let KeyPage { keys: found, next } = page(&keys, keyspace, from, COUNT_DEFAULT).await?;
+            let KeyPage { keys: found, next } = page(&caller, keyspace, from, COUNT_DEFAULT).await?;
             if !found.is_empty() {
                 let chosen = random.random_range(0..found.len());
                 return Ok(Reply::Bulk(found[chosen].clone()));
@@ -191,36 +191,36 @@ pub(crate) fn randomkey(keys: &Keys, keyspace: Keyspace, _: &[Bytes]) -> Result<
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`
-pub(crate) fn flushdb(keys: &Keys, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    check_flush(keys, arguments)?;
-    let keys = keys.clone();
-    start(async move { flush(&keys, keyspace).await.map(|()| Reply::OK) })
+pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
+    check_flush(caller, arguments)?;
+    let caller = caller.clone();
+    start(async move { flush(&caller, keyspace).await.map(|()| Reply::OK) })
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`: all databases. While database 0 is atomic, quorum keys are in none.
-pub(crate) fn flushall(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    check_flush(keys, arguments)?;
-    let keys = keys.clone();
+pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    check_flush(caller, arguments)?;
+    let caller = caller.clone();
     start(async move {
-        let store = &keys.front_end.registers.store;
-        if !store.has_registers() {
-            store.refresh().await;
+        let cluster = &caller.front_end.cluster;
+        if !cluster.has_registers() {
+            cluster.refresh().await;
         }
-        let db0 = keys.front_end.databases.await_db0().await?;
-        let others = 1..if store.has_registers() { DATABASES } else { 1 };
+        let db0 = caller.front_end.databases.await_db0().await?;
+        let others = 1..if cluster.has_registers() { DATABASES } else { 1 };
         let keyspaces: Vec<_> = others.map(Keyspace::Atomic).chain([db0]).collect();
-        all_written(each(keyspaces, |keyspace| flush(&keys, keyspace)).await)?;
+        all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)
     })
 }
 
-fn check_flush(keys: &Keys, arguments: &[Bytes]) -> Result<(), Failure> {
+fn check_flush(caller: &Caller, arguments: &[Bytes]) -> Result<(), Failure> {
     match &arguments[1..] {
         [] => {}
         [option] if is(option, "ASYNC") || is(option, "SYNC") => {}
         _ => return Err(Failure::SYNTAX),
     }
-    if !keys.front_end.config.flush {
+    if !caller.front_end.config.flush {
         return Err(Failure::fixed(
             "ERR deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
         ));
@@ -229,19 +229,19 @@ fn check_flush(keys: &Keys, arguments: &[Bytes]) -> Result<(), Failure> {
 }
 
 /// Deletes the keys page by page, not atomically.
-async fn flush(keys: &Keys, keyspace: Keyspace) -> Result<(), Failure> {
+async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
     let mut next = Some(Partition::new(0));
     while let Some(from) = next {
         next = if keyspace == Keyspace::Quorum {
-            let page = keys.front_end.store.keys_with_siblings(from, PAGE).await?;
-            all_written(each(page.keys, |key| keys.put(Change::delete(key))).await)?;
+            let page = caller.front_end.cluster.keys(Listing::WithSiblings, from, PAGE).await?;
+            all_written(each(page.keys, |key| caller.put(Change::delete(key))).await)?;
             page.next
         } else {
-            let page = page(keys, keyspace, from, PAGE).await?;
+            let page = page(caller, keyspace, from, PAGE).await?;
             if !page.keys.is_empty() {
-                keys.unsettled.add_register();
+                caller.changed_register();
             }
-            all_written(each(page.keys, |key| run_step(keys, keyspace, key, Command::DELETE)).await)?;
+            all_written(each(page.keys, |key| run_step(caller, keyspace, key, Command::DELETE)).await)?;
             page.next
         };
     }
@@ -249,9 +249,15 @@ async fn flush(keys: &Keys, keyspace: Keyspace) -> Result<(), Failure> {
 }
 
 /// A page of the keys that `GET` finds.
-async fn page(keys: &Keys, keyspace: Keyspace, from: Partition, records: usize) -> Result<KeyPage, Failure> {
-    Ok(match keyspace {
-        Keyspace::Quorum => keys.front_end.store.keys(from, records).await?,
-        Keyspace::Atomic(db) => keys.front_end.registers.store.keys(db, from, records).await?,
-    })
+async fn page(
+    caller: &Caller,
+    keyspace: Keyspace,
+    from: Partition,
+    records: usize,
+) -> Result<KeyPage, Failure> {
+    let listing = match keyspace {
+        Keyspace::Quorum => Listing::Shown,
+        Keyspace::Atomic(db) => Listing::Registers(db),
+    };
+    Ok(caller.front_end.cluster.keys(listing, from, records).await?)
 }

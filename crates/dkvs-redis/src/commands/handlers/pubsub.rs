@@ -13,12 +13,12 @@ use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::pubsub::MESSAGE_LEN_MAX;
-use crate::session::Keys;
+use crate::session::Caller;
 use dkvs_resp::Reply;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
-pub(crate) fn publish(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let receivers = keys.front_end.publish(message(arguments)?)?;
+pub(crate) fn publish(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let receivers = caller.front_end.publish(message(arguments)?)?;
     Ok(Box::pin(async { Ok(Reply::count(receivers.await)) }))
 }
 
@@ -35,8 +35,8 @@ pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
 }
 
 /// `PUBSUB NUMSUB [channel …]` and `PUBSUB SHARDNUMSUB [channel …]`
-pub(crate) fn numsub(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (front_end, kind) = (keys.front_end.clone(), kind(&arguments[1]));
+pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (front_end, kind) = (caller.front_end.clone(), kind(&arguments[1]));
     let topics: Vec<_> = arguments[2..].iter().map(|name| Topic { kind, name: name.clone() }).collect();
     if topics.len() > LIST_LEN_MAX || arguments.iter().map(Bytes::len).sum::<usize>() > MESSAGE_LEN_MAX {
         return Err(Failure::fixed("ERR too many channels: ask for fewer at once"));
@@ -58,17 +58,17 @@ pub(crate) fn numsub(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failur
 }
 
 /// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
-pub(crate) fn channels(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn channels(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     if arguments.len() > 3 {
         return Err(too_many("PUBSUB", &arguments[1]));
     }
-    let names = names(keys.front_end.clone(), kind(&arguments[1]), arguments.get(2).cloned());
+    let names = names(caller.front_end.clone(), kind(&arguments[1]), arguments.get(2).cloned());
     start(async { Ok(Reply::Array(names.await.into_iter().map(Reply::Bulk).collect())) })
 }
 
 /// `PUBSUB NUMPAT`
-pub(crate) fn numpat(keys: &Keys, _: &[Bytes]) -> Result<Running, Failure> {
-    let names = names(keys.front_end.clone(), TopicKind::Pattern, None);
+pub(crate) fn numpat(caller: &Caller, _: &[Bytes]) -> Result<Running, Failure> {
+    let names = names(caller.front_end.clone(), TopicKind::Pattern, None);
     start(async { Ok(Reply::count(names.await.len())) })
 }
 

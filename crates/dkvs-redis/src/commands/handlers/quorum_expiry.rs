@@ -9,32 +9,33 @@ use bytes::Bytes;
 use dkvs::EXPIRES_MAX;
 use dkvs_commands::{Command, CommandError, KeyCommand, Lifetime, StringCommand, Time, Unit};
 
+use crate::cluster::Expiry;
 use crate::commands::spec::Running;
 use crate::failure::Failure;
 use crate::keyspace::quorum::Edit;
+use crate::keyspace::quorum::shown;
 use crate::machine::time;
-use crate::session::{Keys, shown};
-use crate::store::Expiry;
+use crate::session::Caller;
 use dkvs_resp::Reply;
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`, each with `key time [NX | XX | GT | LT]`
-pub(crate) fn expire(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn expire(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let Command::Key(KeyCommand::Expire(time, conditions)) = Command::parse(&arguments[0], &arguments[2..])?
     else {
         unreachable!("the table has this handler only for EXPIRE and its kin");
     };
     let edit = edit(time)?;
     let time = time.at(time::now())?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
-    count_edit(keys, &arguments[1], move |end| if conditions.allow(end, time) { edit } else { Edit::Keep })
+    count_edit(caller, &arguments[1], move |end| if conditions.allow(end, time) { edit } else { Edit::Keep })
 }
 
 /// `PERSIST key`
-pub(crate) fn persist(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    count_edit(keys, &arguments[1], remove_end)
+pub(crate) fn persist(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    count_edit(caller, &arguments[1], remove_end)
 }
 
 /// `GETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST]`
-pub(crate) fn getex(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let Command::String(StringCommand::GetEx(lifetime)) = Command::parse(b"getex", &arguments[2..])? else {
         unreachable!("GETEX is parsed as itself");
     };
@@ -43,7 +44,7 @@ pub(crate) fn getex(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure
         Lifetime::Forever => Ok(Edit::Expire(None)),
         Lifetime::Until(time) => edit(time),
     });
-    let updated = keys.update(arguments[1].clone(), move |end| match edit {
+    let updated = caller.update(arguments[1].clone(), move |end| match edit {
         Ok(Edit::Expire(None)) => remove_end(end),
         edit => edit.unwrap_or(Edit::Keep),
     });
@@ -71,11 +72,11 @@ pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
 
 /// Replies 1 if the value was edited, and otherwise 0.
 fn count_edit(
-    keys: &Keys,
+    caller: &Caller,
     key: &Bytes,
     edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
 ) -> Result<Running, Failure> {
-    let updated = keys.update(key.clone(), edit);
+    let updated = caller.update(key.clone(), edit);
     Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
 }
 

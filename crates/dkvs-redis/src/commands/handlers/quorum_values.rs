@@ -8,35 +8,36 @@ use futures::{StreamExt, stream};
 
 use super::quorum_expiry::expiry;
 use super::values::pairs;
+use crate::cluster::Change;
 use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
 use crate::failure::Failure;
 use crate::keyspace::quorum::Edit;
+use crate::keyspace::quorum::shown;
 use crate::reply_budget::Gathered;
-use crate::session::{Keys, shown};
-use crate::store::Change;
+use crate::session::Caller;
 use dkvs_resp::Reply;
 
 /// The forms of `SET` that have to read the key first, as the metrics name them.
 pub(crate) const READING_SETS: [&str; 4] = ["SET NX", "SET XX", "SET GET", "SET KEEPTTL"];
 
 /// `GET key`
-pub(crate) fn get(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let got = keys.get(&arguments[1]);
+pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let got = caller.get(&arguments[1]);
     Ok(Box::pin(async move {
         Ok(shown(&*got.await?).map_or(Reply::Null, |(value, _)| Reply::Bulk(value.clone())))
     }))
 }
 
 /// `MGET key [key …]`
-pub(crate) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (keys, Distinct { names, counts, places }) = (keys.clone(), Distinct::of(&arguments[1..]));
+pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (caller, Distinct { names, counts, places }) = (caller.clone(), Distinct::of(&arguments[1..]));
     start_holding(async move {
         let (mut gathered, mut values) =
-            (Gathered::new(&keys.front_end.budget), Vec::with_capacity(names.len()));
+            (Gathered::new(&caller.front_end.budget), Vec::with_capacity(names.len()));
         let mut reads =
-            stream::iter(names).map(|name| keys.get(&name)).buffered(crate::commands::tasks::BESIDE_MAX);
+            stream::iter(names).map(|name| caller.get(&name)).buffered(crate::commands::tasks::BESIDE_MAX);
         while let Some(got) = reads.next().await {
             let value = shown(&*got?).map(|(value, _)| value.clone());
             gathered.add(value.as_ref().map_or(0, Bytes::len), counts[values.len()]).await?;
@@ -48,13 +49,13 @@ pub(crate) fn mget(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
 
 /// `DEL key [key …]` and `UNLINK key [key …]`: reads first, because the reply counts the keys that existed. A missing
 /// key gets no tombstone.
-pub(crate) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let keys = keys.clone();
+pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let caller = caller.clone();
     let names: BTreeSet<Bytes> = arguments[1..].iter().cloned().collect();
     check_keys(&names)?;
     start(async move {
         let delete = |name: Bytes| {
-            let updated = keys.update(name, |_| Edit::Delete);
+            let updated = caller.update(name, |_| Edit::Delete);
             async move { Ok(updated.await?.acked.is_some()) }
         };
         let deleted = all_written(each(names, delete).await)?;
@@ -63,14 +64,14 @@ pub(crate) fn del(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> 
 }
 
 /// `SET key value [EX seconds | PX milliseconds | EXAT time | PXAT time]`, `SETEX` and `PSETEX`
-pub(crate) fn set(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let change = match arguments {
         // The most frequent write has nothing to parse.
         [_, key, value] => Change::set(key.clone(), value.clone()),
         _ => change(&arguments[0], &arguments[1], &arguments[2..])?
-            .map_err(|form| keys.front_end.refuse(form))?,
+            .map_err(|form| caller.front_end.refuse(form))?,
     };
-    let written = keys.put(change);
+    let written = caller.put(change);
     Ok(Box::pin(async move { written.await.map(|_| Reply::OK) }))
 }
 
@@ -108,13 +109,13 @@ pub(crate) fn change(
 }
 
 /// `MSET key value [key value …]`: not atomic. The keys are written concurrently, and readers may see only some.
-pub(crate) fn mset(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
+pub(crate) fn mset(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let pairs = pairs(arguments)?;
     check_keys(pairs.keys())?;
-    let keys = keys.clone();
+    let caller = caller.clone();
     start(async move {
         let write = |(key, value): (Bytes, Bytes)| {
-            let written = keys.put(Change::set(key.clone(), value));
+            let written = caller.put(Change::set(key.clone(), value));
             async move { written.await.map_err(|failure| failure.of_key(&key)) }
         };
         all_written(each(pairs, write).await)?;

@@ -7,38 +7,40 @@ use bytes::Bytes;
 use dkvs::register::RegisterError;
 use dkvs_commands::{Command, Reply as StepReply};
 
+use crate::cluster::RegisterName;
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-use crate::keyspace::atomic::Name;
-use crate::session::Keys;
+
+use crate::session::Caller;
 use dkvs_resp::Reply;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");
 
 /// `RENAME key newkey`
-pub(crate) fn rename(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let moving = move_value(keys, db, arguments, true);
+pub(crate) fn rename(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let moving = move_value(caller, db, arguments, true);
     start(async { moving.await.map(|_| Reply::OK) })
 }
 
 /// `RENAMENX key newkey`
-pub(crate) fn renamenx(keys: &Keys, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let moving = move_value(keys, db, arguments, false);
+pub(crate) fn renamenx(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let moving = move_value(caller, db, arguments, false);
     start(async { moving.await.map(|has_moved| Reply::Integer(has_moved.into())) })
 }
 
 /// Returns whether the value has moved.
 fn move_value(
-    keys: &Keys,
+    caller: &Caller,
     db: u8,
     arguments: &[Bytes],
     replaces: bool,
 ) -> impl Future<Output = Result<bool, Failure>> + use<> {
-    let [from, to] = [1, 2].map(|place| Name { db, key: arguments[place].clone() });
-    let registers = keys.front_end.registers.clone();
-    keys.unsettled.add_register();
+    let [from, to] = [1, 2].map(|place| RegisterName { db, key: arguments[place].clone() });
+    let registers = caller.front_end.registers.clone();
+    let cluster = caller.front_end.cluster.clone();
+    caller.changed_register();
     async move {
         let (fetched, _charge) = registers.run_directly(&from, &Command::Fetch).await?;
         let StepReply::Whole(value @ Some(_)) = fetched.result else { return Err(NO_KEY) };
@@ -53,10 +55,10 @@ fn move_value(
             return Ok(false);
         }
         let failed = |error: RegisterError| Failure::other(error).after_others();
-        match registers.store.delete(&from, fetched.version).await {
+        match cluster.delete_version(&from, fetched.version).await {
             // Another client has taken the value, so only one of the two may succeed.
             Err(RegisterError::Conflict { version: None }) if was_free => {
-                match registers.store.delete(&to, written.version).await {
+                match cluster.delete_version(&to, written.version).await {
                     Ok(_) | Err(RegisterError::Conflict { .. }) => Err(NO_KEY),
                     Err(error) => Err(failed(error)),
                 }

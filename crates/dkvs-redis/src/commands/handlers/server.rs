@@ -20,7 +20,7 @@ use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::machine::time;
-use crate::session::{Keys, Session};
+use crate::session::{Caller, Session};
 use dkvs_commands::glob;
 use dkvs_commands::integer;
 use dkvs_resp::{BULK_LEN_MAX, Reply};
@@ -124,8 +124,8 @@ pub(crate) fn cluster(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
 }
 
 /// `INFO [section …]`
-pub(crate) fn info(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (keys, wanted) = (keys.clone(), arguments[1..].to_vec());
+pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (caller, wanted) = (caller.clone(), arguments[1..].to_vec());
     start(async move {
         let all = ["all", "default", "everything"];
         let wants = |section: &str| {
@@ -133,13 +133,13 @@ pub(crate) fn info(keys: &Keys, arguments: &[Bytes]) -> Result<Running, Failure>
             wanted.is_empty() || wanted.iter().any(is_wanted)
         };
         let mut info = String::new();
-        for (section, lines) in sections(&keys.front_end) {
+        for (section, lines) in sections(&caller.front_end) {
             if wants(section) {
                 add(&mut info, section, &lines);
             }
         }
         if wants("Keyspace") {
-            add(&mut info, "Keyspace", &keyspace(&keys).await);
+            add(&mut info, "Keyspace", &keyspace(&caller).await);
         }
         Ok(Reply::Verbatim(info))
     })
@@ -181,7 +181,7 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
             format!(
                 "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction \
                  number_of_cached_scripts:{}",
-                front_end.scripts.len()
+                front_end.scripts.count()
             ),
         ),
         ("Persistence", "loading:0 async_loading:0".into()),
@@ -225,10 +225,10 @@ fn cpu_times() -> String {
 }
 
 /// The section `Keyspace`: a field for each database that has keys.
-async fn keyspace(keys: &Keys) -> String {
-    let (quorum_keys, _) = tokio::join!(count(keys), timeout(COUNTING_MAX, count_registers(keys)));
-    let mut counts = keys.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
-    if keys.front_end.registers.store.redis_db0() == Db0::Quorum {
+async fn keyspace(caller: &Caller) -> String {
+    let (quorum_keys, _) = tokio::join!(count(caller), timeout(COUNTING_MAX, count_registers(caller)));
+    let mut counts = caller.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+    if caller.front_end.cluster.redis_db0() == Db0::Quorum {
         counts[0] = quorum_keys;
     }
     let counts = counts.iter().enumerate().filter(|(_, count)| **count > 0);
@@ -236,12 +236,13 @@ async fn keyspace(keys: &Keys) -> String {
 }
 
 /// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
-async fn count(keys: &Keys) -> u64 {
-    let store = &keys.front_end.store;
-    let copies = store.quorum(keys.numbers).map_or(1, Quorum::n) as u64;
-    let counts = store.key_counts(COUNTING_MAX).await;
+async fn count(caller: &Caller) -> u64 {
+    let cluster = &caller.front_end.cluster;
+    let copies = cluster.quorum(caller.quorum_choice).map_or(1, Quorum::n) as u64;
+    let counts: Vec<u64> =
+        cluster.statuses(COUNTING_MAX).await.into_iter().flatten().map(|status| status.keys).collect();
     let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
-    (held * store.servers() as u64).div_ceil((answered * copies).max(1))
+    (held * cluster.ring().servers().len() as u64).div_ceil((answered * copies).max(1))
 }
 
 /// The parameters of Redis that have a meaning here, or that clients ask for.

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use dkvs::register::Forecast;
 
-use super::Name;
+use crate::cluster::RegisterName;
 
 const GENERATION_BYTES_MAX: usize = 8 << 20;
 
@@ -16,19 +16,19 @@ const ENTRY_LEN: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Forecasts {
-    young: HashMap<Name, Forecast>,
+    young: HashMap<RegisterName, Forecast>,
     young_bytes: usize,
-    old: HashMap<Name, Forecast>,
+    old: HashMap<RegisterName, Forecast>,
 }
 
 impl Forecasts {
-    pub(super) fn take(&mut self, name: &Name) -> Forecast {
+    pub(super) fn take(&mut self, name: &RegisterName) -> Forecast {
         let young = self.young.remove(name).inspect(|forecast| self.young_bytes -= len(name, forecast));
         young.or_else(|| self.old.remove(name)).unwrap_or_default()
     }
 
     /// The key's last forecast must have been taken.
-    pub(super) fn put(&mut self, name: &Name, forecast: Forecast) {
+    pub(super) fn put(&mut self, name: &RegisterName, forecast: Forecast) {
         if forecast.is_empty() {
             return;
         }
@@ -38,10 +38,10 @@ impl Forecasts {
         }
         self.young_bytes += len(name, &forecast);
         // Copy the key, because a slice would pin the whole request buffer.
-        self.young.insert(Name { db: name.db, key: Bytes::copy_from_slice(&name.key) }, forecast);
+        self.young.insert(RegisterName { db: name.db, key: Bytes::copy_from_slice(&name.key) }, forecast);
     }
 }
 
-fn len(name: &Name, forecast: &Forecast) -> usize {
+fn len(name: &RegisterName, forecast: &Forecast) -> usize {
     ENTRY_LEN + name.key.len() + forecast.value_len()
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply, Slot};
+use dkvs_proto::message::front_end::Published;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::reply_budget::VALUES_LEN_MAX;
-use crate::scripts::{Invocation, Returned};
 
 /// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
 /// time has passed.
@@ -44,7 +44,25 @@ pub(super) struct Transaction {
 pub(crate) enum Job {
     /// With how often the client's reply will have its result, as in `MGET a a`.
     Command(Command, usize),
-    Script(Arc<Invocation>),
+    Script(Arc<dyn ScriptRun>),
+}
+
+/// A script with its arguments.
+pub(crate) trait ScriptRun: Send + Sync {
+    /// The length of the longest argument, which the script may store.
+    fn carried_len(&self) -> usize;
+
+    /// Runs the script on the value of `key`, and sets `uses_time` if its result depends on the slot's time. After an
+    /// error, the caller must undo its changes. Only for workers.
+    fn run(&self, key: &Bytes, slot: &mut Slot, uses_time: &mut bool) -> Result<Returned, Failure>;
+}
+
+/// A script's result.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Returned {
+    pub(crate) reply: dkvs_resp::Reply,
+    /// To publish once its writes are done.
+    pub(crate) messages: Vec<Published>,
 }
 
 /// The result of a [`Batch`].

@@ -4,8 +4,6 @@
 //! [transactions]. Long values wait for the same [`Backpressure`] as those of quorum keys. A read learns from its first
 //! request whether its value is long, so short values never queue behind long ones.
 
-mod store;
-
 mod transactions;
 
 mod jobs;
@@ -21,10 +19,10 @@ use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringC
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 
 use self::forecasts::Forecasts;
-pub(crate) use self::jobs::{Done, Job};
-pub(crate) use self::store::{Name, RegisterStore};
+pub(crate) use self::jobs::{Done, Job, Returned, ScriptRun};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
+use crate::cluster::{Cluster, RegisterName};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
 use crate::machine::workers::Workers;
@@ -35,7 +33,7 @@ use crate::reply_budget;
 const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
 
 pub(crate) struct Registers {
-    pub(crate) store: Arc<dyn RegisterStore>,
+    cluster: Arc<dyn Cluster>,
     backpressure: Arc<Backpressure>,
     /// The budget of replies.
     budget: Budget,
@@ -51,13 +49,13 @@ pub(crate) type Charged<A> = (A, Option<Permit>);
 
 impl Registers {
     pub(crate) fn new(
-        store: Arc<dyn RegisterStore>,
+        cluster: Arc<dyn Cluster>,
         backpressure: Arc<Backpressure>,
         budget: Budget,
         workers: Arc<Workers>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            store,
+            cluster,
             backpressure,
             budget,
             work_queue: WorkQueue::new(workers),
@@ -70,7 +68,7 @@ impl Registers {
     /// Runs a command of any class.
     pub(crate) async fn run(
         self: &Arc<Self>,
-        name: Name,
+        name: RegisterName,
         command: Command,
     ) -> Result<Charged<Reply>, Failure> {
         if command.class() != Class::Long || command.is_too_long() {
@@ -86,7 +84,7 @@ impl Registers {
     /// Runs a read or a short change, and tells the version too.
     pub(crate) async fn run_directly(
         &self,
-        name: &Name,
+        name: &RegisterName,
         command: &Command,
     ) -> Result<Charged<Changed<Reply>>, Failure> {
         let ran = if command.is_too_long() {
@@ -95,14 +93,14 @@ impl Registers {
             self.read_value(name, command).await?
         } else {
             let turn = self.backpressure.write_turn(command.carried_len()).await;
-            self.store.run(name, command, turn.as_ref().map(|turn| turn.timeout)).await?
+            self.cluster.run(name, command, turn.as_ref().map(|turn| turn.timeout)).await?
         };
         let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
         Ok((ran, charge))
     }
 
-    async fn read_value(&self, name: &Name, command: &Command) -> Result<Changed<Reply>, Failure> {
-        let mut read = self.store.run(name, &FETCH_SHORT, None).await?;
+    async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {
+        let mut read = self.cluster.run(name, &FETCH_SHORT, None).await?;
         if let Reply::Whole(value) = &mut read.result {
             // Reading a value does not depend on the time.
             read.result = command.run(&mut Slot::new(value.take(), 0));
@@ -110,7 +108,7 @@ impl Registers {
         }
         let Reply::Integer(len) = read.result else { return Ok(read) };
         let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0)).await?;
-        Ok(self.store.run(name, command, Some(turn.timeout)).await?)
+        Ok(self.cluster.run(name, command, Some(turn.timeout)).await?)
     }
 }
 

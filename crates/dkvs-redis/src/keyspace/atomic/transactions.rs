@@ -15,7 +15,8 @@ use dkvs_commands::Reply;
 use tokio::sync::oneshot;
 
 use super::jobs::{Batch, JOBS_MAX, Job, Outcome, Ran, Results, Transaction};
-use super::{Charged, FETCH_SHORT, Name, Registers};
+use super::{Charged, FETCH_SHORT, Registers};
+use crate::cluster::RegisterName;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Turn;
 use crate::reply_budget;
@@ -28,7 +29,7 @@ const JOB_LEN: usize = 4 << 10;
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
-pub(super) struct Arrivals(Mutex<HashMap<Name, Vec<Queued>>>);
+pub(super) struct Arrivals(Mutex<HashMap<RegisterName, Vec<Queued>>>);
 
 struct Queued {
     transaction: Arc<Transaction>,
@@ -40,7 +41,7 @@ impl Registers {
     /// transactions of a key run in the order of these calls.
     pub(crate) fn transact(
         self: &Arc<Self>,
-        name: Name,
+        name: RegisterName,
         jobs: Vec<Job>,
         watched: Option<u64>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
@@ -57,7 +58,7 @@ impl Registers {
     }
 
     /// Answers a key's transactions until none is left.
-    async fn serve(self: Arc<Self>, name: Name) {
+    async fn serve(self: Arc<Self>, name: RegisterName) {
         let mut queue = VecDeque::new();
         loop {
             self.take_arrivals(&name, &mut queue);
@@ -75,18 +76,19 @@ impl Registers {
         }
     }
 
-    fn take_arrivals(&self, name: &Name, queue: &mut VecDeque<Queued>) {
+    fn take_arrivals(&self, name: &RegisterName, queue: &mut VecDeque<Queued>) {
         queue.extend(lock(&self.arrivals.0).get_mut(name).map(std::mem::take).unwrap_or_default());
     }
 
     /// The outcomes of a non-empty prefix of `queue`, after at most one write.
-    async fn decide(&self, name: &Name, queue: &mut VecDeque<Queued>) -> Vec<Outcome> {
+    async fn decide(&self, name: &RegisterName, queue: &mut VecDeque<Queued>) -> Vec<Outcome> {
         let turn = match self.wait_for_memory(name, queue).await {
             Ok(turn) => turn,
             Err(failure) => return vec![Err(failure); queue.len()],
         };
         let forecast = lock(&self.forecasts).take(name);
-        let mut transaction = self.store.transaction(name, forecast, turn.as_ref().map(|turn| turn.timeout));
+        let mut transaction =
+            self.cluster.transaction(name, forecast, turn.as_ref().map(|turn| turn.timeout));
         loop {
             self.take_arrivals(name, queue);
             let before_read = queue.len();
@@ -111,9 +113,13 @@ impl Registers {
     }
 
     /// Waits until long values may be read and written.
-    async fn wait_for_memory(&self, name: &Name, queue: &VecDeque<Queued>) -> Result<Option<Turn>, Failure> {
+    async fn wait_for_memory(
+        &self,
+        name: &RegisterName,
+        queue: &VecDeque<Queued>,
+    ) -> Result<Option<Turn>, Failure> {
         if self.budget.is_overdrawn()
-            && matches!(self.store.run(name, &FETCH_SHORT, None).await?.result, Reply::Integer(_))
+            && matches!(self.cluster.run(name, &FETCH_SHORT, None).await?.result, Reply::Integer(_))
         {
             reply_budget::admit(&self.budget).await?;
         }
@@ -123,7 +129,13 @@ impl Registers {
     }
 
     /// Runs a prefix of `queue`, on a worker if that may take long.
-    async fn run_batch(&self, name: &Name, queue: &VecDeque<Queued>, basis: Basis, older_len: usize) -> Ran {
+    async fn run_batch(
+        &self,
+        name: &RegisterName,
+        queue: &VecDeque<Queued>,
+        basis: Basis,
+        older_len: usize,
+    ) -> Ran {
         let value_len = basis.slot.value.as_ref().map_or(0, |value| value.bytes.len());
         self.transacted_len.saw(value_len);
         let transactions = queue.iter().take(JOBS_MAX).map(|queued| queued.transaction.clone()).collect();

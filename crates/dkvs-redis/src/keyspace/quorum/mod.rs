@@ -1,4 +1,4 @@
-//! Coalesces concurrent commands into fewer requests to the cluster.
+//! Quorum keys. Coalesces concurrent commands into fewer requests to the cluster.
 //!
 //! - [`reads`] of all connections are batched, and a hot key is read once.
 //! - [`writes`] of one key are serialized, and only the last of those waiting is written.
@@ -15,6 +15,6 @@ mod updates;
 
 mod waiting;
 
-pub(crate) use self::reads::{Fetched, Reads};
+pub(crate) use self::reads::{Fetched, Reads, shown};
 pub(crate) use self::updates::{Edit, Updated};
 pub(crate) use self::writes::Writes;

@@ -4,15 +4,15 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs::{Batch, Coalescer, Got};
+use dkvs::{Batch, Coalescer, Got, Version};
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::oneshot;
 
 use super::waiting::{Outcome, answered, tell};
+use crate::cluster::QuorumChoice;
 use crate::failure::Failure;
-use crate::keyspace::backpressure::len;
+use crate::keyspace::backpressure::{Backpressure, len};
 use crate::reply_budget::{FREE_LEN_MAX, charge};
-use crate::store::{Numbers, Store};
 
 /// The result of a read. It counts against the budget until the last command that shares it drops it.
 pub(crate) struct Fetched {
@@ -22,9 +22,9 @@ pub(crate) struct Fetched {
 
 /// Sends reads to the cluster.
 pub(crate) struct Reads {
-    store: Arc<dyn Store>,
+    backpressure: Arc<Backpressure>,
     budget: Budget,
-    waiting: Coalescer<Numbers, Reader>,
+    waiting: Coalescer<QuorumChoice, Reader>,
 }
 
 type Reader = oneshot::Sender<Outcome<Fetched>>;
@@ -38,8 +38,8 @@ impl Deref for Fetched {
 }
 
 impl Reads {
-    pub(crate) fn new(store: Arc<dyn Store>, budget: Budget) -> Arc<Self> {
-        Arc::new(Self { store, budget, waiting: Coalescer::default() })
+    pub(crate) fn new(backpressure: Arc<Backpressure>, budget: Budget) -> Arc<Self> {
+        Arc::new(Self { backpressure, budget, waiting: Coalescer::default() })
     }
 
     /// Reads of a key that start in the same generation share one result.
@@ -51,10 +51,10 @@ impl Reads {
     pub(crate) fn get(
         self: &Arc<Self>,
         key: &Bytes,
-        numbers: Numbers,
+        choice: QuorumChoice,
     ) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         let (reader, got) = oneshot::channel();
-        if self.waiting.add(key, numbers, reader) {
+        if self.waiting.add(key, choice, reader) {
             // The task runs after all connections that are ready now, so their reads join the batch.
             tokio::spawn(self.clone().send_all());
         }
@@ -67,17 +67,20 @@ impl Reads {
         }
     }
 
-    async fn send(self: Arc<Self>, Batch { terms: numbers, keys, mut waiters, .. }: Batch<Numbers, Reader>) {
+    async fn send(
+        self: Arc<Self>,
+        Batch { terms: choice, keys, mut waiters, .. }: Batch<QuorumChoice, Reader>,
+    ) {
         // Replies leave in the order of the keys, so later values must not take the budget that earlier ones wait for.
         // Once it runs short, long values are left to the reads below, which keep that order.
-        let mut found = |index: usize, got| {
+        let found = |index: usize, got| {
             if len(&got) <= FREE_LEN_MAX || self.budget.taken() < self.budget.limit() / 2 {
                 tell(waiters[index].drain(..), Ok::<_, Failure>(self.fetched(got)));
             }
         };
-        self.store.get_many(keys.clone(), numbers, &mut found).await;
+        self.backpressure.get_many(keys.clone(), choice, found).await;
         for (key, readers) in keys.into_iter().zip(waiters).filter(|(_, readers)| !readers.is_empty()) {
-            let (reads, getting) = (self.clone(), self.store.get(key, numbers));
+            let (reads, getting) = (self.clone(), self.backpressure.clone().get(key, choice));
             tokio::spawn(async move { tell(readers, getting.await.map(|got| reads.fetched(got))) });
         }
     }
@@ -85,4 +88,15 @@ impl Reads {
     fn fetched(&self, got: Got) -> Fetched {
         Fetched { _charge: charge(&self.budget, len(&got)), got }
     }
+}
+
+/// The value that Redis clients see: the last write, if it is a value that has not expired.
+pub(crate) fn shown(got: &Got) -> Option<(&Bytes, &Version)> {
+    let last = got.versions().first()?;
+    last.value.as_ref().map(|value| (value, last))
+}
+
+/// The expiry of that value, in Unix milliseconds.
+pub(crate) fn expires(got: &Got) -> Option<i64> {
+    got.versions().first()?.expires.map(|time| i64::try_from(time).unwrap_or(i64::MAX))
 }

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use dkvs::Got;
 use tokio::sync::oneshot;
 
+use super::reads::{Fetched, Reads, expires, shown};
 use super::waiting::{Outcome, tell};
-use super::{Fetched, Reads};
+use crate::cluster::{Change, Expiry, QuorumChoice};
 use crate::failure::Failure;
-use crate::session::{expires, shown};
-use crate::store::{Change, Expiry, Numbers, Store};
+use crate::keyspace::backpressure::Backpressure;
 
 /// What a command does to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,20 +51,20 @@ enum State {
 
 /// Answers a non-empty prefix of `updates` with one read and at most one write.
 pub(super) async fn run_some(
-    store: &dyn Store,
+    backpressure: &Arc<Backpressure>,
     reads: &Arc<Reads>,
     key: &Bytes,
-    numbers: Numbers,
+    choice: QuorumChoice,
     updates: &mut VecDeque<Update>,
 ) {
-    let got = match reads.get(key, numbers).await {
+    let got = match reads.get(key, choice).await {
         Ok(got) => got,
         Err(failure) => return tell(updates.drain(..).map(|update| update.updater), Err(failure)),
     };
     let read = if shown(&got).is_some() { State::Ends(expires(&got)) } else { State::Missing };
     let (steps, edit) = fold(read, updates);
     let acked = match change(key, &got, edit) {
-        Some(change) => store.put(change, numbers).await.map(|written| Some(written.acked().len())),
+        Some(change) => backpressure.put(change, choice).await.map(|written| Some(written.acked().len())),
         None => Ok(None),
     };
     let acked = acked.map_err(Failure::from);

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dkvs_lua::Script;
+use crate::script::Script;
 
 /// The digits of a SHA-1 hash.
-pub(crate) const SHA_LEN: usize = 40;
+pub const SHA_LEN: usize = 40;
 
 /// The bytes of scripts in one generation.
 const GENERATION_LEN: usize = 16 << 20;
@@ -14,8 +14,9 @@ const GENERATION_LEN: usize = 16 << 20;
 /// What a script costs beside its source.
 const ENTRY_LEN: usize = 256;
 
+/// Compiled scripts, by their hashes.
 #[derive(Default)]
-pub(crate) struct Cache(Mutex<Generations>);
+pub struct ScriptCache(Mutex<Generations>);
 
 /// A script that is used moves to `young`. When that is full, it replaces `old`.
 #[derive(Default)]
@@ -25,9 +26,9 @@ struct Generations {
     old: HashMap<Vec<u8>, Arc<Script>>,
 }
 
-impl Cache {
+impl ScriptCache {
     /// Finds a script by its hash, in any case.
-    pub(crate) fn get(&self, sha: &[u8]) -> Option<Arc<Script>> {
+    pub fn get(&self, sha: &[u8]) -> Option<Arc<Script>> {
         let mut sha = <[u8; SHA_LEN]>::try_from(sha).ok()?;
         sha.make_ascii_lowercase();
         let mut scripts = self.lock();
@@ -37,16 +38,19 @@ impl Cache {
         scripts.old.remove(&sha[..]).inspect(|script| scripts.insert(script.clone()))
     }
 
-    pub(crate) fn insert(&self, script: Arc<Script>) {
+    /// Adds a script that compiles.
+    pub fn insert(&self, script: Arc<Script>) {
         self.lock().insert(script);
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// The number of scripts.
+    pub fn count(&self) -> usize {
         let scripts = self.lock();
         scripts.young.len() + scripts.old.len()
     }
 
-    pub(crate) fn clear(&self) {
+    /// Forgets all scripts.
+    pub fn clear(&self) {
         *self.lock() = Generations::default();
     }
 
@@ -73,7 +77,7 @@ mod tests {
     fn a_script_in_use_outlasts_a_flood_of_others() {
         let script =
             |number: usize| Arc::new(Script::new(format!("return {number}{}", " ".repeat(1 << 20)).into()));
-        let (cache, used, unused) = (Cache::default(), script(0), script(1));
+        let (cache, used, unused) = (ScriptCache::default(), script(0), script(1));
         cache.insert(used.clone());
         cache.insert(unused.clone());
         for number in 2..50 {
@@ -81,6 +85,6 @@ mod tests {
             assert!(cache.get(used.sha().to_uppercase().as_bytes()).is_some());
         }
         assert!(cache.get(unused.sha().as_bytes()).is_none());
-        assert!(cache.len() <= 34, "{} scripts", cache.len());
+        assert!(cache.count() <= 34, "{} scripts", cache.count());
     }
 }

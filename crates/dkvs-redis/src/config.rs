@@ -1,0 +1,60 @@
+//! The settings.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::register::Db0;
+use dkvs_auth::Keys;
+use dkvs_tls::Tls;
+
+use crate::address::Address;
+use crate::metrics::Metrics;
+use crate::peers::inbox::Inbox;
+
+/// The settings of the Redis front end.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The most connections at the same time.
+    pub connections_max: usize,
+    /// After this time without a request, a connection is closed. `None` for never.
+    pub idle_max: Option<Duration>,
+    /// Memory for long requests, in bytes.
+    pub request_bytes_max: usize,
+    /// Memory for unsent replies and for the requests read ahead behind them, in bytes.
+    pub reply_bytes_max: usize,
+    /// The keys that verify clients' credentials. Clients need none if the keys are [open](Keys::open).
+    pub credentials: Keys,
+    /// The certificate. Without one, connections are not encrypted.
+    pub tls: Option<Tls>,
+    /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
+    pub flush: bool,
+    /// The mode that database 0 must have. `None` follows the cluster.
+    pub db0: Option<Db0>,
+    /// The name by which Sentinel clients ask for the master.
+    pub master_name: String,
+    /// The address that Sentinel clients are given. `None` for the one at which each has reached the front end.
+    pub announce: Option<Address>,
+    /// Where the server of this process leaves the requests of other front ends.
+    pub inbox: Inbox,
+    /// Where the front end counts its requests and connections.
+    pub metrics: Arc<Metrics>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            connections_max: 10_000,
+            idle_max: Some(Duration::from_secs(60 * 60)),
+            request_bytes_max: 512 * 1024 * 1024,
+            reply_bytes_max: 512 * 1024 * 1024,
+            credentials: Keys::open(),
+            tls: None,
+            flush: false,
+            db0: None,
+            master_name: "mymaster".into(),
+            announce: None,
+            inbox: Inbox::default(),
+            metrics: Arc::default(),
+        }
+    }
+}

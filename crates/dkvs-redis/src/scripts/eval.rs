@@ -1,0 +1,72 @@
+//! `EVAL` and its kin: finds the script and its key, and starts it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_lua::SHA_LEN;
+
+use super::{Invocation, Keyless};
+use crate::cluster::RegisterName;
+use crate::commands::execute::{enqueue, finish_script};
+use crate::commands::handlers::scripting::{load_script, split_eval};
+use crate::commands::spec::{Running, Spec};
+use crate::commands::tasks::start;
+use crate::failure::Failure;
+use crate::keyspace::atomic::Job;
+use crate::keyspace::databases::Keyspace;
+use crate::session::{Caller, Session};
+
+/// Reads `EVAL`, `EVALSHA` or one of their `_RO` forms, for database `db`.
+pub(crate) async fn parse_eval(
+    session: &Session,
+    db: u8,
+    spec: &Spec,
+    arguments: &[Bytes],
+) -> Result<Arc<Invocation>, Failure> {
+    const NO_SCRIPT: Failure = Failure::fixed("NOSCRIPT No matching script. Please use EVAL.");
+    let (front_end, is_by_sha) = (&session.caller.front_end, spec.name.starts_with("evalsha"));
+    if is_by_sha && arguments[1].len() != SHA_LEN {
+        return Err(NO_SCRIPT);
+    }
+    let (keys, rest) = split_eval(arguments)?;
+    let script = match is_by_sha {
+        true => front_end.scripts.get(&arguments[1]).ok_or(NO_SCRIPT)?,
+        false => load_script(front_end, &arguments[1]).await?,
+    };
+    let is_read_only = spec.name.ends_with("_ro");
+    if is_read_only && script.declares_writes() {
+        return Err(Failure::fixed("ERR Can not execute a script with write flag using *_ro command."));
+    }
+    Ok(Arc::new(Invocation {
+        is_read_only: is_read_only || script.is_read_only(),
+        script,
+        keys: keys.to_vec(),
+        arguments: rest.to_vec(),
+        version: session.version,
+        role: session.role,
+        db,
+        subscriptions: front_end.subscriptions.clone(),
+    }))
+}
+
+/// Starts a script. With one atomic key it joins that key's transactions at once.
+pub(crate) fn eval(
+    caller: &Caller,
+    keyspace: Keyspace,
+    invocation: Arc<Invocation>,
+) -> Result<Running, Failure> {
+    if let (Keyspace::Atomic(db), Some(key)) = (keyspace, invocation.only_key()) {
+        return enqueue(caller, RegisterName { db, key: key.clone() }, Job::Script(invocation), None);
+    }
+    let caller = caller.clone();
+    start(async move {
+        let (front_end, first) = (&caller.front_end, invocation.clone());
+        match (front_end.workers.run(move || first.run_keyless()).await??, keyspace) {
+            (Keyless::Returned(returned), _) => finish_script(front_end, returned).await,
+            (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
+            (Keyless::Touched(key), Keyspace::Atomic(db)) => {
+                enqueue(&caller, RegisterName { db, key }, Job::Script(invocation), None)?.await
+            }
+        }
+    })
+}

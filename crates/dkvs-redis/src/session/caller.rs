@@ -1,0 +1,80 @@
+//! What a command in flight keeps of its connection.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use dkvs::Context;
+use futures::future::BoxFuture;
+
+use super::recent_writes::RecentWrites;
+use crate::cluster::{Change, QuorumChoice};
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::keyspace::quorum::{Edit, Fetched, Updated};
+
+/// Reaches quorum keys with the connection's N, R and W, and notes its writes for `WAIT`.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) front_end: Arc<FrontEnd>,
+    pub(crate) quorum_choice: QuorumChoice,
+    /// Set while `EXEC` runs, where `WAIT` does not block.
+    pub(crate) is_in_exec: bool,
+    recent_writes: Arc<Mutex<RecentWrites>>,
+}
+
+impl Caller {
+    pub(super) fn new(front_end: Arc<FrontEnd>) -> Self {
+        Self {
+            front_end,
+            quorum_choice: QuorumChoice::default(),
+            is_in_exec: false,
+            recent_writes: Arc::default(),
+        }
+    }
+
+    /// Starts a read, whether or not the future is polled.
+    pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
+        self.front_end.reads.get(key, self.quorum_choice)
+    }
+
+    /// Writes a key, and returns a context that covers the write. A change without a context starts at once.
+    pub(crate) fn put(&self, change: Change) -> impl Future<Output = Result<Context, Failure>> + use<> {
+        let key = change.key.clone();
+        let putting = self.front_end.writes.put(change, self.quorum_choice);
+        let recent_writes = self.recent_writes.clone();
+        async move {
+            let written = putting.await?;
+            lock(&recent_writes).add(&key, written.acked().len());
+            Ok(written.context().clone())
+        }
+    }
+
+    /// Starts a read-modify-write. If the key has a value, `edit` is called with its expiry.
+    pub(crate) fn update(
+        &self,
+        key: Bytes,
+        edit: impl Fn(Option<i64>) -> Edit + Send + 'static,
+    ) -> BoxFuture<'static, Result<Arc<Updated>, Failure>> {
+        let updating = self.front_end.writes.update(key.clone(), self.quorum_choice, Box::new(edit));
+        let recent_writes = self.recent_writes.clone();
+        Box::pin(async move {
+            let updated = updating.await?;
+            if let Some(acked) = updated.acked {
+                lock(&recent_writes).add(&key, acked);
+            }
+            Ok(updated)
+        })
+    }
+
+    pub(crate) fn changed_register(&self) {
+        self.recent_writes().has_registers = true;
+    }
+
+    pub(crate) fn recent_writes(&self) -> MutexGuard<'_, RecentWrites> {
+        lock(&self.recent_writes)
+    }
+}
+
+fn lock(writes: &Mutex<RecentWrites>) -> MutexGuard<'_, RecentWrites> {
+    writes.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,99 @@
+//! The state of a connection, as its commands see it.
+
+mod caller;
+mod recent_writes;
+
+use std::sync::Arc;
+
+use dkvs_auth::Role;
+use dkvs_resp::Version;
+
+pub(crate) use self::caller::Caller;
+pub(crate) use self::recent_writes::RecentWrites;
+use crate::clients::Client;
+use crate::cluster::RegisterName;
+use crate::front_end::FrontEnd;
+use crate::pubsub::Subscriber;
+
+pub(crate) struct Session {
+    pub(crate) client: Arc<Client>,
+    pub(crate) version: Version,
+    pub(crate) caller: Caller,
+    /// The selected database.
+    pub(crate) db: u8,
+    /// Boxed, to keep the task of an idle connection small.
+    pub(crate) watch: Option<Box<Watch>>,
+    /// Present while the client has a subscription.
+    pub(crate) subscriber: Option<Box<Subscriber>>,
+    pub(crate) replies: Replies,
+    /// The role of the client's credential. `None` until it authenticates.
+    pub(crate) role: Option<Role>,
+    /// Whether the connection ends after the present reply.
+    pub(crate) is_ending: bool,
+}
+
+/// What the next `EXEC` depends on.
+pub(crate) enum Watch {
+    /// The register must still have this version.
+    Key(RegisterName, u64),
+    /// A `WATCH` has failed, so `EXEC` runs nothing.
+    Failed {
+        /// Whether the error has been sent. A new `WATCH` then begins anew, since libraries send no `UNWATCH` first.
+        is_told: bool,
+    },
+}
+
+/// The setting of `CLIENT REPLY`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replies {
+    On,
+    Off,
+    /// The present command and the next one get no reply.
+    SkipNext,
+    /// The present command gets no reply.
+    Skip,
+}
+
+impl Session {
+    pub(crate) fn new(client: Arc<Client>, front_end: Arc<FrontEnd>) -> Self {
+        Self {
+            client,
+            version: Version::Two,
+            caller: Caller::new(front_end),
+            db: 0,
+            watch: None,
+            subscriber: None,
+            replies: Replies::On,
+            role: None,
+            is_ending: false,
+        }
+    }
+
+    pub(crate) fn front_end(&self) -> &FrontEnd {
+        &self.caller.front_end
+    }
+
+    /// The client's subscriptions. From now on it is a subscriber.
+    pub(crate) fn subscriber(&mut self) -> &mut Subscriber {
+        let FrontEnd { subscriptions, request_bytes, config, .. } = &*self.caller.front_end;
+        self.subscriber.get_or_insert_with(|| {
+            let metrics = config.metrics.clone();
+            Box::new(Subscriber::new(
+                self.client.clone(),
+                subscriptions.clone(),
+                request_bytes.clone(),
+                metrics,
+            ))
+        })
+    }
+
+    /// Whether the client could not tell a reply from a message, so that it may send only a few commands.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.version == Version::Two && self.subscriber.is_some()
+    }
+
+    /// Whether the client must still authenticate.
+    pub(crate) fn must_authenticate(&self) -> bool {
+        self.role.is_none() && !self.front_end().config.credentials.is_open()
+    }
+}
