@@ -1,8 +1,9 @@
-//! The description of a command: its name, arity, key positions and handler.
+//! The description of a command: its name, arity, role, keys, help and handler.
 
 use bytes::Bytes;
 use dkvs::Operation;
 use dkvs_auth::Role;
+use dkvs_commands::Support;
 use dkvs_proto::message::front_end::TopicKind;
 use futures::future::BoxFuture;
 
@@ -10,6 +11,7 @@ use crate::commands::plan::Plan;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
+use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, Session};
 use dkvs_resp::Reply;
 
@@ -18,23 +20,45 @@ pub(crate) type Answer = Result<Reply, Failure>;
 /// A command in flight.
 pub(crate) type Running = BoxFuture<'static, Answer>;
 
+/// A row of the command table.
 #[derive(Clone, Copy)]
 pub(crate) struct Spec {
     /// In lower case. A subcommand is named `command|subcommand`.
     pub(crate) name: &'static str,
+    pub(crate) usage: &'static str,
+    pub(crate) help: &'static str,
+    /// Empty for a subcommand.
+    pub(crate) group: &'static str,
     /// The number of arguments, with the name. A negative number is a minimum.
     pub(crate) arity: i32,
-    /// The flags that `COMMAND` reports.
-    pub(crate) flags: &'static [&'static str],
-    pub(crate) places: Places,
+    pub(crate) flags: Flags,
+    pub(crate) keys: KeyPositions,
     pub(crate) run: Run,
     pub(crate) subcommands: &'static [Spec],
+    pub(crate) runs_before_auth: bool,
+    pub(crate) runs_while_listening: bool,
+    /// Whether `MULTI` queues it.
+    pub(crate) is_queued: bool,
+    pub(crate) while_draining: WhileDraining,
+    /// `None` if it follows from the handler.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test records it for dkvs-commands"))]
+    pub(crate) support: Option<Support>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Flags {
+    /// As `COMMAND` reports them.
+    pub(crate) names: &'static [&'static str],
+    /// The role that a client needs.
+    pub(crate) role: Role,
+    /// What the command counts as in the metrics.
+    pub(crate) operation: Option<Operation>,
 }
 
 /// The arguments that are keys: from `first` to `last`, every `step`th. A negative `last` counts from the end.
 /// There are none if `first` is 0.
 #[derive(Clone, Copy)]
-pub(crate) struct Places {
+pub(crate) struct KeyPositions {
     pub(crate) first: usize,
     pub(crate) last: isize,
     pub(crate) step: usize,
@@ -97,6 +121,114 @@ pub(crate) enum Access {
     All,
 }
 
+pub(super) const fn row(
+    name: &'static str,
+    usage: &'static str,
+    flags: Flags,
+    keys: KeyPositions,
+    run: Run,
+    help: &'static str,
+) -> Spec {
+    Spec {
+        name,
+        usage,
+        help,
+        group: "",
+        arity: arity(name, usage),
+        flags,
+        keys,
+        run,
+        subcommands: &[],
+        runs_before_auth: false,
+        runs_while_listening: false,
+        is_queued: !matches!(run, Run::Multi | Run::Exec | Run::Discard),
+        while_draining: WhileDraining::Runs,
+        support: None,
+    }
+}
+
+/// Counts the words of the name, and those of the usage outside brackets. It is negative if there are brackets.
+const fn arity(name: &str, usage: &str) -> i32 {
+    let mut words = 1;
+    let mut rest = name.as_bytes();
+    while let [byte, after @ ..] = rest {
+        words += (*byte == b'|') as i32;
+        rest = after;
+    }
+    let mut sign = 1;
+    let mut depth = 0;
+    let mut begins_word = true;
+    rest = usage.as_bytes();
+    while let [byte, after @ ..] = rest {
+        match *byte {
+            b'[' => (depth, sign) = (depth + 1, -1),
+            b']' => depth -= 1,
+            _ => words += (begins_word && depth == 0) as i32,
+        }
+        begins_word = *byte == b' ';
+        rest = after;
+    }
+    sign * words
+}
+
+/// Each command, followed by its subcommands.
+pub(crate) fn with_subcommands(all: &'static [Spec]) -> impl Iterator<Item = &'static Spec> {
+    all.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands))
+}
+
+impl Flags {
+    pub(super) const fn reads(names: &'static [&'static str]) -> Self {
+        Self { names, role: Role::Read, operation: Some(Operation::Get) }
+    }
+
+    pub(super) const fn writes(names: &'static [&'static str]) -> Self {
+        Self { names, role: Role::Write, operation: Some(Operation::Put) }
+    }
+
+    pub(super) const fn keyless(names: &'static [&'static str]) -> Self {
+        Self { names, role: Role::Read, operation: None }
+    }
+}
+
+/// The exceptions that a row can state.
+impl Spec {
+    pub(super) const fn arity(self, arity: i32) -> Self {
+        Self { arity, ..self }
+    }
+
+    pub(super) const fn role(self, role: Role) -> Self {
+        Self { flags: Flags { role, ..self.flags }, ..self }
+    }
+
+    pub(super) const fn counts_as(self, operation: Operation) -> Self {
+        Self { flags: Flags { operation: Some(operation), ..self.flags }, ..self }
+    }
+
+    pub(super) const fn before_auth(self) -> Self {
+        Self { runs_before_auth: true, ..self }
+    }
+
+    pub(super) const fn while_listening(self) -> Self {
+        Self { runs_while_listening: true, ..self }
+    }
+
+    pub(super) const fn never_queued(self) -> Self {
+        Self { is_queued: false, ..self }
+    }
+
+    pub(super) const fn draining(self, while_draining: WhileDraining) -> Self {
+        Self { while_draining, ..self }
+    }
+
+    pub(super) const fn one_key(self) -> Self {
+        Self { support: Some(Support::OneKey), ..self }
+    }
+
+    pub(super) const fn refused(self, reason: &'static str) -> Self {
+        Self { support: Some(Support::Refused(reason)), ..self }
+    }
+}
+
 impl Spec {
     /// Whether it can have this number of arguments.
     pub(crate) fn takes(&self, arguments: usize) -> bool {
@@ -121,9 +253,9 @@ impl Spec {
     /// Checks that a client may run it.
     pub(crate) fn check(&self, session: &Session) -> Result<(), Failure> {
         match session.role {
-            None if session.must_authenticate() && !self.is_for_strangers() => Err(Failure::NO_CREDENTIAL),
-            Some(role) if role < self.role() => Err(Failure::forbidden(self.name)),
-            _ if session.is_listening() && !self.is_for_listeners() => Err(Failure::other(format_args!(
+            None if session.must_authenticate() && !self.runs_before_auth => Err(Failure::NO_CREDENTIAL),
+            Some(role) if role < self.flags.role => Err(Failure::forbidden(self.name)),
+            _ if session.is_listening() && !self.runs_while_listening => Err(Failure::other(format_args!(
                 "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
                  context",
                 self.name
@@ -132,55 +264,20 @@ impl Spec {
         }
     }
 
-    /// Whether an unauthenticated client may run it.
-    pub(crate) fn is_for_strangers(&self) -> bool {
-        matches!(self.name, "auth" | "hello" | "quit" | "reset")
-    }
-
-    fn is_for_listeners(&self) -> bool {
-        matches!(self.run, Run::Subscribe(_) | Run::Unsubscribe(_))
-            || matches!(self.name, "ping" | "quit" | "reset")
-    }
-
-    /// The role that a client needs.
-    pub(crate) fn role(&self) -> Role {
-        match self.name {
-            // The flushes delete all keys, and `DKVS.EXPLAIN` shows servers' internal state.
-            "flushall" | "flushdb" | "dkvs.explain" => Role::Admin,
-            "publish" | "spublish" | "script|flush" => Role::Write,
-            _ if self.flags.contains(&"admin") => Role::Admin,
-            _ if self.flags.contains(&"write") => Role::Write,
-            _ => Role::Read,
-        }
-    }
-
     /// The operation that it counts as in the metrics. `None` if it neither reads nor writes keys.
     pub(crate) fn operation(&self) -> Option<Operation> {
-        if matches!(self.run, Run::Script) {
-            return Some(if self.name.ends_with("_ro") { Operation::Get } else { Operation::Put });
-        }
-        let Run::Keys(access, _) = self.run else { return None };
-        match (access, self.name) {
-            (Access::Publish, _) => None,
-            (Access::All, _) if self.flags.contains(&"loading") => None,
-            (_, "del" | "unlink" | "dkvs.del" | "flushall" | "flushdb") => Some(Operation::Delete),
-            (Access::Read, _) => Some(Operation::Get),
-            (Access::Replace | Access::Change, _) => Some(Operation::Put),
-            (Access::All, _) => Some(Operation::List),
-        }
+        self.flags.operation.filter(|_| matches!(self.run, Run::Keys(..) | Run::Script))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn support(&self) -> Support {
+        self.support.unwrap_or(if self.needs_register() { Support::Atomic } else { Support::Everywhere })
     }
 }
 
-impl Places {
-    pub(crate) const NONE: Self = Self { first: 0, last: 0, step: 0 };
-    pub(crate) const FIRST: Self = Self { first: 1, last: 1, step: 1 };
-    pub(crate) const SECOND: Self = Self { first: 2, last: 2, step: 1 };
-    pub(crate) const TWO: Self = Self { first: 1, last: 2, step: 1 };
-    pub(crate) const ALL: Self = Self { first: 1, last: -1, step: 1 };
-    pub(crate) const PAIRS: Self = Self { first: 1, last: -1, step: 2 };
-
+impl KeyPositions {
     /// The keys in the arguments of a command.
-    pub(crate) fn keys(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> + Clone {
+    pub(crate) fn of(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> + Clone {
         let end = match usize::try_from(self.last) {
             Ok(last) => last + 1,
             Err(_) => (arguments.len() + 1).saturating_sub(self.last.unsigned_abs()),

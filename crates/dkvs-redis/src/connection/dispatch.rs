@@ -15,7 +15,7 @@ use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
-use crate::peers::drain::Verdict;
+use crate::peers::drain::WhileDraining;
 use crate::refusals;
 use crate::scripts::eval::{eval, parse_eval};
 use crate::session::Replies;
@@ -44,30 +44,24 @@ impl Connection {
             }
         };
         // Before the credential, which a proxy's health check does not have.
-        match self.session.front_end().drain.reason().map(|reason| reason.verdict(spec)) {
-            None | Some(Verdict::Serve) => {}
-            Some(Verdict::Refuse(failure)) => return self.reject(Some(spec), failure).await,
-            Some(Verdict::Close) => return Err(End::Asked),
+        if let Some(reason) = self.session.front_end().drain.reason() {
+            if spec.while_draining == WhileDraining::Closes {
+                return Err(End::Asked);
+            }
+            if let Some(failure) = reason.refusal(spec.while_draining) {
+                return self.reject(Some(spec), failure).await;
+            }
         }
         if let Err(failure) = spec.check(&self.session) {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
-        match (&self.queue, spec.run) {
-            (Some(_), Run::Watch) => {
+        match &self.queue {
+            Some(_) if matches!(spec.run, Run::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
             }
-            (
-                Some(queue),
-                Run::Keys(..)
-                | Run::Session(_)
-                | Run::Commands(_)
-                | Run::Subcommand
-                | Run::Script
-                | Run::Subscribe(_)
-                | Run::Unsubscribe(_),
-            ) if !matches!(spec.name, "quit" | "reset") => self.enqueue(spec, queue.db, arguments).await,
-            _ => {
+            Some(queue) if spec.is_queued => self.enqueue(spec, queue.db, arguments).await,
+            Some(_) | None => {
                 if spec.name == "reset" {
                     self.queue = None;
                 }

@@ -25,8 +25,8 @@ pub(crate) struct Footprint {
 
 impl Footprint {
     pub(crate) fn new(spec: &Spec, access: Access, arguments: &[Bytes]) -> Self {
-        let generation = (usize::try_from(spec.places.last) == Ok(spec.places.first)).then_some(0);
-        Self { generation, ..Self::of(access, spec.places.keys(arguments)) }
+        let generation = (usize::try_from(spec.keys.last) == Ok(spec.keys.first)).then_some(0);
+        Self { generation, ..Self::of(access, spec.keys.of(arguments)) }
     }
 
     pub(crate) fn of<'a>(access: Access, keys: impl IntoIterator<Item = &'a Bytes>) -> Self {

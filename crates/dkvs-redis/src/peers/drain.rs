@@ -18,7 +18,6 @@ use dkvs::HealthState;
 use tokio::time::Instant;
 
 use super::outbox::{Peer, Reach};
-use crate::commands::spec::{Access, Run, Spec};
 use crate::failure::Failure;
 
 /// How often the front end looks for a reason.
@@ -41,12 +40,15 @@ pub(crate) enum Reason {
     Unfit(HealthState),
 }
 
-/// What a draining front end does with a command.
-pub(crate) enum Verdict {
-    Serve,
-    Refuse(Failure),
-    /// Each client library takes some error or nil for final. All of them ask the next sentinel after a closed connection.
-    Close,
+/// What a command does while its front end drains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhileDraining {
+    Runs,
+    Fails,
+    /// It fails if no messages pass between this server and the others.
+    FailsIfAlone,
+    /// Each client library takes some error or nil for final. All ask the next sentinel after a closed connection.
+    Closes,
 }
 
 #[derive(Default)]
@@ -89,17 +91,11 @@ impl Reason {
         }
     }
 
-    pub(crate) fn verdict(self, spec: &Spec) -> Verdict {
-        let is_pubsub = matches!(spec.run, Run::Subscribe(_) | Run::Keys(Access::Publish, _));
-        let refusal = || Failure::new(format!("MASTERDOWN this server {self}: use another one"));
-        match (spec.name, self) {
-            ("role" | "sentinel|get-master-addr-by-name" | "sentinel|master" | "sentinel|masters", _) => {
-                Verdict::Close
-            }
-            ("ping", _) => Verdict::Refuse(refusal()),
-            (_, Self::CutOff | Self::Outside(_)) if is_pubsub => Verdict::Refuse(refusal()),
-            (_, Self::CutOff | Self::Outside(_) | Self::Unfit(_)) => Verdict::Serve,
-        }
+    /// The error for a command, unless it runs all the same.
+    pub(crate) fn refusal(self, command: WhileDraining) -> Option<Failure> {
+        let is_alone = matches!(self, Self::CutOff | Self::Outside(_));
+        let fails = command == WhileDraining::Fails || command == WhileDraining::FailsIfAlone && is_alone;
+        fails.then(|| Failure::new(format!("MASTERDOWN this server {self}: use another one")))
     }
 }
 

@@ -71,7 +71,7 @@ impl<'a> Host<'a> {
             ("ping", _) => Err(Failure::arity("ping")),
             ("publish" | "spublish", _) => self.publish(pubsub::message(words)?),
             ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),
-            _ if matches!(spec.run, Run::Keys(..)) && !spec.flags.contains(&"noscript")
+            _ if matches!(spec.run, Run::Keys(..)) && !spec.flags.names.contains(&"noscript")
                 || spec.name == "select" =>
             {
                 self.refuse(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
@@ -89,7 +89,7 @@ impl<'a> Host<'a> {
         if !self.may_run(spec) {
             let text = "ACL failure in script: this user has no permissions to run the";
             Err(Failure::other(format_args!("{text} '{}' command", spec.name)))
-        } else if spec.role() == Role::Write && self.invocation.is_read_only {
+        } else if spec.flags.role == Role::Write && self.invocation.is_read_only {
             Err(Failure::fixed("ERR Write commands are not allowed from read-only scripts."))
         } else {
             Ok(spec)
@@ -97,7 +97,7 @@ impl<'a> Host<'a> {
     }
 
     fn may_run(&self, spec: &Spec) -> bool {
-        self.invocation.role.is_none_or(|role| role >= spec.role())
+        self.invocation.role.is_none_or(|role| role >= spec.flags.role)
     }
 
     fn touch(&mut self, key: &Bytes) -> Result<(), Failure> {

@@ -1,8 +1,11 @@
 //! The handlers that the table names, by topic.
 
+pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod copy;
 pub(crate) mod extensions;
+pub(crate) mod info;
+pub(crate) mod introspection;
 pub(crate) mod lcs;
 pub(crate) mod listing;
 pub(crate) mod pubsub;

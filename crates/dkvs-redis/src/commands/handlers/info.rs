@@ -1,0 +1,146 @@
+//! `INFO`, which client libraries and monitors send when they connect.
+
+use std::fmt::Write;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::Quorum;
+use dkvs::register::Db0;
+use dkvs_commands::is;
+use dkvs_proto::message::front_end::TopicKind;
+use dkvs_resp::Reply;
+use tokio::time::timeout;
+
+use super::connection::REDIS_VERSION;
+use super::listing::count_registers;
+use crate::commands::spec::Running;
+use crate::commands::tasks::start;
+use crate::failure::Failure;
+use crate::front_end::FrontEnd;
+use crate::session::Caller;
+
+/// Timeout for the key count in `INFO`. Many clients send it first, so it must not wait for down servers.
+const COUNTING_MAX: Duration = Duration::from_millis(100);
+
+/// `INFO [section …]`
+pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let (caller, wanted) = (caller.clone(), arguments[1..].to_vec());
+    start(async move {
+        let all = ["all", "default", "everything"];
+        let wants = |section: &str| {
+            let is_wanted = |name: &Bytes| is(name, section) || all.iter().any(|all| is(name, all));
+            wanted.is_empty() || wanted.iter().any(is_wanted)
+        };
+        let mut info = String::new();
+        for (section, lines) in sections(&caller.front_end) {
+            if wants(section) {
+                add(&mut info, section, &lines);
+            }
+        }
+        if wants("Keyspace") {
+            add(&mut info, "Keyspace", &keyspace(&caller).await);
+        }
+        Ok(Reply::Verbatim(info))
+    })
+}
+
+fn add(info: &mut String, section: &str, lines: &str) {
+    if !info.is_empty() {
+        info.push_str("\r\n");
+    }
+    // Writing to a string does not fail.
+    let _ = write!(info, "# {section}\r\n");
+    for line in lines.split_whitespace() {
+        let _ = write!(info, "{line}\r\n");
+    }
+}
+
+/// All sections but `Keyspace`, each as space-separated fields.
+fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
+    let uptime = front_end.started.elapsed().as_secs();
+    let topics = |kind| front_end.subscriptions.count(kind);
+    let (memory, clients, clients_max) =
+        (resident(), front_end.clients.len(), front_end.config.connections_max);
+    [
+        (
+            "Server",
+            format!(
+                "redis_version:{REDIS_VERSION} dkvs_version:{} redis_mode:standalone os:{} arch_bits:{} \
+                 process_id:{} uptime_in_seconds:{uptime} uptime_in_days:{}",
+                env!("CARGO_PKG_VERSION"),
+                std::env::consts::OS,
+                usize::BITS,
+                std::process::id(),
+                uptime / (24 * 60 * 60),
+            ),
+        ),
+        ("Clients", format!("connected_clients:{clients} maxclients:{clients_max} blocked_clients:0")),
+        (
+            "Memory",
+            format!(
+                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction \
+                 number_of_cached_scripts:{}",
+                front_end.scripts.count()
+            ),
+        ),
+        ("Persistence", "loading:0 async_loading:0".into()),
+        (
+            "Stats",
+            format!(
+                "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
+                 pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{}",
+                front_end.clients.accepted(),
+                front_end.commands(),
+                front_end.commands_per_s(),
+                topics(TopicKind::Channel),
+                topics(TopicKind::Pattern),
+                topics(TopicKind::Shard)
+            ),
+        ),
+        ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),
+        ("CPU", cpu_times()),
+        ("Cluster", "cluster_enabled:0".into()),
+        ("Modules", String::new()),
+    ]
+}
+
+/// Resident set size in bytes; 0 without `/proc`.
+fn resident() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
+}
+
+/// The CPU time fields of `INFO`; 0 without `/proc`.
+fn cpu_times() -> String {
+    let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The second field is the name of the program, in brackets. It may have spaces.
+    let fields = status.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
+    // In hundredths of a second on all common systems.
+    let mut times = fields.skip(11).map(|time| time.parse::<u32>().unwrap_or(0));
+    let mut next = || f64::from(times.next().unwrap_or(0)) / 100.0;
+    let (user, system) = (next(), next());
+    format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
+}
+
+/// The section `Keyspace`: a field for each database that has keys.
+async fn keyspace(caller: &Caller) -> String {
+    let (quorum_keys, _) = tokio::join!(count(caller), timeout(COUNTING_MAX, count_registers(caller)));
+    let mut counts = caller.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+    if caller.front_end.cluster.redis_db0() == Db0::Quorum {
+        counts[0] = quorum_keys;
+    }
+    let counts = counts.iter().enumerate().filter(|(_, count)| **count > 0);
+    counts.map(|(db, count)| format!("db{db}:keys={count},expires=0,avg_ttl=0 ")).collect()
+}
+
+/// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
+async fn count(caller: &Caller) -> u64 {
+    let cluster = &caller.front_end.cluster;
+    let copies = cluster.quorum(caller.quorum_choice).map_or(1, Quorum::n) as u64;
+    let counts: Vec<u64> =
+        cluster.statuses(COUNTING_MAX).await.into_iter().flatten().map(|status| status.keys).collect();
+    let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
+    (held * cluster.ring().servers().len() as u64).div_ceil((answered * copies).max(1))
+}
