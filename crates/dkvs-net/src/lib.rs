@@ -35,6 +35,8 @@ pub mod socket;
 
 pub mod rpc;
 
+mod packer;
+
 mod event_loop;
 
 mod admission;
@@ -64,6 +66,7 @@ pub use dkvs_auth::{Credential, Keys, Role, Secrets};
 pub use dkvs_metrics::Level;
 pub use event_loop::others_first;
 pub use link::local::LocalServer;
+pub use packer::{Capacity, Packed, Packer};
 pub use port::{Bound, Port, resolve};
 pub use rpc::client::{Answered, CallError, CallOptions, Calling};
 pub use rpc::endpoint::Endpoint;

@@ -13,15 +13,13 @@
 //!
 //! A put that misses the cache waits for the disk, and joins the batch of a later tick.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 
 use dkvs_core::causal::version::Dot;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Lease, Socket};
-use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
+use dkvs_net::{Capacity, Lease, Packed, Packer, Socket};
 use dkvs_proto::message::client::{ClientAnswer, Failure, OwnerAnswer, Put};
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::Terms;
@@ -36,14 +34,11 @@ use super::{Coordinator, Times};
 use crate::metrics::ClientReply;
 use crate::owners::told;
 
-/// Record bytes per message. With the headers, this fits a datagram of the default size.
-const RECORDS_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 120;
-
-/// The same for records that need a link.
+/// Bytes of a message with records that need a link.
 const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
 
 /// Encoding overhead of an entry.
-const ENTRY_LEN: usize = 4;
+const ENTRY_LEN: usize = 6;
 
 pub(super) struct Arrived {
     put: Put,
@@ -56,14 +51,6 @@ pub(super) struct Arrived {
 
 /// A slot becomes `None` when its put is done or has left the batch.
 type Batch = Vec<Option<Box<Sent>>>;
-
-/// Records for one owner, and the slots of their puts.
-#[derive(Default)]
-struct Message {
-    puts: Vec<usize>,
-    entries: Vec<Entry>,
-    len: usize,
-}
 
 enum Event {
     OwnCopies(Result<(), StoreError>),
@@ -148,16 +135,25 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let mut under_way = FuturesUnordered::new();
         under_way.push(self.own_copies(commit));
         let mut time = pin!(sleep_until(deadline));
-        let (mut moved, mut stopping) = (pin!(peers.over.cancelled()), pin!(self.stopping.cancelled()));
+        let mut moved = pin!(peers.over.cancelled());
+        let mut stopping = pin!(self.stopping.cancelled());
+        let capacity = Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..peers.endpoint.batch_capacity() };
         let mut news: Vec<usize> = (0..batch.len()).collect();
         loop {
-            let mut wanted: BTreeMap<ServerIndex, Vec<usize>> = BTreeMap::new();
+            let mut packer = Packer::default();
             for place in news.drain(..) {
-                self.go_on(&mut batch, place, |owner| wanted.entry(owner).or_default().push(place));
+                self.go_on(&mut batch, place, |owner, sent| {
+                    packer.add(
+                        owner,
+                        place,
+                        ENTRY_LEN + sent.put.key.len() + sent.made.record.len(),
+                        capacity,
+                    );
+                });
             }
-            for (owner, puts) in wanted {
-                self.merge_batch((&batch, &puts), owner, (terms, deadline), |call| under_way.push(call));
-            }
+            under_way.extend(
+                packer.into_iter().filter_map(|message| self.merge(&batch, message, terms, deadline)),
+            );
             if batch.iter().all(Option::is_none) {
                 return;
             }
@@ -195,10 +191,10 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// Advances one put. `merge` queues its record for an owner.
-    fn go_on(self: &Rc<Self>, batch: &mut Batch, place: usize, mut merge: impl FnMut(ServerIndex)) {
+    fn go_on(self: &Rc<Self>, batch: &mut Batch, place: usize, mut merge: impl FnMut(ServerIndex, &Sent)) {
         while let Some(sent) = &mut batch[place] {
             match sent.write.next(|server| self.owners.peers.is_up(server)) {
-                WriteStep::Merge(owner) => merge(owner),
+                WriteStep::Merge(owner) => merge(owner, sent),
                 WriteStep::Answer if self.try_answer(sent) => {}
                 WriteStep::Wait => return,
                 WriteStep::Done => batch[place] = None,
@@ -222,44 +218,26 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Box::pin(async move { Event::OwnCopies(replica.done(commit).await) })
     }
 
-    /// Sends these puts' records to an owner. Short ones share datagram-sized messages, and long ones share longer
-    /// messages, so a short put never waits for a link.
-    fn merge_batch(
+    /// Sends an owner the records of those of the message's puts that are still in the batch.
+    fn merge(
         &self,
-        (batch, puts): (&Batch, &[usize]),
-        owner: ServerIndex,
-        (terms, deadline): (Terms, Instant),
-        mut call: impl FnMut(LocalBoxFuture<'static, Event>),
-    ) {
-        let mut messages =
-            [RECORDS_LEN_MAX, LONG_RECORDS_LEN_MAX].map(|len_max| (Message::default(), len_max));
-        for &place in puts {
-            let Some(Sent { put, made, .. }) = batch[place].as_deref() else { continue };
-            let entry_len = ENTRY_LEN + put.key.len() + made.record.len();
-            let (message, len_max) = &mut messages[usize::from(entry_len > RECORDS_LEN_MAX)];
-            if message.len + entry_len > *len_max && message.len > 0 {
-                call(self.one_message(std::mem::take(message), owner, terms, deadline));
-            }
-            message.len += entry_len;
-            message.puts.push(place);
-            message.entries.push(Entry { key: put.key.clone(), record: made.record.clone() });
-        }
-        for (message, _) in messages.into_iter().filter(|(message, _)| message.len > 0) {
-            call(self.one_message(message, owner, terms, deadline));
-        }
-    }
-
-    fn one_message(
-        &self,
-        Message { puts, entries, .. }: Message,
-        owner: ServerIndex,
+        batch: &Batch,
+        Packed { key: owner, items: places, .. }: Packed<ServerIndex, usize>,
         terms: Terms,
         deadline: Instant,
-    ) -> LocalBoxFuture<'static, Event> {
+    ) -> Option<LocalBoxFuture<'static, Event>> {
+        let entry = |place: usize| {
+            let Sent { put, made, .. } = batch[place].as_deref()?;
+            Some((place, Entry { key: put.key.clone(), record: made.record.clone() }))
+        };
+        let (puts, entries): (Vec<_>, Vec<_>) = places.into_iter().filter_map(entry).unzip();
+        if puts.is_empty() {
+            return None;
+        }
         let owners = self.owners.clone();
-        Box::pin(async move {
+        Some(Box::pin(async move {
             let merged = owners.merge_many(owner, entries, terms, deadline).await;
             Event::Merged { owner, puts, merged }
-        })
+        }))
     }
 }

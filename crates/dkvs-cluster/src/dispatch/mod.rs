@@ -32,7 +32,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Reach, Responder, Socket};
-use dkvs_proto::limits::{COPIES_LEN_MAX, LONG_COPY_LEN_MAX};
+use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
@@ -266,7 +266,10 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
     /// A batch read from the cache. A miss yields `None`. Over a network the reply ends where the datagram is full, and
     /// a long first copy travels alone, so that no short one waits for it.
     fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany, reach: Reach) -> Vec<Option<OwnCopy>> {
-        let (now, mut copies, mut len) = (self.owners.clock.now(), Vec::with_capacity(keys.len()), 0);
+        let now = self.owners.clock.now();
+        let len_max = self.owners.peers.endpoint.batch_capacity().bytes;
+        let mut copies = Vec::with_capacity(keys.len());
+        let mut len = 0;
         let contexts = self.owners.peers.endpoint.keys().contexts();
         for (key, stored) in keys.iter().zip(self.owners.replica.all_committed_at_hand(keys)) {
             let stored = stored.filter(|stored| check_key(key).is_ok() && !stored.is_incomplete());
@@ -274,8 +277,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             let copy = copy.filter(|copy| copy.len_max() <= LONG_COPY_LEN_MAX);
             len += copy.as_ref().map_or(1, OwnCopy::len_max);
             let fits = match reach {
-                Reach::Datagram => len <= COPIES_LEN_MAX,
-                Reach::Link => len <= COPIES_LEN_MAX || copies.is_empty(),
+                Reach::Datagram => len <= len_max,
+                Reach::Link => len <= len_max || copies.is_empty(),
                 Reach::Process => true,
             };
             if !fits {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_net::{Reach, Socket};
-use dkvs_proto::limits::{COPIES_LEN_MAX, LONG_COPY_LEN_MAX};
+use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted, Voting};
 use dkvs_proto::message::replica::ReplicaAnswer;
@@ -123,7 +123,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Err(refusal) => return answer(Err(refusal)),
         };
         let len_max = match reach {
-            Reach::Datagram => COPIES_LEN_MAX,
+            Reach::Datagram => self.owners.peers.endpoint.batch_capacity().bytes,
             Reach::Link => LONG_COPY_LEN_MAX,
             Reach::Process => STATES_LEN_MAX,
         };

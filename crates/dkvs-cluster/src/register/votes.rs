@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Socket, others_first};
-use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
+use dkvs_net::{Capacity, Packed, Packer, Socket, others_first};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, Voted};
@@ -23,8 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Registers;
 
-/// Bytes of short questions in a message, so that it fits a datagram, and of long ones, so that it fits a link.
-const SHORT_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 140;
+/// Bytes of a message with long questions, so that it fits a link.
 const LONG_LEN_MAX: usize = 256 << 10;
 
 /// Most questions in a message.
@@ -45,21 +43,15 @@ const RETRY: Duration = Duration::from_millis(10);
 /// The questions for one other acceptor.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// The messages of this tick.
-    open: RefCell<Vec<Message>>,
+    /// The messages of this tick. Promises seldom wait for a sync, so the key keeps them apart from proposals.
+    open: RefCell<Packer<bool, Question>>,
     messages: Cell<usize>,
     bytes: Cell<usize>,
     /// Whether it has failed a client or this server since its last vote. No client is redirected to it then.
     pub(super) is_doubted: Cell<bool>,
 }
 
-struct Message {
-    /// Promises seldom wait for a sync, so they travel apart. Short questions need no TCP.
-    is_accept_and_long: (bool, bool),
-    len: usize,
-    votes: Vec<Vote>,
-    waiting: Vec<oneshot::Sender<Voted>>,
-}
+type Question = (Vote, oneshot::Sender<Voted>);
 
 impl<S: Socket, T: Store> Registers<S, T> {
     /// Asks an acceptor, and again after a failure that may pass. Only the caller's timeout ends that.
@@ -94,44 +86,26 @@ impl<S: Socket, T: Store> Registers<S, T> {
         if open.is_empty() {
             self.spawn(self.clone().flush(to));
         }
-        let kind = (is_accept, len > SHORT_LEN_MAX);
-        let len_max = if len > SHORT_LEN_MAX { LONG_LEN_MAX } else { SHORT_LEN_MAX };
-        let last = open.iter().rposition(|message| message.is_accept_and_long == kind);
-        let at = last
-            .filter(|&at| open[at].len + len <= len_max && open[at].votes.len() < VOTES_MAX)
-            .unwrap_or_else(|| {
-                open.push(Message {
-                    is_accept_and_long: kind,
-                    len: 0,
-                    votes: Vec::new(),
-                    waiting: Vec::new(),
-                });
-                open.len() - 1
-            });
-        let (message, (answer, answered)) = (&mut open[at], oneshot::channel());
-        message.len += len;
-        message.votes.push(vote);
-        message.waiting.push(answer);
+        let datagram = self.owners.peers.endpoint.batch_capacity();
+        let capacity = Capacity { items: VOTES_MAX, long_bytes: LONG_LEN_MAX, ..datagram };
+        let (answer, answered) = oneshot::channel();
+        open.add(is_accept, (vote, answer), len, capacity);
         Some(answered)
     }
 
     async fn flush(self: Rc<Self>, to: ServerIndex) {
         others_first().await;
         let outbox = &self.outboxes[to.as_usize()];
-        let messages = outbox.open.take();
+        let messages = outbox.open.take().into_iter();
         outbox.messages.set(outbox.messages.get() + messages.len());
-        messages
-            .into_iter()
-            .map(|message| self.send(to, message))
-            .collect::<FuturesUnordered<_>>()
-            .count()
-            .await;
+        messages.map(|message| self.send(to, message)).collect::<FuturesUnordered<_>>().count().await;
     }
 
     /// A question that gets no answer here is asked again.
-    async fn send(&self, to: ServerIndex, Message { len, votes, waiting, .. }: Message) {
-        let (outbox, names) = (&self.outboxes[to.as_usize()], votes.iter().map(|vote| vote.name.clone()));
-        let names: Vec<Bytes> = names.collect();
+    async fn send(&self, to: ServerIndex, Packed { items, bytes: len, .. }: Packed<bool, Question>) {
+        let outbox = &self.outboxes[to.as_usize()];
+        let (votes, waiting): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+        let names: Vec<Bytes> = votes.iter().map(|vote| vote.name.clone()).collect();
         let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
         let asked_at = Instant::now();
         let answer = self.owners.peers.ask(to, ask, self.call_deadline()).await;

@@ -16,6 +16,7 @@ use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::event_loop::Shared;
 use crate::lock;
+use crate::packer::Capacity;
 use crate::rpc::client::in_flight::Peers;
 use crate::rpc::lease::ExpiryClock;
 use crate::seal::channels::Channels;
@@ -110,6 +111,12 @@ impl<S: Socket> Endpoint<S> {
     #[must_use]
     pub fn keys(&self) -> &Keys {
         &self.shared.config.keys
+    }
+
+    /// What one datagram of this endpoint carries of a batch, or of its answer.
+    #[must_use]
+    pub fn batch_capacity(&self) -> Capacity {
+        Capacity::of_datagram(self.shared.config.datagram_len_max)
     }
 
     /// Events counted since the endpoint started.
