@@ -1,29 +1,29 @@
-//! The client: its shared state, and the routing of each request to a coordinator, with failover.
+//! The client, and the state that its clones share.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::quorum::Quorum;
-use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
-use dkvs_net::{Addresses, CallError, CallOptions, Endpoint, Port, Socket};
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
-use dkvs_proto::message::{Answer, Request};
+use dkvs_net::{Addresses, Answered, CallError, CallOptions, Endpoint, Port, Socket};
+use dkvs_proto::message::Request;
+use dkvs_proto::message::client::ClientRequest;
+use futures::future::{Either, ready};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::time::Instant;
 
 use crate::config::ClientConfig;
-use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, long_answer, no_server};
-use crate::read::batch::Batching;
+use crate::error::{Error, OwnerReport, QuorumKind};
+use crate::read::batching::Batching;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
-use crate::snapshot::{Asked, Chosen, Snapshot, Terms};
+use crate::snapshot::{Asked, Chosen, Snapshot};
 use crate::window::Window;
 
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
@@ -34,37 +34,6 @@ const OVERDUE_SHARE: u32 = 16;
 
 /// The error text for an answer of the wrong type.
 pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
-
-/// An operation for a coordinator.
-#[derive(Clone, Copy)]
-pub(crate) struct Task<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) kind: QuorumKind,
-    pub(crate) chosen: Chosen,
-    pub(crate) sloppy: Option<bool>,
-    pub(crate) deadline: Instant,
-    /// Whether a long answer ends the operation with [`long_answer`].
-    pub(crate) is_short_only: bool,
-    /// Whether an owner in this process coordinates it, in place of the first owner.
-    pub(crate) prefers_local: bool,
-}
-
-/// The result of a coordinated operation.
-pub(crate) struct Done<A> {
-    pub(crate) answer: A,
-    /// Whether an earlier attempt may also have been applied, by another server or before this one restarted.
-    pub(crate) is_repeated: bool,
-    /// The snapshot to which the server indices in `answer` refer.
-    pub(crate) snapshot: Arc<Snapshot>,
-}
-
-/// The attempts of an operation so far.
-struct Attempts {
-    start: Instant,
-    maybe_done: bool,
-    /// The servers that failed, each with its last report.
-    in_vain: Vec<(ServerName, OwnerReport)>,
-}
 
 /// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
 pub struct Client<S: Socket = Port> {
@@ -165,7 +134,7 @@ impl<S: Socket> Client<S> {
 
     /// The default timeout of an operation.
     #[must_use]
-    pub fn timeout(&self) -> std::time::Duration {
+    pub fn timeout(&self) -> Duration {
         self.inner.config.timeout
     }
 
@@ -272,35 +241,6 @@ impl<S: Socket> Client<S> {
         OpId { client: self.inner.client_id, sequence }
     }
 
-    /// Runs an operation through a coordinator, and retries it if the ring has changed. `request` builds the message of
-    /// each attempt, and `read` extracts the result from the answer.
-    pub(crate) async fn coordinate<A>(
-        &self,
-        task: Task<'_>,
-        request: impl Fn(Terms) -> ClientRequest,
-        read: impl Fn(ClientAnswer) -> Option<A>,
-    ) -> Result<Done<A>, Error> {
-        let mut attempts = Attempts { start: Instant::now(), maybe_done: false, in_vain: Vec::new() };
-        if task.kind == QuorumKind::Write && task.chosen.w.is_none() && self.snapshot().lacks_defaults() {
-            Box::pin(self.learn_defaults(task.deadline)).await;
-        }
-        loop {
-            let snapshot = self.snapshot();
-            let attempted = self.attempt(&snapshot, task, &mut attempts, &request, &read).await;
-            let refused = match attempted {
-                Ok(answer) => return Ok(Done { answer, is_repeated: attempts.maybe_done, snapshot }),
-                Err(refused @ (Error::WrongRing { .. } | Error::Usage(_))) => refused,
-                Err(error) => return Err(error),
-            };
-            // Boxed, so that this rare path does not enlarge every operation's future.
-            if let Err(refused) = Box::pin(self.follow(&snapshot, refused, task.deadline)).await {
-                // This server refused, but an earlier one may have applied the operation.
-                let is_unknown = attempts.maybe_done;
-                return Err(if is_unknown { Error::Unknown(attempts.report()) } else { refused });
-            }
-        }
-    }
-
     /// The servers that a new operation avoids because earlier ones still wait for them. Reads switch early, as any
     /// owner will do. Writes keep their coordinator longer, because writes through two coordinators may become
     /// siblings.
@@ -309,118 +249,27 @@ impl<S: Socket> Client<S> {
         self.inner.endpoint.overdue(self.inner.config.silence_max / share)
     }
 
-    /// Tries the key's owners in order until one coordinates the operation, then the other servers, which forward it.
-    /// [`Route`] decides when a write may fail over.
-    ///
-    /// [`Error::WrongRing`] means that a server has another view, and that the operation may be retried.
-    async fn attempt<A>(
+    /// How long a server may be silent, out of the `time` of an operation.
+    pub(crate) fn silence(&self, time: Duration) -> Duration {
+        (time / SILENCE_SHARE).min(self.inner.config.silence_max)
+    }
+
+    /// Calls a server of the ring. `has_failover` says that the operation can do without it.
+    pub(crate) fn call(
         &self,
         snapshot: &Snapshot,
-        Task { key, kind, chosen, sloppy, deadline, is_short_only, prefers_local }: Task<'_>,
-        attempts: &mut Attempts,
-        request: impl Fn(Terms) -> ClientRequest,
-        read: impl Fn(ClientAnswer) -> Option<A>,
-    ) -> Result<A, Error> {
-        let start = Instant::now();
-        let n = snapshot.copies(chosen);
-        // If all owners are silent, a stand-in still needs its share of the time.
-        let is_sloppy = self.is_sloppy(sloppy, snapshot);
-        let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { SILENCE_SHARE };
-        let share = deadline.saturating_duration_since(start) / shares.max(SILENCE_SHARE);
-        let silence = share.min(self.inner.config.silence_max);
-        let is_write = kind == QuorumKind::Write;
-        let local = if prefers_local { self.local_servers(snapshot) } else { Default::default() };
-        let candidates = snapshot.candidates(key, n, &local, &self.overdue(kind));
-        let last = candidates.last().copied();
-        let mut route = Route::new(candidates, is_write);
-        if attempts.maybe_done {
-            route.heard(RouteReply::Unanswered { maybe_done: true, may_begin: false }, false);
-        }
-        while let Some(server) = route.next_server() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
+        server: ServerIndex,
+        request: ClientRequest,
+        options: CallOptions,
+        has_failover: bool,
+    ) -> impl Future<Output = Result<Answered, CallError>> + use<S> {
+        match snapshot.address_of(server) {
+            Ok(to) => {
+                let call = self.inner.endpoint.ask_owned(to, Request::Client(request), options);
+                Either::Left(call.with_failover(has_failover))
             }
-            let request = Request::Client(request(snapshot.terms(chosen, is_sloppy, left)?));
-            let passed_on = is_write && !snapshot.coordinates(server, key, n);
-            let options =
-                CallOptions { deadline, silence: Some(silence), within: None, passed_on, is_short_only };
-            let answered = match snapshot.address_of(server) {
-                Ok(to) => {
-                    self.inner
-                        .endpoint
-                        .ask_owned(to, request, options)
-                        .with_failover(Some(server) != last)
-                        .await
-                }
-                Err(error) => Err(CallError::NoAddress(error)),
-            };
-            self.window(kind).heard(&answered);
-            let maybe_done_before = answered.as_ref().is_ok_and(|answered| answered.maybe_done_before);
-            let report = match answered.map(|answered| answered.answer) {
-                Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
-                    let (reply, error) = snapshot.failed(server, kind, failure);
-                    let is_in_other_view = matches!(error, Error::WrongRing { .. });
-                    // The server may have applied the write before it restarted. It forwarded nothing, or the call
-                    // would have failed. So treat it as a silent server, which allows failover.
-                    if maybe_done_before {
-                        route.heard(RouteReply::Unanswered { maybe_done: true, may_begin: false }, false);
-                    }
-                    if is_in_other_view {
-                        attempts.in_vain(snapshot.name(server), OwnerReport::Failed(error.to_string()));
-                        attempts.maybe_done = route.maybe_done();
-                        return Err(error);
-                    }
-                    if route.heard(reply, false) {
-                        return Err(error);
-                    }
-                    OwnerReport::Failed(error.reason())
-                }
-                Ok(answer) => {
-                    let done = match answer {
-                        Answer::Client(answer) => {
-                            snapshot.trust(server);
-                            read(answer)
-                        }
-                        Answer::Replica(_) | Answer::Admin(_) => None,
-                    };
-                    let reply = if done.is_some() { RouteReply::Coordinated } else { RouteReply::Nonsense };
-                    route.heard(reply, maybe_done_before);
-                    if let Some(done) = done {
-                        attempts.maybe_done = route.maybe_done();
-                        return Ok(done);
-                    }
-                    OwnerReport::Failed(NONSENSE.into())
-                }
-                Err(CallError::LongAnswer) => return Err(long_answer(snapshot.name(server))),
-                Err(error) => {
-                    // A busy server is not suspected: writing one key through two coordinators adds work.
-                    if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
-                        snapshot.suspect(server);
-                    }
-                    let (maybe_done, may_begin) = (!error.nothing_was_done(), error.may_begin_later());
-                    route.heard(RouteReply::Unanswered { maybe_done, may_begin }, maybe_done_before);
-                    silent(&error)
-                }
-            };
-            attempts.in_vain(snapshot.name(server), report);
+            Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
         }
-        Err(match route.end() {
-            End::NotDone => Error::Unavailable(attempts.report()),
-            End::MaybeDone | End::MayBegin => Error::Unknown(attempts.report()),
-        })
-    }
-}
-
-impl Attempts {
-    /// Records a failure, and replaces the server's earlier report.
-    fn in_vain(&mut self, server: ServerName, report: OwnerReport) {
-        self.in_vain.retain(|(other, _)| *other != server);
-        self.in_vain.push((server, report));
-    }
-
-    fn report(&self) -> QuorumReport {
-        no_server(self.in_vain.clone(), self.start)
     }
 }
 

@@ -7,18 +7,19 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_net::{Port, Socket, others_first};
+use dkvs_net::{Port, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::client::{Client, Done, Task, check_key};
+use crate::client::{Client, check_key};
+use crate::coordinate::{Done, Task};
 use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
 use crate::got::Got;
 use crate::into_bytes::IntoBytes;
-use crate::read::batch::BATCH_KEY_LEN_MAX;
+use crate::read::batching::BATCH_KEY_LEN_MAX;
 use crate::read::coalesce::{BATCH_KEYS_MAX, Batch};
 use crate::read::options::{ReadOptions, ReadOutcome, WaitingGet};
 use crate::snapshot::{Chosen, Terms};
@@ -73,14 +74,17 @@ impl<S: Socket> Client<S> {
         r: Option<usize>,
         mut found: impl FnMut(usize, Got),
     ) {
-        let (snapshot, start, timeout) = (self.snapshot(), Instant::now(), self.timeout());
+        let snapshot = self.snapshot();
+        let start = Instant::now();
+        let timeout = self.timeout();
         let fits = |(_, key): &(usize, Bytes)| (1..=BATCH_KEY_LEN_MAX).contains(&key.len());
         let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
         if keys.len() > 1
             && !self.is_sloppy(None, &snapshot)
             && let Ok(_permit) = self.window(QuorumKind::Read).enter(start, timeout).await
         {
-            let (chosen, deadline) = (self.chosen(n, r, None), start + timeout);
+            let chosen = self.chosen(n, r, None);
+            let deadline = start + timeout;
             let done = |index: usize, outcome| {
                 if let ReadOutcome::Agreed(got) = outcome {
                     found(indices[index], got);
@@ -91,7 +95,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    async fn send_batch(&self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
+    async fn send_batch(self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
         let all = || waiters.iter().flatten().map(|(options, _)| *options);
         let Some(earliest) = all().min_by_key(|options| options.deadline) else { return };
         let mut missed = 0;
@@ -103,25 +107,6 @@ impl<S: Socket> Client<S> {
         };
         self.read(&self.snapshot(), &keys, earliest, done).await;
         self.batching().learn_misses(missed, keys.len());
-    }
-}
-
-/// The duty to send a client's waiting gets. If the runtime drops it first, each of them goes on alone.
-struct Unsent<S: Socket>(Option<Client<S>>);
-
-impl<S: Socket> Unsent<S> {
-    /// Sends the batches, after all tasks that are ready have added their gets.
-    async fn send(mut self) {
-        others_first().await;
-        let Some(client) = self.0.take() else { return };
-        let batches = stream::iter(client.waiting_gets().take());
-        batches.for_each_concurrent(None, |batch| client.send_batch(batch)).await;
-    }
-}
-
-impl<S: Socket> Drop for Unsent<S> {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|client| drop(client.waiting_gets().take()));
     }
 }
 
@@ -176,10 +161,10 @@ impl<S: Socket> Get<S> {
     }
 
     fn join_batch(&self, options: ReadOptions) -> oneshot::Receiver<ReadOutcome> {
-        let (client, (get, outcome)) = (&self.client, oneshot::channel());
+        let client = &self.client;
+        let (get, outcome) = oneshot::channel();
         if client.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
-            // A task of its own, so that no get waits for another one to be polled.
-            client.window(QuorumKind::Read).runtime.spawn(Unsent(Some(client.clone())).send());
+            client.send_soon(QuorumKind::Read, |client| client.waiting_gets().take(), Client::send_batch);
         }
         outcome
     }

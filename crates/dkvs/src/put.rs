@@ -18,8 +18,9 @@ use dkvs_proto::message::client::{
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::client::{Client, Done, Task, check_key};
+use crate::client::{Client, check_key};
 use crate::context::Context;
+use crate::coordinate::{Done, Task};
 use crate::error::{Error, QuorumKind, StandIn};
 use crate::into_bytes::IntoBytes;
 use crate::snapshot::Terms;

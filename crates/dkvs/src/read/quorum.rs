@@ -1,4 +1,4 @@
-//! The quorum read, for one key or many: the client asks R owners itself.
+//! The direct read of quorum keys: R owners must hold the same record.
 //!
 //! ```text
 //!   client ──> A   values and digest ──┐
@@ -8,14 +8,6 @@
 //! Equal digests mean equal records, so R owners hold the values that the get returns. The client merges and writes
 //! nothing. The owners take turns, and one in the client's own process always comes first. An owner that fails is
 //! replaced by the next one. During a membership change, R owners of each layout must agree.
-//!
-//! A message costs about as much as the work for a key. So keys that go to the same owner share messages ([`batch`]),
-//! and gets that run at the same time form batches by themselves ([`coalesce`]).
-
-pub(crate) mod batch;
-pub(crate) mod coalesce;
-pub(crate) mod options;
-mod order;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,22 +16,27 @@ use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::route::RouteReply;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{Answered, CallError, CallOptions, Socket};
-use dkvs_proto::message::client::{ClientAnswer, Failure, OwnCopy};
-use dkvs_proto::message::{Answer, Refusal, Request};
-use futures::future::{Either, ready};
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use dkvs_net::{CallError, Socket};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnCopy, Read, ReadMany};
+use dkvs_proto::message::{Answer, Refusal};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use self::batch::{Message, Packer, Question};
-use self::options::{ReadOptions, ReadOutcome};
-use self::order::{Order, Owners};
-use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
+use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
+use super::options::{ReadOptions, ReadOutcome};
+use super::order::{Order, Owners};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, QuorumReport, long_answer};
 use crate::got::Got;
 use crate::snapshot::Snapshot;
+
+struct QuorumRules<'a> {
+    snapshot: &'a Snapshot,
+    options: ReadOptions,
+    order: &'a Order,
+    is_batch: bool,
+    names: Names,
+}
 
 /// The names of the owners that answered. The keys of a batch share a few such lists.
 #[derive(Default)]
@@ -61,107 +58,126 @@ struct KeyRead {
     has_overloaded: bool,
 }
 
-/// An owner's answer to a message.
-enum Heard {
-    /// The copies of the message's first keys. A batch may lack some.
-    Copies(SmallVec<[Option<OwnCopy>; 1]>),
+enum OwnerFailure {
     /// Another owner has to be asked.
-    OwnerFailed { report: OwnerReport, is_overloaded: bool },
+    Unable { report: OwnerReport, is_overloaded: bool },
     /// Another owner would say the same.
     Refused(Error),
 }
 
 impl<S: Socket> Client<S> {
-    /// Reads keys from their owners. Calls `done` once for each key, with its index, as soon as its outcome is known.
-    /// The caller holds a permit of the read window.
+    /// Reads quorum keys, as [`DirectRead::run`] does.
     pub(crate) async fn read(
         &self,
         snapshot: &Snapshot,
         keys: &[Bytes],
         options: ReadOptions,
-        mut done: impl FnMut(usize, ReadOutcome),
+        done: impl FnMut(usize, ReadOutcome),
     ) {
-        let (is_changing, overdue) = (snapshot.ring.is_changing(), self.overdue(QuorumKind::Read));
         let order = Order {
             local: self.local_servers(snapshot),
             turn: self.reads().fetch_add(1, Ordering::Relaxed),
             puts_locally: self.puts_locally().load(Ordering::Relaxed),
-            overdue,
+            overdue: self.overdue(QuorumKind::Read),
         };
-        let mut packer = Packer::new(keys, self.batching(), &order.local);
-        let mut reads = SmallVec::<[Option<KeyRead>; 1]>::with_capacity(keys.len());
-        for (index, key) in keys.iter().enumerate() {
-            let (mut spare, r) = match order.readers(snapshot, key, options.chosen, keys.len() > 1) {
-                Ok(Some(readers)) => readers,
-                other => {
-                    done(index, other.map_or_else(ReadOutcome::Failed, |_| ReadOutcome::Coordinate));
-                    reads.push(None);
-                    continue;
-                }
-            };
-            // During a change, a coordinator may find other owners.
-            let has_failover = is_changing || spare.len() > r;
-            for (rank, owner) in spare.drain(..r).enumerate() {
-                packer.add(index, Question { owner, with_values: rank == 0, has_failover });
-            }
-            spare.reverse();
-            reads.push(Some(KeyRead { r, spare, ..KeyRead::default() }));
-        }
-        let mut under_way = FuturesUnordered::new();
-        let (mut left, mut names) = (reads.iter().flatten().count(), Names::default());
-        while left > 0 {
-            under_way.extend(packer.finish().map(|message| self.ask_owner(snapshot, keys, message, options)));
-            let Some((Message { question, indices, .. }, answer)) = under_way.next().await else { return };
-            self.window(QuorumKind::Read).heard(&answer);
-            let mut heard = classify(snapshot, question.owner, answer);
-            if let Heard::Copies(copies) = &heard
-                && question.with_values
-                && keys.len() > 1
-                && !order.local.contains(&question.owner)
-            {
-                self.batching().learn_lengths(indices.len(), copies);
-            }
-            for (position, index) in indices.into_iter().enumerate() {
-                let Some(read) = &mut reads[index] else { continue };
-                let outcome = match &mut heard {
-                    Heard::Copies(copies) => match copies.get_mut(position).and_then(Option::take) {
-                        Some(copy) => read.add(snapshot, &mut names, question, copy),
-                        None => Some(ReadOutcome::Alone),
-                    },
-                    Heard::OwnerFailed { report, is_overloaded } => {
-                        read.failed.push((question.owner, report.clone()));
-                        read.has_overloaded |= *is_overloaded;
-                        read.fail_over(snapshot, question, options, |next| packer.add(index, next))
-                    }
-                    Heard::Refused(error) => Some(ReadOutcome::Failed(error.clone())),
-                };
-                if let Some(outcome) = outcome {
-                    (reads[index], left) = (None, left - 1);
-                    done(index, outcome);
-                }
-            }
-        }
+        let read = DirectRead {
+            snapshot,
+            keys,
+            local: &order.local,
+            copy_len: &self.batching().copy_len,
+            command_len: 0,
+            deadline: options.deadline,
+            is_short_only: options.is_short_only,
+        };
+        let rules = QuorumRules {
+            snapshot,
+            options,
+            order: &order,
+            is_batch: keys.len() > 1,
+            names: Names::default(),
+        };
+        read.run(self, rules, done).await;
+    }
+}
+
+impl Rules for QuorumRules<'_> {
+    type Progress = KeyRead;
+    type Copy = OwnCopy;
+    type Failure = OwnerFailure;
+    type Outcome = ReadOutcome;
+
+    const KEYS_MAX: usize = 40;
+
+    fn copy_len(copy: &OwnCopy) -> usize {
+        copy.len_max()
     }
 
-    fn ask_owner(
+    fn begin(&self, key: &Bytes, mut ask: impl FnMut(Question)) -> Result<KeyRead, ReadOutcome> {
+        let readers = self.order.readers(self.snapshot, key, self.options.chosen, self.is_batch);
+        let (mut spare, r) = readers.map_err(ReadOutcome::Failed)?.ok_or(ReadOutcome::Coordinate)?;
+        // During a change, a coordinator may find other owners.
+        let has_failover = self.snapshot.ring.is_changing() || spare.len() > r;
+        for (rank, owner) in spare.drain(..r).enumerate() {
+            ask(Question { owner, with_values: rank == 0, has_failover });
+        }
+        spare.reverse();
+        Ok(KeyRead { r, spare, ..KeyRead::default() })
+    }
+
+    fn request(
         &self,
-        snapshot: &Snapshot,
-        keys: &[Bytes],
-        message: Message,
-        ReadOptions { deadline, is_short_only, .. }: ReadOptions,
-    ) -> impl Future<Output = (Message, Result<Answered, CallError>)> + use<S> {
-        let call = match snapshot.address_of(message.question.owner) {
-            Ok(to) => {
-                let share = deadline.saturating_duration_since(Instant::now()) / SILENCE_SHARE;
-                let silence = Some(share.min(self.config().silence_max));
-                let options = CallOptions { silence, is_short_only, ..CallOptions::until(deadline) };
-                let request = Request::Client(message.request(snapshot.ring.id(), keys));
-                let call = self.endpoint().ask_owned(to, request, options);
-                Either::Left(call.with_failover(message.question.has_failover))
+        Question { owner, with_values, .. }: Question,
+        mut keys: impl Iterator<Item = Bytes>,
+    ) -> ClientRequest {
+        let ring = self.snapshot.ring.id();
+        // An owner answers a batch from its cache alone, and goes to its disk for a single key.
+        if !self.is_batch
+            && let Some(key) = keys.next()
+        {
+            return ClientRequest::Read(Read { ring, owner, key, with_values });
+        }
+        ClientRequest::ReadMany(ReadMany { ring, owner, keys: keys.collect(), with_values })
+    }
+
+    fn copies(
+        &self,
+        owner: ServerIndex,
+        answer: Result<Answer, CallError>,
+    ) -> Result<Copies<OwnCopy>, OwnerFailure> {
+        let unable = |report, is_overloaded| OwnerFailure::Unable { report, is_overloaded };
+        Err(match answer {
+            Ok(Answer::Client(ClientAnswer::Copy(copy))) => return Ok([Some(copy)].into()),
+            Ok(Answer::Client(ClientAnswer::Copies(copies))) => return Ok(copies.into()),
+            Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
+                let is_overloaded = failure == Failure::Refused(Refusal::Overloaded);
+                match self.snapshot.failed(owner, QuorumKind::Read, failure) {
+                    (RouteReply::Refused, error) => OwnerFailure::Refused(error),
+                    (_, error) => unable(OwnerReport::Failed(error.reason()), is_overloaded),
+                }
             }
-            Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
-        };
-        call.map(move |answer| (message, answer))
+            Ok(_) => unable(OwnerReport::Failed(NONSENSE.into()), false),
+            Err(CallError::LongAnswer) => OwnerFailure::Refused(long_answer(self.snapshot.name(owner))),
+            // The one call to a coordinator may still fit.
+            Err(error @ CallError::Full) => unable(OwnerReport::Failed(error.to_string()), false),
+            Err(CallError::Overloaded { .. }) => unable(OwnerReport::Failed(OVERLOADED.into()), true),
+            Err(error) => {
+                self.snapshot.suspect(owner);
+                unable(silent(&error), false)
+            }
+        })
+    }
+
+    fn count(&mut self, read: &mut KeyRead, question: Question, told: Told<'_, Self>) -> Step<ReadOutcome> {
+        match told {
+            Told::Copy(copy) => read.add(self.snapshot, &mut self.names, question, copy),
+            Told::Nothing | Told::CutOff => Step::Done(ReadOutcome::Alone),
+            Told::Failed(OwnerFailure::Unable { report, is_overloaded }) => {
+                read.failed.push((question.owner, report.clone()));
+                read.has_overloaded |= *is_overloaded;
+                read.fail_over(self.snapshot, question, self.options)
+            }
+            Told::Failed(OwnerFailure::Refused(error)) => Step::Done(ReadOutcome::Failed(error.clone())),
+        }
     }
 }
 
@@ -177,14 +193,14 @@ impl Names {
 }
 
 impl KeyRead {
-    /// Counts an owner's copy. Returns the outcome after the last one.
+    /// Counts an owner's copy.
     fn add(
         &mut self,
         snapshot: &Snapshot,
         names: &mut Names,
         question: Question,
         copy: OwnCopy,
-    ) -> Option<ReadOutcome> {
+    ) -> Step<ReadOutcome> {
         self.differ |= *self.digest.get_or_insert(copy.fingerprint) != copy.fingerprint;
         self.has_dropped |= copy.has_dropped;
         self.answered.push(question.owner);
@@ -192,7 +208,7 @@ impl KeyRead {
             self.whole = Some(copy);
         }
         if self.answered.len() < self.r {
-            return None;
+            return Step::Wait;
         }
         // An owner that has dropped the bytes of an expired value hides it, whatever another owner's clock says.
         let hides_value =
@@ -200,56 +216,41 @@ impl KeyRead {
         let Some(OwnCopy { values, context, .. }) =
             self.whole.take().filter(|copy| !self.differ && !hides_value(copy))
         else {
-            return Some(ReadOutcome::Coordinate);
+            return Step::Done(ReadOutcome::Coordinate);
         };
-        Some(ReadOutcome::Agreed(Got::of(values, context, names.of(snapshot, &self.answered), Vec::new())))
+        Step::Done(ReadOutcome::Agreed(Got::of(
+            values,
+            context,
+            names.of(snapshot, &self.answered),
+            Vec::new(),
+        )))
     }
 
-    /// Has `ask` put a failed owner's question to the next owner. Returns the outcome if there is none.
+    /// Puts a failed owner's question to the next owner, if there is one.
     fn fail_over(
         &mut self,
         snapshot: &Snapshot,
         question: Question,
         options: ReadOptions,
-        ask: impl FnOnce(Question),
-    ) -> Option<ReadOutcome> {
+    ) -> Step<ReadOutcome> {
         let is_over = Instant::now() >= options.deadline;
         if let Some(owner) = self.spare.pop().filter(|_| !is_over) {
-            ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
-            return None;
+            return Step::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
         }
         // A coordinator would only add to the load of the same owners. During a change it may find others.
         if is_over || self.has_overloaded && !snapshot.ring.is_changing() {
             let owners =
                 self.failed.drain(..).map(|(owner, report)| (snapshot.name(owner), report)).collect();
-            let (kind, waited, stand_ins) = (QuorumKind::Read, options.start.elapsed(), Vec::new());
-            let report = QuorumReport { kind, needed: self.r, owners, stand_ins, waited };
-            return Some(ReadOutcome::Failed(Error::Unavailable(report)));
+            let waited = options.start.elapsed();
+            let report = QuorumReport {
+                kind: QuorumKind::Read,
+                needed: self.r,
+                owners,
+                stand_ins: Vec::new(),
+                waited,
+            };
+            return Step::Done(ReadOutcome::Failed(Error::Unavailable(report)));
         }
-        Some(ReadOutcome::Coordinate)
-    }
-}
-
-fn classify(snapshot: &Snapshot, owner: ServerIndex, answered: Result<Answered, CallError>) -> Heard {
-    let failed = |report, is_overloaded| Heard::OwnerFailed { report, is_overloaded };
-    match answered.map(|answered| answered.answer) {
-        Ok(Answer::Client(ClientAnswer::Copy(copy))) => Heard::Copies([Some(copy)].into()),
-        Ok(Answer::Client(ClientAnswer::Copies(copies))) => Heard::Copies(copies.into()),
-        Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
-            let is_overloaded = failure == Failure::Refused(Refusal::Overloaded);
-            match snapshot.failed(owner, QuorumKind::Read, failure) {
-                (RouteReply::Refused, error) => Heard::Refused(error),
-                (_, error) => failed(OwnerReport::Failed(error.reason()), is_overloaded),
-            }
-        }
-        Ok(_) => failed(OwnerReport::Failed(NONSENSE.into()), false),
-        Err(CallError::LongAnswer) => Heard::Refused(long_answer(snapshot.name(owner))),
-        // The one call to a coordinator may still fit.
-        Err(error @ CallError::Full) => failed(OwnerReport::Failed(error.to_string()), false),
-        Err(CallError::Overloaded { .. }) => failed(OwnerReport::Failed(OVERLOADED.into()), true),
-        Err(error) => {
-            snapshot.suspect(owner);
-            failed(silent(&error), false)
-        }
+        Step::Done(ReadOutcome::Coordinate)
     }
 }

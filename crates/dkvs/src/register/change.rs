@@ -99,7 +99,7 @@ impl<S: Socket> Register<S> {
         let (stamp, _waiting) = client.stamp(id);
         let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
         let action = Action::Change { command: command.encode(), condition, stamp };
-        self.order(action, start, !permit.is_only(), None).await?.decided()
+        self.submit(action, start, !permit.is_only(), None).await?.decided()
     }
 }
 

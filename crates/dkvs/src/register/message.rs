@@ -1,112 +1,91 @@
-//! Sends orders to one proposer. Changes that begin at the same time share messages.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! Sends commands to one proposer. Changes that begin at the same time share messages.
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Socket, others_first};
+use dkvs_net::{Answered, CallError, CallOptions, Capacity, Packed, Socket};
+use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
-use dkvs_proto::message::{Answer, Request};
-use futures::stream::{self, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::shared::{Heard, Message, lock};
-use crate::client::{Client, SILENCE_SHARE};
+use super::shared::{Destination, ProposerAnswer, WaitingChange, lock};
+use crate::client::Client;
 use crate::error::QuorumKind;
-use crate::snapshot::Snapshot;
 
-/// Limits for the changes in one message, so that it and its answer fit a datagram.
-const ORDERS_MAX: usize = 24;
-const ORDERS_LEN_MAX: usize = 1_050;
+/// The most changes in one message, so that its answer fits a datagram.
+const CHANGES_MAX: usize = 24;
 
 /// Bytes of a change beside its name and its command.
-const ORDER_LEN: usize = 36;
+const CHANGE_LEN: usize = 38;
 const VERSION_LEN: usize = 9;
 
 impl<S: Socket> Client<S> {
     /// Adds a change to a message that leaves when the tasks that are ready have added theirs.
     pub(super) fn join_message(
         &self,
-        snapshot: &Arc<Snapshot>,
-        owner: ServerIndex,
-        order: Order,
-        (timeout, deadline): (Duration, Instant),
-    ) -> oneshot::Receiver<Heard> {
-        let command_len = match &order.action {
+        to: Destination,
+        command: Order,
+        deadline: Instant,
+    ) -> oneshot::Receiver<ProposerAnswer> {
+        let command_len = match &command.action {
             Action::Change { command, .. } | Action::Read(command) => command.len(),
             Action::Commit { command, .. } => command.len() + VERSION_LEN,
             Action::Reserve { .. } | Action::Release(_) | Action::Settle => 0,
         };
-        let (len, (tell, heard)) = (ORDER_LEN + order.name.len() + command_len, oneshot::channel());
-        let is_local = self.local_servers(snapshot).contains(&owner);
-        let fits = |message: &Message| {
-            (message.owner, message.timeout) == (owner, timeout)
-                && Arc::ptr_eq(&message.snapshot, snapshot)
-                && message.orders.len() < ORDERS_MAX
-                && (is_local || message.len + len <= ORDERS_LEN_MAX)
-        };
+        let len = CHANGE_LEN + command.name.len() + command_len;
+        let is_local = self.local_servers(&to.snapshot).contains(&to.owner);
+        let capacity = if is_local { Capacity::UNLIMITED } else { self.endpoint().batch_capacity() };
+        let (caller, answer) = oneshot::channel();
         let mut open = lock(&self.registers().messages);
         let is_first = open.is_empty();
-        let at = open.iter().rposition(fits).unwrap_or_else(|| {
-            let (orders, waiting) = (Vec::new(), Vec::new());
-            open.push(Message {
-                snapshot: snapshot.clone(),
-                owner,
-                timeout,
-                deadline,
-                len: 0,
-                orders,
-                waiting,
-            });
-            open.len() - 1
-        });
-        let message = &mut open[at];
-        (message.len, message.deadline) = (message.len + len, message.deadline.min(deadline));
-        message.orders.push(order);
-        message.waiting.push(tell);
+        open.add(
+            to,
+            WaitingChange { command, deadline, caller },
+            len,
+            Capacity { items: CHANGES_MAX, ..capacity },
+        );
         drop(open);
         if is_first {
-            // A task of its own, so that no change waits for another one to be polled.
-            self.window(QuorumKind::Write).runtime.spawn(self.clone().send_messages());
+            let take = |client: &Self| std::mem::take(&mut *lock(&client.registers().messages));
+            self.send_soon(QuorumKind::Write, take, Self::send_message);
         }
-        heard
+        answer
     }
 
-    async fn send_messages(self) {
-        others_first().await;
-        let open = std::mem::take(&mut *lock(&self.registers().messages));
-        let client = &self;
-        let send = |Message { snapshot, owner, timeout, deadline, orders, waiting, .. }| async move {
-            let outcomes = client.send_orders(&snapshot, owner, &[], orders, (timeout, deadline)).await;
-            let mut outcomes = outcomes.map(Vec::into_iter);
-            for waiting in waiting {
-                let heard = outcomes.as_mut().map(|outcomes| outcomes.next().unwrap_or(Outcome::Interrupted));
-                // The caller may have stopped waiting.
-                let _ = waiting.send(heard.map_err(|error| error.clone()));
-            }
-        };
-        stream::iter(open).for_each_concurrent(None, send).await;
+    async fn send_message(self, Packed { key: to, items, .. }: Packed<Destination, WaitingChange>) {
+        let Some(deadline) = items.iter().map(|change| change.deadline).min() else { return };
+        let (commands, callers): (_, Vec<_>) =
+            items.into_iter().map(|change| (change.command, change.caller)).unzip();
+        let mut outcomes = self.send_commands(&to, &[], commands, deadline).await.map(Vec::into_iter);
+        for caller in callers {
+            let answer = outcomes.as_mut().map(|outcomes| outcomes.next().unwrap_or(Outcome::Interrupted));
+            // The caller may have stopped waiting.
+            let _ = caller.send(answer.map_err(|error| error.clone()));
+        }
     }
 
-    pub(super) async fn send_orders(
+    pub(super) async fn send_commands(
         &self,
-        snapshot: &Snapshot,
-        owner: ServerIndex,
+        Destination { snapshot, owner, timeout }: &Destination,
         passed_over: &[ServerIndex],
-        orders: Vec<Order>,
-        (timeout, deadline): (Duration, Instant),
+        commands: Vec<Order>,
+        deadline: Instant,
     ) -> Result<Vec<Outcome>, CallError> {
-        let (left, len) = (deadline.saturating_duration_since(Instant::now()), orders.len());
-        let silence = Some((timeout / SILENCE_SHARE).min(self.config().silence_max));
-        let passed_on = orders.iter().any(|order| order.action.is_first_copy());
-        let options = CallOptions { silence, passed_on, ..CallOptions::until(deadline) };
-        let (ring, timeout_ms) = (snapshot.ring.id(), u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
-        let propose = Propose { ring, owner, passed_over: passed_over.to_vec(), timeout_ms, orders };
-        let to = snapshot.address_of(owner).map_err(CallError::NoAddress)?;
-        let call = self.endpoint().ask_owned(to, Request::Client(ClientRequest::Propose(propose)), options);
-        let answered = call.with_failover(snapshot.ring.servers().len() > 1).await;
+        let len = commands.len();
+        let left = deadline.saturating_duration_since(Instant::now());
+        let options = CallOptions {
+            silence: Some(self.silence(*timeout)),
+            passed_on: commands.iter().any(|command| command.action.is_first_copy()),
+            ..CallOptions::until(deadline)
+        };
+        let request = ClientRequest::Propose(Propose {
+            ring: snapshot.ring.id(),
+            owner: *owner,
+            passed_over: passed_over.to_vec(),
+            timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
+            orders: commands,
+        });
+        let answered = self.call(snapshot, *owner, request, options, snapshot.ring.servers().len() > 1).await;
         self.window(QuorumKind::Write).heard(&answered);
         let Answered { answer, maybe_done_before, .. } = answered?;
         let mut outcomes = match answer {
@@ -117,13 +96,11 @@ impl<S: Socket> Client<S> {
             Answer::Client(_) | Answer::Replica(_) | Answer::Admin(_) => vec![Outcome::Interrupted; len],
         };
         // The answer covers only the last execution.
-        let is_undecided =
-            |outcome: &&mut Outcome| !matches!(outcome, Outcome::Done { .. } | Outcome::Reserved { .. });
-        outcomes
-            .iter_mut()
-            .filter(|_| maybe_done_before)
-            .filter(is_undecided)
-            .for_each(|outcome| *outcome = Outcome::Interrupted);
+        for outcome in &mut outcomes {
+            if maybe_done_before && !matches!(outcome, Outcome::Done { .. } | Outcome::Reserved { .. }) {
+                *outcome = Outcome::Interrupted;
+            }
+        }
         Ok(outcomes)
     }
 }

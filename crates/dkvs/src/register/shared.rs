@@ -9,7 +9,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::LenEstimate;
-use dkvs_net::CallError;
+use dkvs_net::{CallError, Packer};
 use dkvs_proto::message::register::{Held, Order, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -19,11 +19,11 @@ use crate::snapshot::Snapshot;
 
 pub(crate) struct Shared {
     /// Reads share a batch if their commands and timeouts are equal. Each has its deadline.
-    pub(super) reads: Coalescer<(Bytes, Duration), (Instant, oneshot::Sender<Direct>)>,
+    pub(super) reads: Coalescer<(Bytes, Duration), WaitingRead>,
     pub(super) reply_len: LenEstimate,
-    pub(super) messages: Mutex<Vec<Message>>,
-    /// The owner that the client passes over, and until when.
-    pub(super) shunned: Mutex<Option<(ServerName, Instant)>>,
+    pub(super) messages: Mutex<Packer<Destination, WaitingChange>>,
+    /// The owner that others reach and this client does not, and until when it is passed over.
+    pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(super) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
 }
@@ -31,27 +31,38 @@ pub(crate) struct Shared {
 /// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
 pub(super) type Direct = Result<(Held, Hint), Option<Hint>>;
 
-pub(super) type Heard = Result<Outcome, CallError>;
+pub(super) type WaitingRead = (Instant, oneshot::Sender<Direct>);
 
-/// Where an order goes first.
+pub(super) type ProposerAnswer = Result<Outcome, CallError>;
+
+/// Changes share a message if they go to the same proposer, and have the same timeout.
+pub(super) struct Destination {
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) owner: ServerIndex,
+    pub(super) timeout: Duration,
+}
+
+impl PartialEq for Destination {
+    fn eq(&self, other: &Self) -> bool {
+        self.owner == other.owner
+            && self.timeout == other.timeout
+            && Arc::ptr_eq(&self.snapshot, &other.snapshot)
+    }
+}
+
+pub(super) struct WaitingChange {
+    pub(super) command: Order,
+    pub(super) deadline: Instant,
+    pub(super) caller: oneshot::Sender<ProposerAnswer>,
+}
+
+/// Where a command goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hint {
     /// To this owner, which has told the value and the time a moment ago.
     Proposer(RingId, ServerIndex),
     /// Not to this one, which has just failed.
     Avoid(RingId, ServerIndex),
-}
-
-/// Changes for one proposer.
-pub(super) struct Message {
-    pub(super) snapshot: Arc<Snapshot>,
-    pub(super) owner: ServerIndex,
-    /// Orders share a message if their timeouts are equal. It has the earliest of their deadlines.
-    pub(super) timeout: Duration,
-    pub(super) deadline: Instant,
-    pub(super) len: usize,
-    pub(super) orders: Vec<Order>,
-    pub(super) waiting: Vec<oneshot::Sender<Heard>>,
 }
 
 #[derive(Default)]
@@ -65,8 +76,14 @@ pub(super) struct Numbers {
 
 impl Default for Shared {
     fn default() -> Self {
-        let (reads, messages, shunned, numbers, wall_clock) = Default::default();
-        Self { reads, reply_len: LenEstimate::new(128), messages, shunned, numbers, wall_clock }
+        Self {
+            reads: Coalescer::default(),
+            reply_len: LenEstimate::new(128),
+            messages: Mutex::default(),
+            unreachable: Mutex::default(),
+            numbers: Arc::default(),
+            wall_clock: OnceLock::new(),
+        }
     }
 }
 

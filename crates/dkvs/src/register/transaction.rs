@@ -31,7 +31,7 @@ use dkvs_proto::message::register::{Action, Outcome};
 use tokio::time::Instant;
 
 use super::id::Waiting;
-use super::propose::Ordered;
+use super::propose::Executed;
 use super::shared::Hint;
 use super::{Register, nonsense};
 use crate::error::{Error, QuorumKind};
@@ -96,7 +96,7 @@ struct Run {
 }
 
 struct Reservation {
-    reserved: Ordered,
+    reserved: Executed,
     /// The commit has the same id, and so skips the proposer's queue.
     stamp: Stamp,
     _waiting: Option<Waiting>,
@@ -214,7 +214,7 @@ impl<S: Socket> Transaction<S> {
         self.enter_window().await?;
         let (stamp, _waiting) = self.register.client.stamp(None);
         let action = Action::Reserve { op: stamp.op, hold_ms: self.hold_ms };
-        let reserved = self.register.order(action, self.start, false, None).await?;
+        let reserved = self.register.submit(action, self.start, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
         let slot = Slot::new(value, *now);
@@ -248,7 +248,7 @@ impl<S: Socket> Transaction<S> {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
         };
         let is_batched = has_company && run.reservation.is_none();
-        let stored = self.register.order(action, self.start, is_batched, run.timekeeper).await?.decided()?;
+        let stored = self.register.submit(action, self.start, is_batched, run.timekeeper).await?.decided()?;
         if stored.reply.is_empty() {
             return Ok(None);
         }

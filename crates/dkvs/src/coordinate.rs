@@ -1,0 +1,221 @@
+//! Takes an operation on a quorum key to a coordinator: one of the key's owners, or else any server, which forwards it.
+//!
+//! [`Route`] decides when a write may fail over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::quorum::route::{End, Route, RouteReply};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Answered, CallError, CallOptions, Socket};
+use dkvs_proto::message::Answer;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
+use tokio::time::Instant;
+
+use crate::client::{Client, NONSENSE, silent};
+use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
+use crate::failover::{Attempt, Attempts, Operation};
+use crate::snapshot::{Chosen, Snapshot, Terms};
+
+/// An operation for a coordinator.
+#[derive(Clone, Copy)]
+pub(crate) struct Task<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) kind: QuorumKind,
+    pub(crate) chosen: Chosen,
+    pub(crate) sloppy: Option<bool>,
+    pub(crate) deadline: Instant,
+    /// Whether a long answer ends the operation with [`long_answer`].
+    pub(crate) is_short_only: bool,
+    /// Whether an owner in this process coordinates it, in place of the first owner.
+    pub(crate) prefers_local: bool,
+}
+
+/// The result of a coordinated operation.
+pub(crate) struct Done<A> {
+    pub(crate) answer: A,
+    /// Whether an earlier attempt may also have been applied, by another server or before this one restarted.
+    pub(crate) is_repeated: bool,
+    /// The snapshot to which the server indices in `answer` refer.
+    pub(crate) snapshot: Arc<Snapshot>,
+}
+
+/// A task under way. `request` builds the message of each attempt, and `read` extracts the result from its answer.
+struct Coordination<'a, S: Socket, Q, R> {
+    client: &'a Client<S>,
+    task: Task<'a>,
+    request: Q,
+    read: R,
+    candidates: Candidates,
+}
+
+/// The servers to try on one ring.
+struct Candidates {
+    snapshot: Arc<Snapshot>,
+    route: Route,
+    last: Option<ServerIndex>,
+    is_sloppy: bool,
+    silence: Duration,
+}
+
+impl<S: Socket> Client<S> {
+    pub(crate) async fn coordinate<A>(
+        &self,
+        task: Task<'_>,
+        request: impl Fn(Terms) -> ClientRequest,
+        read: impl Fn(ClientAnswer) -> Option<A>,
+    ) -> Result<Done<A>, Error> {
+        let mut attempts = Attempts::new(Instant::now(), task.deadline);
+        if task.kind == QuorumKind::Write && task.chosen.w.is_none() && self.snapshot().lacks_defaults() {
+            Box::pin(self.learn_defaults(task.deadline)).await;
+        }
+        let candidates = self.candidates(self.snapshot(), &task);
+        let mut operation = Coordination { client: self, task, request, read, candidates };
+        let answer = self.fail_over(&mut operation, &mut attempts).await?;
+        let Candidates { snapshot, route, .. } = operation.candidates;
+        Ok(Done { answer, is_repeated: route.maybe_done(), snapshot })
+    }
+
+    fn candidates(&self, snapshot: Arc<Snapshot>, task: &Task<'_>) -> Candidates {
+        let n = snapshot.copies(task.chosen);
+        let is_sloppy = self.is_sloppy(task.sloppy, &snapshot);
+        let left = task.deadline.saturating_duration_since(Instant::now());
+        // If all owners are silent, a stand-in still needs its share of the time.
+        let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
+        let silence = self.silence(left).min(left / shares);
+        let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
+        let servers = snapshot.candidates(task.key, n, &local, &self.overdue(task.kind));
+        let last = servers.last().copied();
+        Candidates {
+            snapshot,
+            route: Route::new(servers, task.kind == QuorumKind::Write),
+            last,
+            is_sloppy,
+            silence,
+        }
+    }
+}
+
+/// An attempt that may have been applied, and cannot begin any more.
+const MAYBE_DONE: RouteReply = RouteReply::Unanswered { maybe_done: true, may_begin: false };
+
+impl<S: Socket, A, Q, R> Operation for Coordination<'_, S, Q, R>
+where
+    Q: Fn(Terms) -> ClientRequest,
+    R: Fn(ClientAnswer) -> Option<A>,
+{
+    type Output = A;
+
+    async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
+        let route = &mut self.candidates.route;
+        attempts.maybe_done = route.end() != End::NotDone;
+        route.next_server().filter(|_| Instant::now() < attempts.deadline)
+    }
+
+    async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
+        let Task { key, kind, chosen, deadline, is_short_only, .. } = self.task;
+        let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
+        let request =
+            match snapshot.terms(chosen, *is_sloppy, deadline.saturating_duration_since(Instant::now())) {
+                Ok(terms) => (self.request)(terms),
+                Err(error) => return Attempt::Outdated(snapshot.clone(), error.into()),
+            };
+        let is_forwarded =
+            kind == QuorumKind::Write && !snapshot.coordinates(server, key, snapshot.copies(chosen));
+        let options = CallOptions {
+            silence: Some(*silence),
+            passed_on: is_forwarded,
+            is_short_only,
+            ..CallOptions::until(deadline)
+        };
+        let answered = self.client.call(snapshot, server, request, options, Some(server) != *last).await;
+        self.client.window(kind).heard(&answered);
+        match answered {
+            Ok(Answered {
+                answer: Answer::Client(ClientAnswer::Failed(failure)), maybe_done_before, ..
+            }) => self.candidates.failed(server, kind, failure, maybe_done_before, attempts),
+            Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
+                snapshot.trust(server);
+                self.candidates.answered(server, (self.read)(answer), maybe_done_before, attempts)
+            }
+            Ok(Answered { maybe_done_before, .. }) => {
+                self.candidates.answered(server, None, maybe_done_before, attempts)
+            }
+            Err(error) => self.candidates.unanswered(server, &error, attempts),
+        }
+    }
+
+    fn restart(&mut self, snapshot: Arc<Snapshot>, attempts: &Attempts) {
+        self.candidates = self.client.candidates(snapshot, &self.task);
+        if attempts.maybe_done {
+            self.candidates.route.heard(MAYBE_DONE, false);
+        }
+    }
+}
+
+impl Candidates {
+    /// `result` is `None` if the answer does not fit the request.
+    fn answered<A>(
+        &mut self,
+        server: ServerIndex,
+        result: Option<A>,
+        maybe_done_before: bool,
+        attempts: &mut Attempts,
+    ) -> Attempt<A> {
+        let reply = if result.is_some() { RouteReply::Coordinated } else { RouteReply::Nonsense };
+        self.route.heard(reply, maybe_done_before);
+        let Some(result) = result else {
+            attempts.report(self.snapshot.name(server), OwnerReport::Failed(NONSENSE.into()));
+            return Attempt::InVain;
+        };
+        Attempt::Done(result)
+    }
+
+    fn failed<A>(
+        &mut self,
+        server: ServerIndex,
+        kind: QuorumKind,
+        failure: Failure,
+        maybe_done_before: bool,
+        attempts: &mut Attempts,
+    ) -> Attempt<A> {
+        let (reply, error) = self.snapshot.failed(server, kind, failure);
+        // The server may have applied the write before it restarted. It forwarded nothing, or the call would have
+        // failed. So treat it as a silent server, which allows failover.
+        if maybe_done_before {
+            self.route.heard(MAYBE_DONE, false);
+        }
+        if matches!(error, Error::WrongRing { .. }) {
+            attempts.report(self.snapshot.name(server), OwnerReport::Failed(error.to_string()));
+            attempts.maybe_done = self.route.maybe_done();
+            return Attempt::Outdated(self.snapshot.clone(), error);
+        }
+        if self.route.heard(reply, false) {
+            return Attempt::Failed(error);
+        }
+        attempts.report(self.snapshot.name(server), OwnerReport::Failed(error.reason()));
+        Attempt::InVain
+    }
+
+    fn unanswered<A>(
+        &mut self,
+        server: ServerIndex,
+        error: &CallError,
+        attempts: &mut Attempts,
+    ) -> Attempt<A> {
+        if matches!(error, CallError::LongAnswer) {
+            return Attempt::Failed(long_answer(self.snapshot.name(server)));
+        }
+        // A busy server is not suspected: writing one key through two coordinators adds work.
+        if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
+            self.snapshot.suspect(server);
+        }
+        let reply = RouteReply::Unanswered {
+            maybe_done: !error.nothing_was_done(),
+            may_begin: error.may_begin_later(),
+        };
+        self.route.heard(reply, false);
+        attempts.report(self.snapshot.name(server), silent(error));
+        Attempt::InVain
+    }
+}

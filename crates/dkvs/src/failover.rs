@@ -1,0 +1,98 @@
+//! The failover loop: tries one server after another, and follows a membership change on the way.
+//!
+//! Which server comes next, and whether there may be another attempt at all, depends on the [`Operation`]. A put must
+//! not be applied twice ([`crate::coordinate`]). A change of a register has an id, and is repeated until its deadline.
+
+use std::sync::Arc;
+
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_net::Socket;
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::error::{Error, OwnerReport, QuorumKind, no_server};
+use crate::snapshot::Snapshot;
+
+/// An operation that one server carries out.
+pub(crate) trait Operation {
+    type Output;
+
+    /// The server for the next attempt. `None` if there must be none.
+    async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex>;
+
+    async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<Self::Output>;
+
+    /// Begins anew on another ring.
+    fn restart(&mut self, snapshot: Arc<Snapshot>, attempts: &Attempts);
+}
+
+/// How an attempt has ended.
+pub(crate) enum Attempt<A> {
+    Done(A),
+    /// Another attempt may succeed.
+    InVain,
+    /// It may succeed on a newer ring than that of this snapshot.
+    Outdated(Arc<Snapshot>, Error),
+    Failed(Error),
+}
+
+/// What has happened to an operation so far.
+pub(crate) struct Attempts {
+    start: Instant,
+    pub(crate) deadline: Instant,
+    /// Whether some attempt may have taken effect.
+    pub(crate) maybe_done: bool,
+    /// Each server's last report.
+    pub(crate) reports: Vec<(ServerName, OwnerReport)>,
+    /// The size of the quorum, once a server has told that it missed it.
+    pub(crate) needed: Option<usize>,
+}
+
+impl<S: Socket> Client<S> {
+    pub(crate) async fn fail_over<O: Operation>(
+        &self,
+        operation: &mut O,
+        attempts: &mut Attempts,
+    ) -> Result<O::Output, Error> {
+        while let Some(server) = operation.next_server(attempts).await {
+            match operation.attempt(server, attempts).await {
+                Attempt::Done(output) => return Ok(output),
+                Attempt::InVain => {}
+                Attempt::Outdated(snapshot, error) => {
+                    // Boxed, so that this rare path does not enlarge every operation's future.
+                    let followed = Box::pin(self.follow(&snapshot, error, attempts.deadline)).await;
+                    followed.map_err(|error| attempts.unless_done(error))?;
+                    operation.restart(self.snapshot(), attempts);
+                }
+                Attempt::Failed(error) => return Err(error),
+            }
+        }
+        Err(attempts.error())
+    }
+}
+
+impl Attempts {
+    pub(crate) fn new(start: Instant, deadline: Instant) -> Self {
+        Self { start, deadline, maybe_done: false, reports: Vec::new(), needed: None }
+    }
+
+    pub(crate) fn report(&mut self, server: ServerName, report: OwnerReport) {
+        self.reports.retain(|(other, _)| *other != server);
+        self.reports.push((server, report));
+    }
+
+    /// The error once no attempt is left.
+    pub(crate) fn error(&self) -> Error {
+        let mut report = no_server(self.reports.clone(), self.start);
+        if let Some(needed) = self.needed {
+            report.kind = if self.maybe_done { QuorumKind::Write } else { QuorumKind::Read };
+            report.needed = needed;
+        }
+        if self.maybe_done { Error::Unknown(report) } else { Error::Unavailable(report) }
+    }
+
+    /// A server's refusal is the operation's error, unless an earlier attempt may have taken effect.
+    pub(crate) fn unless_done(&self, refusal: Error) -> Error {
+        if self.maybe_done { self.error() } else { refusal }
+    }
+}

@@ -1,0 +1,201 @@
+//! The direct read, for one key or many: the client asks a quorum of the owners itself, through `FuturesUnordered`.
+//!
+//! A message costs about as much as the work for a key, so keys that go to the same owner share messages. An owner
+//! leaves out the copies that do not fit its answer. While values are long, each is asked for in a message of its own.
+
+use bytes::Bytes;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::LenEstimate;
+use dkvs_net::{CallError, CallOptions, Capacity, Packed, Packer, Socket};
+use dkvs_proto::message::Answer;
+use dkvs_proto::message::client::ClientRequest;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::error::QuorumKind;
+use crate::snapshot::Snapshot;
+
+/// The most bytes of a key's encoded length.
+const LEN_LEN: usize = 3;
+
+/// The rules for one kind of key.
+pub(crate) trait Rules {
+    /// One key's progress towards its quorum.
+    type Progress;
+    /// What an owner tells about a key.
+    type Copy;
+    /// Why an owner has told nothing.
+    type Failure;
+    type Outcome;
+
+    /// The most keys in a message, so that their copies without values fit a datagram.
+    const KEYS_MAX: usize;
+
+    fn copy_len(copy: &Self::Copy) -> usize;
+
+    /// Has `ask` put the first questions about a key. The error ends its read at once.
+    fn begin(&self, key: &Bytes, ask: impl FnMut(Question)) -> Result<Self::Progress, Self::Outcome>;
+
+    fn request(&self, question: Question, keys: impl Iterator<Item = Bytes>) -> ClientRequest;
+
+    /// The copies of the message's first keys.
+    fn copies(
+        &self,
+        owner: ServerIndex,
+        answer: Result<Answer, CallError>,
+    ) -> Result<Copies<Self::Copy>, Self::Failure>;
+
+    fn count(
+        &mut self,
+        progress: &mut Self::Progress,
+        question: Question,
+        told: Told<'_, Self>,
+    ) -> Step<Self::Outcome>;
+}
+
+pub(crate) type Copies<C> = SmallVec<[Option<C>; 1]>;
+
+/// What one owner is asked about a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Question {
+    pub(crate) owner: ServerIndex,
+    pub(crate) with_values: bool,
+    /// Whether the read can do without this owner.
+    pub(crate) has_failover: bool,
+}
+
+/// An owner's answer about one key.
+pub(crate) enum Told<'a, R: Rules + ?Sized> {
+    Copy(R::Copy),
+    /// The owner cannot tell now.
+    Nothing,
+    /// Earlier keys have filled the answer.
+    CutOff,
+    Failed(&'a R::Failure),
+}
+
+pub(crate) enum Step<O> {
+    Wait,
+    Ask(Question),
+    /// Ask in a message without other keys.
+    AskAlone(Question),
+    Done(O),
+}
+
+/// A read of some keys.
+pub(crate) struct DirectRead<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) keys: &'a [Bytes],
+    /// The servers of this process.
+    pub(crate) local: &'a [ServerIndex],
+    /// Of the copies with values in recent batches.
+    pub(crate) copy_len: &'a LenEstimate,
+    /// The bytes that a request for values has beside its keys.
+    pub(crate) command_len: usize,
+    pub(crate) deadline: Instant,
+    /// As in [`CallOptions`].
+    pub(crate) is_short_only: bool,
+}
+
+impl DirectRead<'_> {
+    /// Calls `done` once for each key, with its index, as soon as its outcome is known. The caller holds a permit of
+    /// the read window.
+    pub(crate) async fn run<S: Socket, R: Rules>(
+        self,
+        client: &Client<S>,
+        mut rules: R,
+        mut done: impl FnMut(usize, R::Outcome),
+    ) {
+        let datagram = Capacity { items: R::KEYS_MAX, ..client.endpoint().batch_capacity() };
+        let mut packer = Packer::default();
+        let mut reads = SmallVec::<[Option<R::Progress>; 1]>::with_capacity(self.keys.len());
+        for (index, key) in self.keys.iter().enumerate() {
+            let begun = rules.begin(key, |question| self.pack(&mut packer, index, question, datagram));
+            reads.push(begun.map_err(|outcome| done(index, outcome)).ok());
+        }
+        let mut left = reads.iter().flatten().count();
+        let mut under_way = FuturesUnordered::new();
+        while left > 0 {
+            for message in std::mem::take(&mut packer) {
+                let request =
+                    rules.request(message.key, message.items.iter().map(|&index| self.keys[index].clone()));
+                let silence = client.silence(self.deadline.saturating_duration_since(Instant::now()));
+                let options = CallOptions {
+                    silence: Some(silence),
+                    is_short_only: self.is_short_only,
+                    ..CallOptions::until(self.deadline)
+                };
+                let call =
+                    client.call(self.snapshot, message.key.owner, request, options, message.key.has_failover);
+                under_way.push(call.map(move |answered| (message, answered)));
+            }
+            let Some((Packed { key: question, items: indices, .. }, answered)) = under_way.next().await
+            else {
+                return;
+            };
+            client.window(QuorumKind::Read).heard(&answered);
+            let mut copies = rules.copies(question.owner, answered.map(|answered| answered.answer));
+            if let Ok(copies) = &copies {
+                self.learn_lengths::<R>(question, indices.len(), copies, datagram);
+            }
+            for (position, index) in indices.into_iter().enumerate() {
+                let Some(progress) = &mut reads[index] else { continue };
+                match rules.count(progress, question, told(&mut copies, position)) {
+                    Step::Wait => {}
+                    Step::Ask(next) => self.pack(&mut packer, index, next, datagram),
+                    Step::AskAlone(next) => packer.add(next, index, 1, Capacity { bytes: 0, ..datagram }),
+                    Step::Done(outcome) => {
+                        reads[index] = None;
+                        left -= 1;
+                        done(index, outcome);
+                    }
+                }
+            }
+        }
+    }
+
+    fn pack(
+        &self,
+        packer: &mut Packer<Question, usize>,
+        index: usize,
+        question: Question,
+        datagram: Capacity,
+    ) {
+        let capacity = if self.local.contains(&question.owner) {
+            Capacity::UNLIMITED
+        } else if question.with_values {
+            let items = (datagram.bytes / self.copy_len.get().max(1)).clamp(1, datagram.items);
+            Capacity { items, bytes: datagram.bytes.saturating_sub(self.command_len), ..datagram }
+        } else {
+            datagram
+        };
+        packer.add(question, index, LEN_LEN + self.keys[index].len(), capacity);
+    }
+
+    fn learn_lengths<R: Rules>(
+        &self,
+        question: Question,
+        asked: usize,
+        copies: &Copies<R::Copy>,
+        datagram: Capacity,
+    ) {
+        if question.with_values && self.keys.len() > 1 && !self.local.contains(&question.owner) {
+            let longest = copies.iter().flatten().map(R::copy_len).max().unwrap_or(0);
+            let is_cut_off = copies.len() < asked;
+            self.copy_len.saw(if is_cut_off { datagram.bytes / copies.len().max(1) } else { longest });
+        }
+    }
+}
+
+fn told<R: Rules>(copies: &mut Result<Copies<R::Copy>, R::Failure>, position: usize) -> Told<'_, R> {
+    match copies {
+        Ok(copies) if copies.is_empty() => Told::Nothing,
+        Ok(copies) => copies
+            .get_mut(position)
+            .map_or(Told::CutOff, |copy| copy.take().map_or(Told::Nothing, Told::Copy)),
+        Err(failure) => Told::Failed(failure),
+    }
+}
