@@ -204,7 +204,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::replica::tests::disk::Disk;
+    use dkvs_fake_disk::Disk;
     use crate::replica::tests::open;
     use crate::{Terms, place_of, start_of};
 

@@ -281,7 +281,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::replica::tests::disk::{Disk, DiskStore};
+    use dkvs_fake_disk::{Disk, FakeStore};
     use crate::replica::tests::{Life, open, play};
 
     fn view(epoch: u64) -> View {
@@ -289,7 +289,7 @@ mod tests {
         View { epoch, ..View::first(Layout { copies: 3, servers }) }
     }
 
-    async fn start(disk: &Disk) -> (Life, Views<DiskStore>) {
+    async fn start(disk: &Disk) -> (Life, Views<FakeStore>) {
         let life = open(disk).await;
         let notes = life.read(Notes::read).await.unwrap();
         let (name, view) = (ServerName::new("a", 1).unwrap(), notes.view.clone().unwrap_or(view(0)));

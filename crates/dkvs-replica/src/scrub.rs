@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
     use crate::replica::ReplicaConfig;
-    use crate::replica::tests::disk::Disk;
+    use dkvs_fake_disk::Disk;
     use crate::replica::tests::{KEY, open, open_with, play, read_record, value};
 
     #[test]
@@ -158,7 +158,7 @@ mod tests {
                 };
                 let life = open_with(&disk, change).await;
                 let record = read_record(&life.has_put(1, value("v")).await.record);
-                assert!(disk.flip(&KEY));
+                assert!(crate::replica::tests::flip_record(&disk, &KEY));
                 assert_eq!(life.is_at_hand(&KEY), is_in_memory);
 
                 let (clock, passes) = (Rc::new(Clock::new(Arc::new(|| 1_000), 1_000)), Rc::new(Cell::new(0)));

@@ -1,79 +1,25 @@
-//! The disk of a server, and its state after a crash.
-//!
-//! ```text
-//!   commit ──> journal ──(its delay passes)──> visible to readers, caller answered
-//!                 └─────(fsync, or the flush interval passes)──> on the platter
-//!
-//!   killed process   all answered commits stay; the commit under way is there whole, or not at all
-//!   power cut        the platter stays, and some of the next commits, each whole
-//! ```
-//! A [`Disk`] outlives its server. [`SimStore::open`](store::SimStore::open) gives a store to one life of the
-//! server. Like the real data directory, it also reports how the last life ended. After that the old store
-//! does nothing any more.
-//!
-//! Faults: slow commits, passing read errors, commits that fail (the store then takes no more writes, like a
-//! real one), a full disk, flipped bits in a record, an unreadable entry, an emptied directory, an older copy put back.
-//!
-//! The files of the engine are not simulated. The real engine checks its journal and drops a torn batch as a
-//! whole. So a server sees only flipped bits in values, errors, and missing last batches.
+//! The disk of a simulated server: a [fake disk](dkvs_fake_disk) whose records the checkers can read.
 
-mod contents;
+mod recording;
 mod registers;
-pub mod store;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_fake_disk::{DiskConditions, Tree};
 use dkvs_replica::{Kept, StoredRecord};
-use dkvs_storage::{Batch, Keyspace, StoreError};
+use dkvs_storage::Keyspace;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use self::recording::Recording;
 use crate::history::{DiskCensus, Micros};
-use crate::network_faults::flip;
 use crate::plan::{DISK_FREE_BYTES_MIN, KEY_PREFIX};
 use crate::recorder::Recorder;
-use crate::trace::{Trace, micros, now};
-
-type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;
-
-/// The current behaviour of a disk.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct DiskConditions {
-    /// Longest read.
-    pub read_max: Duration,
-    /// Longest commit without a flush.
-    pub write_max: Duration,
-    /// Longest commit with a flush.
-    pub flush_max: Duration,
-    /// Probability that a read fails. It succeeds when repeated.
-    pub read_fault: f64,
-    /// Probability that a commit fails. Then the store takes no more writes.
-    pub write_fault: f64,
-    /// Free bytes. With none, every commit fails.
-    pub free: u64,
-    /// Whether the disk stands still, because the machine is paused.
-    pub frozen: bool,
-}
-
-impl DiskConditions {
-    /// A good disk.
-    #[must_use]
-    pub fn healthy() -> Self {
-        Self {
-            read_max: Duration::from_micros(500),
-            write_max: Duration::from_millis(1),
-            flush_max: Duration::from_millis(4),
-            read_fault: 0.0,
-            write_fault: 0.0,
-            free: u64::MAX,
-            frozen: false,
-        }
-    }
-}
+use crate::trace::Trace;
 
 /// A copy of a disk, to be put back later.
 #[derive(Clone, Debug)]
@@ -83,39 +29,16 @@ pub struct Copy {
     pub at: Micros,
 }
 
-/// A batch that is not on the platter yet.
-#[derive(Debug)]
-struct Pending {
-    batch: Batch,
-    /// The time of its answer; `None` while the commit is under way.
-    answered: Option<Micros>,
-}
-
-#[derive(Debug)]
-struct Platter {
-    synced: Tree,
-    journal: Vec<Pending>,
-    visible: Tree,
-    /// The number of the life that may use the disk. Stores of other lives are closed.
-    life: u64,
-    used: bool,
-    clean: bool,
-    /// Whether it was put back from a copy, and no server has started on it since.
-    is_copy: bool,
-    poison: Option<Arc<str>>,
-    poisoned_at: Option<Micros>,
-    conditions: DiskConditions,
-    flush_interval: Duration,
-    random: StdRng,
-}
-
 /// The disk of a server. Clones are the same disk.
 #[derive(Clone, Debug)]
-pub struct Disk {
-    platter: Arc<Mutex<Platter>>,
-    server: ServerIndex,
-    recorder: Arc<Recorder>,
-    trace: Arc<Trace>,
+pub struct Disk(dkvs_fake_disk::Disk);
+
+impl Deref for Disk {
+    type Target = dkvs_fake_disk::Disk;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 impl Disk {
@@ -128,94 +51,19 @@ impl Disk {
         recorder: Arc<Recorder>,
         trace: Arc<Trace>,
     ) -> Self {
-        let platter = Platter {
-            synced: Tree::new(),
-            journal: Vec::new(),
-            visible: Tree::new(),
-            life: 0,
-            used: false,
-            clean: false,
-            is_copy: false,
-            poison: None,
-            poisoned_at: None,
-            conditions: DiskConditions::healthy(),
-            flush_interval,
-            random,
-        };
-        Self { platter: Arc::new(Mutex::new(platter)), server: ServerIndex::new(server), recorder, trace }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Platter> {
-        self.platter.lock().unwrap_or_else(PoisonError::into_inner)
+        let recording = Recording { server: ServerIndex::new(server), recorder, trace };
+        Self(dkvs_fake_disk::Disk::observed(flush_interval, random, Arc::new(recording)))
     }
 
     /// Marks the last stop as clean.
     pub fn mark_clean(&self) {
-        self.lock().clean = true;
-    }
-
-    /// Changes the disk's behaviour.
-    pub fn set(&self, change: impl FnOnce(&mut DiskConditions)) {
-        change(&mut self.lock().conditions);
+        self.lock().is_clean = true;
     }
 
     /// Whether the server takes no more writes until its next start.
     #[must_use]
     pub fn is_poisoned(&self) -> bool {
         self.lock().poison.is_some()
-    }
-
-    /// Ends a life after a kill. The operating system still has all answered commits.
-    pub fn kill(&self) {
-        let mut platter = self.lock();
-        let keep_last = platter.random.random_bool(0.5);
-        platter.journal.retain(|pending| pending.answered.is_some() || keep_last);
-        platter.begin_next_life();
-    }
-
-    /// Ends the life of a program that has ended by itself, perhaps after a write that failed. Whether that
-    /// write is there has to be settled before the next start.
-    pub fn settle(&self) {
-        let has_failed_write = self.lock().journal.iter().any(|pending| pending.answered.is_none());
-        if has_failed_write {
-            self.kill();
-        }
-    }
-
-    /// Ends a life after a power cut at the time `at`. Of the commits that were not flushed, a random number
-    /// stays, the oldest first. Without `may_lose`, only commits before the first answered one stay. Returns
-    /// whether an answered commit is lost.
-    pub fn cut_power(&self, at: Micros, may_lose: bool) -> bool {
-        let mut platter = self.lock();
-        let flushed_before = at.saturating_sub(micros(platter.flush_interval));
-        let is_flushed = |pending: &Pending| pending.answered.is_some_and(|at| at < flushed_before);
-        let flushed = platter.journal.iter().take_while(|pending| is_flushed(pending)).count();
-        let kept = platter.journal.len() - flushed;
-        let kept = flushed + platter.random.random_range(0..=kept);
-        let first_answered = platter.journal.iter().position(|pending| pending.answered.is_some());
-        // A server that must not lose anything has to flush before it answers. If it did not, it loses the
-        // commit here, and the invariants show the bug.
-        let kept = if may_lose { kept } else { kept.min(first_answered.unwrap_or(kept)) };
-        let lost_answered = platter.journal[kept..].iter().any(|pending| pending.answered.is_some());
-        platter.journal.truncate(kept);
-        platter.begin_next_life();
-        let Platter { synced, visible, journal, .. } = &mut *platter;
-        journal.clear();
-        synced.clone_from(visible);
-        lost_answered
-    }
-
-    /// Whether a power cut could lose answered commits.
-    #[must_use]
-    pub fn has_unflushed(&self) -> bool {
-        self.lock().journal.iter().any(|pending| pending.answered.is_some())
-    }
-
-    /// Empties the disk of a stopped server.
-    pub fn wipe(&self) {
-        let mut platter = self.lock();
-        platter.replace(Tree::new());
-        (platter.used, platter.is_copy) = (false, false);
     }
 
     /// Copies the disk, as a backup would.
@@ -226,9 +74,7 @@ impl Disk {
 
     /// Puts an older copy on the disk of a stopped server.
     pub fn restore(&self, copy: &Copy) {
-        let mut platter = self.lock();
-        platter.replace(copy.tree.clone());
-        (platter.used, platter.clean, platter.is_copy) = (true, false, true);
+        self.0.restore(copy.tree.clone());
     }
 
     /// Whether a starting server could prove that its directory is no copy.
@@ -317,90 +163,7 @@ impl Disk {
     /// The time since which the server takes no more writes; `None` if it does.
     #[must_use]
     pub fn poisoned_at(&self) -> Option<Micros> {
-        self.lock().poisoned_at
+        self.lock().poison.as_ref().map(|(_, at)| *at)
     }
 }
 
-impl Platter {
-    /// Starts the next life with the platter and the rest of the journal.
-    fn begin_next_life(&mut self) {
-        self.life += 1;
-        (self.poison, self.poisoned_at) = (None, None);
-        let Self { synced, journal, visible, .. } = self;
-        visible.clone_from(synced);
-        for pending in journal {
-            pending.answered.get_or_insert(0);
-            apply(visible, &pending.batch);
-        }
-    }
-
-    fn flip(&mut self, place: &(Keyspace, Bytes)) {
-        let mut value = self.visible.get(place).map(|value| value.to_vec()).unwrap_or_default();
-        flip(&mut value, &mut self.random);
-        self.spoil(place, value.into());
-    }
-
-    /// Changes the medium itself. Finished commits of this entry in the journal are hit as well, but not the commit
-    /// under way.
-    fn spoil(&mut self, place: &(Keyspace, Bytes), value: Bytes) {
-        if self.journal.is_empty() {
-            self.synced.insert(place.clone(), value.clone());
-        } else {
-            let mut batch = Batch::new();
-            batch.put(place.0, place.1.clone(), value.clone());
-            let pending = self.journal.iter().position(|pending| pending.answered.is_none());
-            self.journal.insert(pending.unwrap_or(self.journal.len()), Pending { batch, answered: Some(0) });
-        }
-        self.visible.insert(place.clone(), value);
-    }
-
-    fn replace(&mut self, tree: Tree) {
-        self.life += 1;
-        self.journal.clear();
-        self.synced.clone_from(&tree);
-        self.visible = tree;
-        (self.poison, self.poisoned_at) = (None, None);
-    }
-
-    /// Completes a commit whose caller did not wait for the end. Commits run one after the other, so this
-    /// must happen before the next one.
-    fn finish_abandoned(&mut self) {
-        let Self { journal, visible, .. } = self;
-        for pending in journal.iter_mut().filter(|pending| pending.answered.is_none()) {
-            pending.answered = Some(now());
-            apply(visible, &pending.batch);
-        }
-    }
-
-    fn flush(&mut self) {
-        for pending in self.journal.drain(..) {
-            apply(&mut self.synced, &pending.batch);
-        }
-    }
-
-    /// Moves commits to the platter that the background flush has reached by now.
-    fn flush_due(&mut self, at: Micros) {
-        let flushed_before = at.saturating_sub(micros(self.flush_interval));
-        let due = |pending: &Pending| pending.answered.is_some_and(|at| at < flushed_before);
-        let count = self.journal.iter().take_while(|pending| due(pending)).count();
-        for pending in self.journal.drain(..count) {
-            apply(&mut self.synced, &pending.batch);
-        }
-    }
-
-    fn poison(&mut self, reason: &str) -> StoreError {
-        let reason: Arc<str> = reason.into();
-        self.poison = Some(reason.clone());
-        self.poisoned_at = Some(now());
-        StoreError::Unknown { reason }
-    }
-}
-
-fn apply(tree: &mut Tree, batch: &Batch) {
-    for (keyspace, key, value) in batch.writes() {
-        match value {
-            Some(value) => tree.insert((keyspace, key.clone()), value.clone()),
-            None => tree.remove(&(keyspace, key.clone())),
-        };
-    }
-}

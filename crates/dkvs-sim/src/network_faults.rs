@@ -20,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dkvs_fake_disk::flip;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
@@ -334,16 +335,6 @@ fn damage(bytes: &mut Vec<u8>, random: &mut StdRng) {
             bytes[start..].iter_mut().take(16).for_each(|byte| *byte = random.random());
         }
         _ => flip(bytes, random),
-    }
-}
-
-/// Flips one to four bits.
-pub(crate) fn flip(bytes: &mut [u8], random: &mut StdRng) {
-    for _ in 0..random.random_range(1..=4) {
-        if !bytes.is_empty() {
-            let at = random.random_range(0..bytes.len());
-            bytes[at] ^= 1 << random.random_range(0..8);
-        }
     }
 }
 

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::value;
 use crate::clock::wall_clock;
-use crate::disk::store::SimStore;
+use dkvs_fake_disk::FakeStore;
 use crate::history::Given;
 use crate::host::PORT;
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
@@ -75,7 +75,7 @@ fn ring_for(shared: &Shared, me: ServerIndex) -> Result<(Arc<Ring>, Vec<SocketAd
 
 /// A running server. When it ends for any reason, its gauges are read.
 struct Life {
-    server: Server<SimSocket, SimStore>,
+    server: Server<SimSocket, FakeStore>,
     me: ServerIndex,
     shared: Arc<Shared>,
 }
@@ -124,7 +124,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
         }
         let ip = shared.ips[me.as_usize()];
         let socket = SimSocket::listen(ip, PORT, shared.network_faults.clone(), shared.trace.clone()).await?;
-        let (store, start) = SimStore::open(&parts.disk);
+        let (store, start) = FakeStore::open(&parts.disk);
         shared.trace.note(now(), format_args!("server {me} starts: {start:?}"));
         let server = match Server::start(socket, store, start, given(&shared, me), config).await {
             Ok(server) => Life { server, me, shared: shared.clone() },

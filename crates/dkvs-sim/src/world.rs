@@ -14,7 +14,9 @@ use dkvs_storage::Durability;
 use turmoil::Sim;
 
 use crate::clock::SkewedClock;
-use crate::disk::{Copy, DiskConditions};
+use dkvs_fake_disk::DiskConditions;
+
+use crate::disk::Copy;
 use crate::history::{Damage, Micros};
 use crate::host::Host;
 use crate::registers::losses;
@@ -369,7 +371,7 @@ impl World {
             self.kill(server);
         }
         if !self.is_up(server) {
-            self.shared.servers[server].disk.settle();
+            self.shared.servers[server].disk.resolve_failed_commit();
             // Hints that the old process could not write are gone with it.
             if !self.shared.servers[server].disk.is_hindered() {
                 self.hindered.remove(&server);

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
+use dkvs_fake_disk::{Entries, Tree, UNREADABLE};
 use dkvs_proto::register::Accepted;
 use dkvs_replica::registers::VoteNote;
 use dkvs_storage::Keyspace;
 
-use super::contents::{Entries, UNREADABLE};
-use super::{Disk, Tree};
+use super::Disk;
 use crate::faults::Spoil;
 use crate::history::registers::{Held, Name};
 use crate::plan::KEY_PREFIX;

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::server;
-use crate::disk::DiskConditions;
+use dkvs_fake_disk::DiskConditions;
 use crate::faults::{DiskFault, Fault};
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
 use crate::registers::losses;

@@ -41,7 +41,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{QUIET, shuffled};
-use crate::disk::DiskConditions;
+use dkvs_fake_disk::DiskConditions;
 use crate::faults::{Fault, OwnerFault, Strike};
 use crate::host::Host;
 use crate::invariants::acknowledged_writes_reach_all_owners::HINTED;

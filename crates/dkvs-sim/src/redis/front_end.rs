@@ -22,7 +22,7 @@ use turmoil::net::TcpListener;
 use super::PORT;
 use crate::client::Recorded;
 use crate::clock::wall_clock;
-use crate::disk::store::SimStore;
+use dkvs_fake_disk::FakeStore;
 use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
@@ -60,7 +60,7 @@ impl Machine for SimMachine {
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     me: ServerIndex,
-    server: &Server<SimSocket, SimStore>,
+    server: &Server<SimSocket, FakeStore>,
     stop: &CancellationToken,
 ) -> turmoil::Result {
     let host = me.as_usize();

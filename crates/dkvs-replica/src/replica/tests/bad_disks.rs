@@ -7,7 +7,7 @@ use dkvs_core::merkle::Leaves;
 
 use crate::disk::partition_at;
 
-use super::disk::Conditions;
+use dkvs_fake_disk::DiskConditions;
 use super::*;
 
 const SEEDS: u64 = 100;
@@ -139,11 +139,11 @@ impl Run {
 
     /// Restarts the server after a clean stop, a crash or a power cut.
     async fn end(&mut self) {
-        self.disk.set(|disk| *disk = Conditions::GOOD);
+        self.disk.set(|disk| *disk = DiskConditions::healthy());
         let stops_in_order = self.random.random_bool(0.3) && self.life.close().await.is_ok();
         if !stops_in_order && self.durability == Durability::Fsync && self.random.random_bool(0.5) {
             // A power cut may also undo bits that have flipped since the last sync.
-            self.disk.cut_power();
+            self.disk.cut_power(0, true);
         }
         self.life = Self::open(&self.disk, self.durability, self.table_bytes_max).await;
     }
@@ -153,7 +153,7 @@ impl Run {
             0 => self.end().await,
             1 => {
                 let faults = (self.random.random_range(0.0..0.2), self.random.random_range(0.0..0.1));
-                self.disk.set(|disk| (disk.read_fault, disk.commit_fault) = faults);
+                self.disk.set(|disk| (disk.read_fault, disk.write_fault) = faults);
             }
             2 => {
                 let free = [0, 1 << 19, u64::MAX][self.random.random_range(0..3)];
@@ -161,7 +161,7 @@ impl Run {
             }
             3 if self.rots => {
                 let key = self.key();
-                if self.disk.flip(&key) {
+                if flip_record(&self.disk, &key) {
                     self.expected.entry(key).or_default().is_damaged = true;
                 }
             }

@@ -4,7 +4,7 @@ use super::*;
 
 /// Leaves one put in flight, and a second put to the same key staged.
 async fn overlapping(disk: &Disk, life: &Life) -> [Made; 2] {
-    disk.set(|disk| disk.is_frozen = true);
+    disk.set(|disk| disk.frozen = true);
     let first = life.begin_put(1, value("first")).unwrap();
     sleep(A_WHILE).await;
     let second = life.begin_put(2, value("second")).unwrap();
@@ -23,7 +23,7 @@ fn a_change_builds_on_the_commit_under_way_and_is_answered_after_its_own() {
         let life = open(&disk).await;
         // Readers of a key in memory do not wait for the disk.
         let [first, second] = overlapping(&disk, &life).await;
-        disk.set(|disk| disk.is_frozen = false);
+        disk.set(|disk| disk.frozen = false);
         life.done(first.commit).await.unwrap();
         assert_eq!(life.record().await, read_record(&first.record));
         life.done(second.commit).await.unwrap();
@@ -41,15 +41,15 @@ fn what_was_built_on_a_failed_commit_fails_with_it_and_reads_go_on() {
         let life = open(&disk).await;
         let before = life.has_merged(&from_elsewhere(7, value("before"))).await;
         assert_eq!(before.missed, []);
-        disk.set(|disk| (disk.is_frozen, disk.commit_fault) = (true, 1.0));
+        disk.set(|disk| (disk.frozen, disk.write_fault) = (true, 1.0));
         let first = life.begin_put(1, value("first")).unwrap();
         sleep(A_WHILE).await;
         let second = life.begin_put(2, value("second")).unwrap();
-        disk.set(|disk| disk.is_frozen = false);
+        disk.set(|disk| disk.frozen = false);
         for made in [first, second] {
             assert!(life.done(made.commit).await.is_err());
         }
-        disk.set(|disk| disk.commit_fault = 0.0);
+        disk.set(|disk| disk.write_fault = 0.0);
         assert_eq!(life.shown().await, [value("before")]);
         let poisoned = |error| matches!(error, ReplicaError::Storage(StoreError::Poisoned { .. }));
         assert!(life.begin_put(3, value("third")).is_err_and(poisoned), "until the next start");
@@ -70,7 +70,7 @@ fn nothing_is_acknowledged_by_a_store_that_has_failed_since() {
         let life = open(&disk).await;
         let record = from_elsewhere(1, value("v"));
         life.has_merged(&record).await;
-        disk.set(|disk| disk.commit_fault = 1.0);
+        disk.set(|disk| disk.write_fault = 1.0);
         assert!(life.store.commit(Batch::new(), Durability::Fsync).await.is_err());
         let again = life.merge(&KEY, &record, Terms::BACKGROUND, &Lease::unlimited()).unwrap();
         assert!(matches!(life.done(again.commit).await, Err(StoreError::Poisoned { .. })));
@@ -85,7 +85,7 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
             let disk = Disk::new(1);
             let life = open(&disk).await;
             let [_, second] = overlapping(&disk, &life).await;
-            disk.set(|disk| disk.is_frozen = false);
+            disk.set(|disk| disk.frozen = false);
             if is_clean {
                 life.close().await.unwrap();
             } else {
@@ -130,12 +130,12 @@ fn an_answer_waits_for_the_disk_if_the_server_or_the_request_asks_for_it() {
                 [("merge", &merge), ("put", &put), ("hint", &keep), ("stand-in", &stand_in)];
             for (name, change) in changes {
                 life.done(change()).await.unwrap();
-                assert_eq!(disk.has_unsynced(), !is_on_disk, "{name}, {server:?}, asked for {asked:?}");
+                assert_eq!(disk.has_unflushed(), !is_on_disk, "{name}, {server:?}, asked for {asked:?}");
             }
             // The request changes nothing, but its record may be in memory only.
             life.has_put(3, value("x")).await;
             life.done(merge()).await.unwrap();
-            assert_eq!(disk.has_unsynced(), !is_on_disk, "repeated, {server:?}, asked for {asked:?}");
+            assert_eq!(disk.has_unflushed(), !is_on_disk, "repeated, {server:?}, asked for {asked:?}");
         }
     });
 }
@@ -169,7 +169,7 @@ fn while_the_disk_is_slow_clients_leave_capacity_for_other_servers() {
     play(async {
         let disk = Disk::new(1);
         let life = open_with(&disk, |config| config.change_bytes_max = 10_000).await;
-        disk.set(|disk| disk.is_frozen = true);
+        disk.set(|disk| disk.frozen = true);
         let refused = (1..1_000).map(|number| life.begin_put(number, value("v"))).find_map(Result::err);
         assert!(refused.is_some_and(is_overloaded));
         let record = from_elsewhere(1_000, value("w"));
@@ -179,7 +179,7 @@ fn while_the_disk_is_slow_clients_leave_capacity_for_other_servers() {
         };
         let refused = (2_000..2_030).map(merge).find_map(Result::err);
         assert!(refused.is_some_and(is_overloaded), "their budget has a limit too");
-        disk.set(|disk| disk.is_frozen = false);
+        disk.set(|disk| disk.frozen = false);
         life.done(merged.commit).await.unwrap();
         life.has_put(1_001, value("v")).await;
     });

@@ -14,7 +14,7 @@ fn no_memory(config: &mut ReplicaConfig) {
 /// Evicts the key's record, and flips a bit of it on disk.
 async fn flip(disk: &Disk, life: &Life) {
     life.load(&"another key".into()).await.unwrap();
-    assert!(disk.flip(&KEY) && !life.is_at_hand(&KEY));
+    assert!(flip_record(disk, &KEY) && !life.is_at_hand(&KEY));
 }
 
 async fn is_found_damaged(life: &Life) -> bool {
@@ -59,7 +59,7 @@ fn after_a_repair_there_is_as_much_as_before_the_damage() {
             flip(&disk, &life).await;
             if is_busy {
                 // The corruption is found while a commit is in flight.
-                disk.set(|disk| disk.commit_ms_max = 2_000);
+                disk.set(|disk| disk.flush_max = Duration::from_secs(2));
                 life.keep_hint(target(1), &KEY, record.clone(), message::Durability::Memory).unwrap();
                 sleep(Duration::from_millis(1)).await;
             }
@@ -140,7 +140,7 @@ fn the_hash_tree_knows_a_record_that_memory_has_repaired() {
         drop(life);
         let life = open(&disk).await;
         life.load(&KEY).await.unwrap();
-        assert!(disk.flip(&KEY));
+        assert!(flip_record(&disk, &KEY));
         let sum = tree_sum(&life).await;
         assert_eq!((sum, life.damage()), (true_sum(&life).await, [0, 0, 0]));
     });

@@ -74,12 +74,12 @@ fn a_hint_that_changes_while_it_is_delivered_stays() {
         let life = open(&disk).await;
         let [first, second] = [1, 2].map(|number| from_elsewhere(number, value("v")));
         life.has_kept(owner, &first).await;
-        disk.set(|disk| disk.is_frozen = true);
+        disk.set(|disk| disk.frozen = true);
         life.keep_hint(owner, &KEY, second.clone(), ON_DISK).unwrap();
         sleep(A_WHILE).await;
         let fingerprint = EntryHash::of(&KEY, &first);
         let commit = life.hint_delivered(owner, &KEY, Some(fingerprint), ON_DISK).unwrap();
-        disk.set(|disk| disk.is_frozen = false);
+        disk.set(|disk| disk.frozen = false);
         life.done(commit).await.unwrap();
         assert!(life.hint(owner).await.is_some_and(|hint| hint.record.includes(&second)));
     });
@@ -218,7 +218,7 @@ fn hints_behind_a_damaged_one_are_found_after_a_restart() {
         life.done(commit).await.unwrap();
         life.has_kept(second, &record).await;
         life.close().await.unwrap();
-        disk.spoil(Keyspace::Hints, hint::place_of(first, b"other"));
+        disk.lock().spoil(&(Keyspace::Hints, hint::place_of(first, b"other")), dkvs_fake_disk::UNREADABLE.into());
         let life = open(&disk).await;
         assert_eq!(life.fetch_hints(&KEY).await.unwrap(), record);
         assert!(life.fetch_hints(b"other").await.is_err(), "nobody can tell what was in it");

@@ -6,7 +6,6 @@ mod commits;
 
 mod corruption;
 
-pub(crate) mod disk;
 
 mod tombstone_gc;
 
@@ -26,7 +25,7 @@ use tokio::runtime::Builder;
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use self::disk::{Disk, DiskStore};
+use dkvs_fake_disk::{Disk, FakeStore};
 use super::write::{ClientWrite, Made, Merged, Terms};
 use super::*;
 use crate::disk::entry::Stored;
@@ -50,13 +49,13 @@ pub(crate) fn play(story: impl Future<Output = ()>) {
 
 /// One run of a replica with its commit task. Dropping it simulates a process crash.
 pub(crate) struct Life {
-    pub(crate) replica: Rc<Replica<DiskStore>>,
+    pub(crate) replica: Rc<Replica<FakeStore>>,
     start: Start,
     commits: AbortHandle,
 }
 
 impl Deref for Life {
-    type Target = Rc<Replica<DiskStore>>;
+    type Target = Rc<Replica<FakeStore>>;
 
     fn deref(&self) -> &Self::Target {
         &self.replica
@@ -69,6 +68,13 @@ impl Drop for Life {
     }
 }
 
+/// Flips bits of a key's record. Returns whether there is one.
+pub(crate) fn flip_record(disk: &Disk, key: &[u8]) -> bool {
+    let place = (Keyspace::Records, crate::disk::place_of(key));
+    let mut platter = disk.lock();
+    platter.visible.contains_key(&place).then(|| platter.flip(&place)).is_some()
+}
+
 pub(crate) async fn open(disk: &Disk) -> Life {
     open_with(disk, |_| {}).await
 }
@@ -79,7 +85,10 @@ thread_local! {
 }
 
 pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfig)) -> Life {
-    let (store, start) = disk.open();
+    disk.resolve_failed_commit();
+    let was_closed = disk.lock().is_closed;
+    disk.lock().is_clean = was_closed;
+    let (store, start) = FakeStore::open(disk);
     let mut config = ReplicaConfig {
         durability: Durability::Memory,
         table_bytes_max: 1 << 20,

@@ -68,8 +68,8 @@ fn a_server_that_confirms_has_its_tombstone_on_disk() {
         life.has_merged(&held).await;
         assert!(life.passes(Watch, &held).await && life.passes(Fence, &held).await);
         sleep(MESSAGE_LIFE).await;
-        assert!(disk.has_unsynced(), "nothing has asked for it yet");
-        assert!(life.passes(Confirm, &held).await && !disk.has_unsynced());
+        assert!(disk.has_unflushed(), "nothing has asked for it yet");
+        assert!(life.passes(Confirm, &held).await && !disk.has_unflushed());
     });
 }
 

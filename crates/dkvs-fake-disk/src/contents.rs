@@ -5,13 +5,16 @@ use std::ops::Bound;
 use bytes::Bytes;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
-use super::Tree;
+use std::collections::BTreeMap;
+
+/// The entries of all keyspaces.
+pub type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;
 
 /// Stands in the place of an entry that the engine cannot read.
-pub(super) const UNREADABLE: &[u8] = b"an unreadable block";
+pub const UNREADABLE: &[u8] = b"an unreadable block";
 
 /// One state of a disk.
-pub(super) struct Entries<'a>(pub(super) &'a Tree);
+pub struct Entries<'a>(pub &'a Tree);
 
 impl Contents for Entries<'_> {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
