@@ -2,7 +2,6 @@
 
 use crate::{StoreError, Usage, backpressure::Backpressure};
 use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Condvar, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64},
@@ -33,17 +32,16 @@ impl Condition {
         self.poison.get().map_or(Ok(()), |reason| Err(StoreError::Poisoned { reason: Arc::clone(reason) }))
     }
 
-    /// Runs `work` unless something has failed before. A failure or a panic poisons the store for good.
+    /// Runs `work` unless something has failed before. A failure poisons the store for good.
     pub(crate) fn guarded<A>(
         &self,
         what: &str,
         work: impl FnOnce() -> Result<A, StoreError>,
     ) -> Result<A, StoreError> {
         self.check()?;
-        let reason: Arc<str> = match catch_unwind(AssertUnwindSafe(work)) {
-            Ok(Ok(done)) => return Ok(done),
-            Ok(Err(error)) => format!("{what} failed: {error}").into(),
-            Err(_) => format!("{what} panicked").into(),
+        let reason: Arc<str> = match work() {
+            Ok(done) => return Ok(done),
+            Err(error) => format!("{what} failed: {error}").into(),
         };
         tracing::error!(%reason, "the store takes no more writes until a restart, because one has failed");
         let _ = self.poison.set(Arc::clone(&reason));

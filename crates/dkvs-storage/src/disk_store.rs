@@ -9,7 +9,7 @@
 //!   throttle thread   delays "done" while flushes are behind                                      [throttle]
 //!   watchdog       once a second                                                                   [watchdog]
 //! ```
-//! A commit is one system call of its caller, which returns when the kernel has the bytes. The read thread reads
+//! The caller of a commit writes it, and goes on when the kernel has the bytes. The read thread reads
 //! them back: in portions, and before it reads anything else. So commits take no memory while that thread is behind.
 //! Only long values are handed to it, within a budget, because reading them back would copy them.
 //!
@@ -43,7 +43,6 @@ use crate::{
 use std::{
     fs::{File, TryLockError},
     io,
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering, mpsc},
     thread::{self, JoinHandle},
@@ -139,11 +138,10 @@ impl DiskStore {
         let threads = Arc::new(background).start(wal, manifest, config).map_err(failed)?;
         let condition = Arc::clone(&store.condition);
         let wait = move || {
-            // A thread reports its own panic.
-            let has_panicked = threads.into_iter().filter_map(|thread| thread.join().err()).count() > 0;
+            threads.into_iter().for_each(|thread| drop(thread.join()));
             // A child process that is being started shares the descriptor, so closing it is not enough.
             let _ = lock.unlock();
-            ended.send_replace(Some(if has_panicked { Err(thread_is_gone()) } else { condition.check() }));
+            ended.send_replace(Some(condition.check()));
         };
         store.last = Some(spawn("dkvs-close", wait).map_err(failed)?);
         Ok(store)
@@ -272,8 +270,22 @@ impl Background {
     }
 }
 
+/// Starts a thread whose panic aborts the process, as any panic does in a server. The WAL recovers the store.
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    thread::Builder::new().name(name.into()).spawn(work)
+    struct AbortAtPanic;
+
+    impl Drop for AbortAtPanic {
+        fn drop(&mut self) {
+            if thread::panicking() {
+                std::process::abort();
+            }
+        }
+    }
+
+    thread::Builder::new().name(name.into()).spawn(|| {
+        let _guard = AbortAtPanic;
+        work();
+    })
 }
 
 /// Has the kernel prefer all other threads to this one.
@@ -303,16 +315,9 @@ impl Store for DiskStore {
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let (answer, answered) = oneshot::channel();
-        // The thread must survive a panic. A caller that has left needs no answer.
-        let reading = move |contents: &DiskContents| {
-            let _ = answer.send(catch_unwind(AssertUnwindSafe(|| reading(contents))));
-        };
-        self.begin_reading(Box::new(reading))?;
-        match answered.await {
-            Ok(Ok(result)) => result,
-            Ok(Err(panic)) => resume_unwind(panic),
-            Err(_) => Err(StoreError::Closed),
-        }
+        // A caller that has left needs no answer.
+        self.begin_reading(Box::new(move |contents| _ = answer.send(reading(contents))))?;
+        answered.await.map_err(|_| StoreError::Closed)?
     }
 
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
@@ -355,7 +360,6 @@ impl Drop for DiskStore {
     fn drop(&mut self) {
         self.begin_closing();
         if let Some(thread) = self.last.take() {
-            // The thread has reported its own panic.
             let _ = thread.join();
         }
     }

@@ -236,7 +236,7 @@ pub trait Store: Send + Sync + 'static {
     /// The snapshot holds exactly the commits whose futures have completed, and nothing of a commit in flight. A commit
     /// whose future was dropped becomes visible with a later one.
     ///
-    /// If the future is dropped, `reading` may still run. If `reading` panics, so does the future.
+    /// If the future is dropped, `reading` may still run. It must not panic: a store on disk would abort the process.
     fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
     where
         A: Send + 'static,

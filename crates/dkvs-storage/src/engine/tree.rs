@@ -16,7 +16,6 @@ use lsm_tree::{
 use std::{
     fs,
     ops::{Bound, Range},
-    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
@@ -143,10 +142,8 @@ impl Tree {
             .use_descriptor_table(Some(Arc::clone(&self.caches.descriptors)))
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true));
-        // The library panics on some kinds of corruption. Nothing of a failed attempt is used again.
-        let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
-        let opened = opened.map_err(|_| StoreError::corrupt("opening", &self.dir, "the engine panicked"))?;
-        let lsm = opened.map_err(|error| read_error(&self.dir, error))?;
+        // The library would panic on some kinds of corruption, which `check_tree` has ruled out.
+        let lsm = config.open().map_err(|error| read_error(&self.dir, error))?;
         // The library replaces `current` through a file with a random name, and never removes what a crash leaves.
         for name in files::names(&self.dir)?.iter().filter(|name| name.starts_with(files::TEMPORARY)) {
             let path = self.dir.join(name);

@@ -25,7 +25,6 @@ use bytes::Bytes;
 use fjall::{Database, KeyspaceCreateOptions};
 use std::{
     fs::{self, File},
-    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
 };
 
@@ -99,9 +98,7 @@ impl LegacyLayout {
         File::options().append(true).create(true).open(&lock).map_err(unreadable(&lock))?;
         files::numbered(&dir.join("keyspaces"), "")?.iter().try_for_each(|(_, tree)| check_tree(tree))?;
         let builder = Database::builder(dir).worker_threads(1).max_cached_files(Some(64));
-        let opened = catch_unwind(AssertUnwindSafe(|| builder.open()));
-        let opened = opened.map_err(|_| StoreError::corrupt("opening", dir, "the engine panicked"))?;
-        let database = opened.map_err(|error| fjall_error(dir, error))?;
+        let database = builder.open().map_err(|error| fjall_error(dir, error))?;
         let has = |keyspace: &&Keyspace| {
             database.list_keyspace_names().iter().any(|name| **name == *keyspace.name())
         };

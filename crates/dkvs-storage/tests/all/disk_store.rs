@@ -92,13 +92,22 @@ async fn a_commit_whose_caller_hears_of_it_late_does_not_hide_a_later_one() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_read_is_its_callers_and_other_reads_go_on() {
+async fn a_panic_on_a_thread_of_the_store_aborts_the_process_and_loses_no_commit() {
+    const CHILD: &str = "DKVS_TEST_PANICS_IN";
+    if let Some(dir) = std::env::var_os(CHILD) {
+        let store = open(dir.as_ref());
+        let mut batch = dkvs_storage::Batch::new();
+        batch.put(Records, "k", "v");
+        store.commit(batch, dkvs_storage::Durability::Fsync).await.unwrap();
+        return drop(store.read::<(), _>(|_| panic!("as the test asked")).await);
+    }
+    // The child may leave a core dump in its working directory.
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(open(dir.path()));
-    let reader = Arc::clone(&store);
-    let panicked = tokio::spawn(async move { reader.read::<(), _>(|_| panic!("as the test asked")).await });
-    assert!(panicked.await.unwrap_err().is_panic());
-    store.read(|_| Ok(())).await.unwrap();
+    let data = dir.path().join("data");
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let ended = child.arg("a_panic_on_a_thread").env(CHILD, &data).current_dir(&dir).output().unwrap();
+    assert_eq!(ended.status.code(), None, "a signal ends it: {ended:?}");
+    assert_eq!(get(&open(&data), Records, b"k").unwrap(), "v");
 }
 
 #[tokio::test]
