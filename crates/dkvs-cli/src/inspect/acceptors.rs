@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs::register::{Ballot, Kind, RegisterReport, StateReport, Voting};
+use dkvs::register::{Ballot, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, ServerName};
 use dkvs_core::utc;
+use dkvs_json::AcceptorJson;
 use futures::future::join_all;
 use serde::Serialize;
 
-use super::status::DownJson;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::printable::one_line;
@@ -28,33 +28,7 @@ struct ExplainedJson {
     partition: String,
     /// `null` if the answers do not tell.
     decided: Option<bool>,
-    acceptors: Vec<AcceptorJson>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum AcceptorJson {
-    Up {
-        server: String,
-        state: &'static str,
-        voting: &'static str,
-        promise: String,
-        damaged: bool,
-        accepted: Option<AcceptedJson>,
-    },
-    Down(DownJson),
-}
-
-#[derive(Serialize)]
-struct AcceptedJson {
-    ballot: String,
-    version: u64,
-    /// `null` for a tombstone.
-    #[serde(rename = "type")]
-    kind: Option<&'static str>,
-    bytes: u64,
-    expires_ms: Option<u64>,
-    changes: u32,
+    acceptors: Vec<AcceptorJson<u64>>,
 }
 
 pub(super) async fn run(
@@ -94,7 +68,7 @@ pub(super) async fn run(
         Format::Json => {
             let (error, kind) =
                 failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
-            let acceptors = acceptors.iter().map(acceptor_json).collect();
+            let acceptors = acceptors.iter().map(|(name, report)| AcceptorJson::of(name, report, |version| version)).collect();
             out.json(&ExplainedJson {
                 ok: has_answer,
                 error,
@@ -157,28 +131,6 @@ fn content(state: &StateReport) -> String {
     let Some(kind) = state.kind else { return "deletion".into() };
     let expiry = state.expires.map(|at| format!(", until {}", utc::format(at))).unwrap_or_default();
     format!("{}, {} B{expiry}", kind.name(), state.len)
-}
-
-fn acceptor_json((name, report): &Acceptor) -> AcceptorJson {
-    let accepted = |state: &StateReport| AcceptedJson {
-        ballot: state.ballot.to_string(),
-        version: state.version,
-        kind: state.kind.map(Kind::name),
-        bytes: state.len,
-        expires_ms: state.expires,
-        changes: state.changes,
-    };
-    match report {
-        Ok(report) => AcceptorJson::Up {
-            server: name.to_string(),
-            state: "up",
-            voting: report.voting.name(),
-            promise: report.promise.to_string(),
-            damaged: report.is_damaged,
-            accepted: report.state.as_ref().map(accepted),
-        },
-        Err(error) => AcceptorJson::Down(DownJson::new(name, error.to_string())),
-    }
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use dkvs::register::{Db0, RedisRefusal, RefusalReason, RegisterStatus, Voting};
+use dkvs::register::{Db0, RefusalReason, RegisterStatus, Voting};
 use dkvs::{Client, HealthState, Ring, ServerHealth};
 use futures::future::join_all;
-use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::output::Output;
@@ -23,50 +22,6 @@ const HEADING: [&str; 9] = [
     "CONFLICTS",
     "REFUSED ROUNDS",
 ];
-
-#[derive(Serialize)]
-pub(super) struct RegistersJson {
-    voting: &'static str,
-    registers: u64,
-    tombstones: u64,
-    bytes: u64,
-    done: u64,
-    not_done: u64,
-    unknown: u64,
-    conflicts: u64,
-    refused_rounds: u64,
-    /// The server's own setting; `null` if it follows the cluster.
-    redis_db0: Option<&'static str>,
-    refused_commands: Vec<RefusedJson>,
-}
-
-#[derive(Serialize)]
-struct RefusedJson {
-    command: String,
-    reason: &'static str,
-    count: u64,
-}
-
-impl RegistersJson {
-    pub(super) fn of(status: RegisterStatus) -> Self {
-        let refused = status.refusals.into_iter().map(|RedisRefusal { command, reason, count, .. }| {
-            RefusedJson { command, reason: reason.name(), count }
-        });
-        Self {
-            voting: status.voting.name(),
-            registers: status.registers,
-            tombstones: status.tombstones,
-            bytes: status.bytes,
-            done: status.done,
-            not_done: status.not_done,
-            unknown: status.unknown,
-            conflicts: status.conflicts,
-            refused_rounds: status.refused_rounds,
-            redis_db0: status.redis_db0.map(Db0::name),
-            refused_commands: refused.collect(),
-        }
-    }
-}
 
 /// Each server's status, in the ring's order. Servers that have just been silent are not waited for again.
 pub(super) async fn ask_all(

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::RegisterStatus;
 use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, ServerName, Status};
+use dkvs_json::{ServerJson, liveness};
 use serde::Serialize;
 
-use super::registers::{self, RegistersJson};
+use super::registers::{self};
 use super::shared_hosts;
 use crate::cluster::under_way;
 use crate::failure::Failure;
@@ -34,82 +34,6 @@ struct StatusJson {
     has_registers: bool,
     redis_db0: &'static str,
     servers: Vec<ServerJson>,
-}
-
-#[derive(Serialize)]
-struct ServerJson {
-    #[serde(flatten)]
-    answer: AnswerJson,
-    health: &'static str,
-    health_reason: Option<String>,
-    health_advice: Option<&'static str>,
-    takes_writes: bool,
-    /// `null` if the server has no registers, or did not answer.
-    registers: Option<RegistersJson>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum AnswerJson {
-    Up(Box<UpJson>),
-    Down(DownJson),
-}
-
-#[derive(Serialize)]
-struct UpJson {
-    server: String,
-    state: &'static str,
-    version: String,
-    ring: String,
-    uptime_ms: u64,
-    keys: u64,
-    tombstones: u64,
-    bytes: u64,
-    data_dir: String,
-    clock_skew_ms: u64,
-    junk_datagrams: u64,
-    poisoned: Option<String>,
-    disk_free: Option<u64>,
-    disk_free_min: u64,
-    damaged_found: u64,
-    damaged_waiting: u64,
-    scrubs: u64,
-    siblings_warned: u64,
-    partitions_unread: u64,
-    reaped: u64,
-    longest_turn_us: u64,
-    converges_ms: Option<u64>,
-    secret: Option<u16>,
-    secrets_shown: Vec<u16>,
-    peers: Vec<PeerJson>,
-}
-
-#[derive(Serialize)]
-struct PeerJson {
-    server: String,
-    liveness: &'static str,
-    since_ms: u64,
-    reason: String,
-    hints: u64,
-    hint_bytes: u64,
-    /// Deprecated, and always 0. Scripts may still read it.
-    dirty_partitions: u64,
-    agreed_ms: Option<u64>,
-    differing_partitions: u64,
-    records_moved: u64,
-}
-
-#[derive(Serialize)]
-pub(super) struct DownJson {
-    server: String,
-    state: &'static str,
-    error: String,
-}
-
-impl DownJson {
-    pub(super) fn new(server: &ServerName, error: String) -> Self {
-        Self { server: server.to_string(), state: "down", error }
-    }
 }
 
 pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
@@ -148,7 +72,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
         Format::Json => {
             let (error, kind) =
                 failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
-            let server = |((name, report), registers)| server_json(&ring, name, report, registers);
+            let server = |((name, report), registers): (_, Option<_>)| ServerJson::of(&ring, name, &report, registers.as_ref());
             let servers = rows.into_iter().zip(registers).map(server).collect();
             let (ok, has_registers, redis_db0) = (failure.is_none(), client.has_registers(), db0.name());
             out.json(&StatusJson {
@@ -281,63 +205,12 @@ fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
     status.peers.iter().for_each(|peer| remark_on_peer(ring, name, status, peer));
 }
 
-fn server_json(
-    ring: &Ring,
-    name: &ServerName,
-    ServerHealth { health, status, .. }: ServerHealth,
-    registers: Option<RegisterStatus>,
-) -> ServerJson {
-    let state = health.as_ref().ok().map(|health| health.state);
-    ServerJson {
-        answer: answer_json(ring, name, status),
-        health: state.map_or("down", HealthState::name),
-        health_reason: health.ok().map(|health| health.reason).filter(|reason| !reason.is_empty()),
-        health_advice: state.and_then(HealthState::advice),
-        takes_writes: state.is_some_and(HealthState::takes_writes),
-        registers: registers.map(RegistersJson::of),
-    }
-}
-
-fn answer_json(ring: &Ring, name: &ServerName, status: Result<Status, dkvs::Error>) -> AnswerJson {
-    let server = name.to_string();
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    match status {
-        Ok(status) => AnswerJson::Up(Box::new(UpJson {
-            server,
-            state: "up",
-            version: status.version,
-            ring: status.ring,
-            uptime_ms: ms(status.uptime),
-            keys: status.keys,
-            tombstones: status.tombstones,
-            bytes: status.bytes,
-            data_dir: status.data_dir,
-            clock_skew_ms: ms(status.clock_skew),
-            junk_datagrams: status.junk_datagrams,
-            poisoned: status.poisoned,
-            disk_free: status.disk_free,
-            disk_free_min: status.disk_free_min,
-            damaged_found: status.damaged_found,
-            damaged_waiting: status.damaged_waiting,
-            scrubs: status.scrubs,
-            siblings_warned: status.siblings_warned,
-            partitions_unread: status.partitions_unread,
-            reaped: status.reaped,
-            longest_turn_us: u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX),
-            converges_ms: status.converges.map(ms),
-            secret: status.secret,
-            secrets_shown: status.secrets_shown,
-            peers: status.peers.into_iter().filter_map(|peer| peer_json(ring, peer)).collect(),
-        })),
-        Err(error) => AnswerJson::Down(DownJson::new(name, error.to_string())),
-    }
-}
-
 /// Prints the problems that one server has with another.
 fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) {
     let Some(other) = ring.servers().get(peer.server).map(|entry| &entry.name) else { return };
     if peer.liveness != Liveness::Up {
-        let (liveness, since) = (in_words(peer.liveness), uptime(peer.since));
+        let liveness = liveness(peer.liveness);
+let since = uptime(peer.since);
         note(&format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
     }
     if peer.hints > 0 {
@@ -357,30 +230,6 @@ fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) 
         note(&format!(
             "no comparison has found {name} and {other} equal for {disagree}; it should take at most {within}"
         ));
-    }
-}
-
-/// Returns `None` if the peer is not on the client's ring.
-fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
-    Some(PeerJson {
-        server: ring.servers().get(peer.server)?.name.to_string(),
-        liveness: in_words(peer.liveness),
-        since_ms: u64::try_from(peer.since.as_millis()).unwrap_or(u64::MAX),
-        reason: peer.reason,
-        hints: peer.hints,
-        hint_bytes: peer.hint_bytes,
-        dirty_partitions: 0,
-        agreed_ms: peer.agreed.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
-        differing_partitions: peer.differing_partitions,
-        records_moved: peer.records_moved,
-    })
-}
-
-fn in_words(liveness: Liveness) -> &'static str {
-    match liveness {
-        Liveness::Up => "up",
-        Liveness::Suspect => "suspect",
-        Liveness::Down => "down",
     }
 }
 

@@ -1,0 +1,45 @@
+//! What `dkvs-client --json` and the HTTP front end both tell about servers and keys. It knows no terminal and no HTTP.
+//!
+//! The names of the fields are a promise to scripts.
+
+mod server;
+
+mod key;
+
+mod register;
+
+use std::time::Duration;
+
+pub use key::{Copies, CopiesJson, KeyCopy};
+pub use register::AcceptorJson;
+use serde::Serialize;
+pub use server::{ServerJson, liveness};
+
+/// A server's answer, or why there is none.
+#[derive(Serialize)]
+struct Answered<T> {
+    server: String,
+    #[serde(flatten)]
+    reach: Reach<T>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+enum Reach<T> {
+    Up(T),
+    Down { error: String },
+}
+
+impl<T> Answered<T> {
+    fn of<A>(server: &dkvs::ServerName, answer: &Result<A, dkvs::Error>, up: impl FnOnce(&A) -> T) -> Self {
+        let reach = match answer {
+            Ok(answer) => Reach::Up(up(answer)),
+            Err(error) => Reach::Down { error: error.to_string() },
+        };
+        Self { server: server.to_string(), reach }
+    }
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,51 @@
+//! `explain` for a register: one acceptor's promise and state.
+
+use dkvs::ServerName;
+use dkvs::register::{Kind, RegisterReport, StateReport};
+use serde::Serialize;
+
+use crate::Answered;
+
+/// An acceptor's votes, with versions of the type `V`.
+#[derive(Serialize)]
+pub struct AcceptorJson<V>(Answered<VotesJson<V>>);
+
+#[derive(Serialize)]
+struct VotesJson<V> {
+    voting: &'static str,
+    promise: String,
+    damaged: bool,
+    accepted: Option<AcceptedJson<V>>,
+}
+
+#[derive(Serialize)]
+struct AcceptedJson<V> {
+    ballot: String,
+    version: V,
+    /// `null` for a tombstone.
+    #[serde(rename = "type")]
+    kind: Option<&'static str>,
+    bytes: u64,
+    expires_ms: Option<u64>,
+    changes: u32,
+}
+
+impl<V> AcceptorJson<V> {
+    /// `version` chooses the type of versions.
+    pub fn of(name: &ServerName, report: &Result<RegisterReport, dkvs::Error>, version: fn(u64) -> V) -> Self {
+        let accepted = |state: &StateReport| AcceptedJson {
+            ballot: state.ballot.to_string(),
+            version: version(state.version),
+            kind: state.kind.map(Kind::name),
+            bytes: state.len,
+            expires_ms: state.expires,
+            changes: state.changes,
+        };
+        Self(Answered::of(name, report, |report| VotesJson {
+            voting: report.voting.name(),
+            promise: report.promise.to_string(),
+            damaged: report.is_damaged,
+            accepted: report.state.as_ref().map(accepted),
+        }))
+    }
+}

@@ -1,0 +1,192 @@
+//! One server in `status`.
+
+use dkvs::register::{Db0, RedisRefusal, RegisterStatus};
+use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, ServerName, Status};
+use serde::Serialize;
+
+use crate::{Answered, ms};
+
+/// A server's status, health and registers.
+#[derive(Serialize)]
+pub struct ServerJson {
+    #[serde(flatten)]
+    status: Answered<StatusJson>,
+    health: &'static str,
+    health_reason: Option<String>,
+    health_advice: Option<&'static str>,
+    takes_writes: bool,
+    /// `null` if the server has no registers, or did not answer.
+    registers: Option<RegistersJson>,
+}
+
+#[derive(Serialize)]
+struct StatusJson {
+    version: String,
+    ring: String,
+    uptime_ms: u64,
+    keys: u64,
+    tombstones: u64,
+    bytes: u64,
+    data_dir: String,
+    clock_skew_ms: u64,
+    junk_datagrams: u64,
+    poisoned: Option<String>,
+    disk_free: Option<u64>,
+    disk_free_min: u64,
+    damaged_found: u64,
+    damaged_waiting: u64,
+    scrubs: u64,
+    siblings_warned: u64,
+    partitions_unread: u64,
+    reaped: u64,
+    longest_turn_us: u64,
+    converges_ms: Option<u64>,
+    secret: Option<u16>,
+    secrets_shown: Vec<u16>,
+    requests: Vec<RequestsJson>,
+    peers: Vec<PeerJson>,
+}
+
+#[derive(Serialize)]
+struct PeerJson {
+    server: String,
+    liveness: &'static str,
+    since_ms: u64,
+    reason: String,
+    hints: u64,
+    hint_bytes: u64,
+    /// Deprecated, and always 0. Scripts may still read it.
+    dirty_partitions: u64,
+    agreed_ms: Option<u64>,
+    differing_partitions: u64,
+    records_moved: u64,
+}
+
+#[derive(Serialize)]
+struct RequestsJson {
+    operation: &'static str,
+    ok: u64,
+    not_found: u64,
+    unknown: u64,
+    unavailable: u64,
+    refused: u64,
+    total_us: u64,
+    times: Vec<u64>,
+}
+
+#[derive(Serialize)]
+struct RegistersJson {
+    voting: &'static str,
+    registers: u64,
+    tombstones: u64,
+    bytes: u64,
+    done: u64,
+    not_done: u64,
+    unknown: u64,
+    conflicts: u64,
+    refused_rounds: u64,
+    /// The server's own setting; `null` if it follows the cluster.
+    redis_db0: Option<&'static str>,
+    refused_commands: Vec<RefusedJson>,
+}
+
+#[derive(Serialize)]
+struct RefusedJson {
+    command: String,
+    reason: &'static str,
+    count: u64,
+}
+
+impl ServerJson {
+    /// The indices in the status refer to `ring`.
+    #[must_use]
+    pub fn of(ring: &Ring, name: &ServerName, report: &ServerHealth, registers: Option<&RegisterStatus>) -> Self {
+        let health = report.health.as_ref().ok();
+        let state = health.map(|health| health.state);
+        Self {
+            status: Answered::of(name, &report.status, |status| status_json(ring, status.clone())),
+            health: state.map_or("down", HealthState::name),
+            health_reason: health.map(|health| health.reason.clone()).filter(|reason| !reason.is_empty()),
+            health_advice: state.and_then(HealthState::advice),
+            takes_writes: state.is_some_and(HealthState::takes_writes),
+            registers: registers.map(registers_json),
+        }
+    }
+}
+
+/// The word for a peer's liveness.
+#[must_use]
+pub fn liveness(liveness: Liveness) -> &'static str {
+    match liveness {
+        Liveness::Up => "up",
+        Liveness::Suspect => "suspect",
+        Liveness::Down => "down",
+    }
+}
+
+fn status_json(ring: &Ring, status: Status) -> StatusJson {
+    StatusJson {
+        version: status.version,
+        ring: status.ring,
+        uptime_ms: ms(status.uptime),
+        keys: status.keys,
+        tombstones: status.tombstones,
+        bytes: status.bytes,
+        data_dir: status.data_dir,
+        clock_skew_ms: ms(status.clock_skew),
+        junk_datagrams: status.junk_datagrams,
+        poisoned: status.poisoned,
+        disk_free: status.disk_free,
+        disk_free_min: status.disk_free_min,
+        damaged_found: status.damaged_found,
+        damaged_waiting: status.damaged_waiting,
+        scrubs: status.scrubs,
+        siblings_warned: status.siblings_warned,
+        partitions_unread: status.partitions_unread,
+        reaped: status.reaped,
+        longest_turn_us: u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX),
+        converges_ms: status.converges.map(ms),
+        secret: status.secret,
+        secrets_shown: status.secrets_shown,
+        requests: status.requests.into_iter().map(requests_json).collect(),
+        peers: status.peers.into_iter().filter_map(|peer| peer_json(ring, peer)).collect(),
+    }
+}
+
+fn requests_json(report: RequestsReport) -> RequestsJson {
+    let RequestsReport { operation, ok, not_found, unknown, unavailable, refused, total_us, times } = report;
+    RequestsJson { operation: operation.name(), ok, not_found, unknown, unavailable, refused, total_us, times }
+}
+
+/// `None` if the peer is not on the ring.
+fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
+    Some(PeerJson {
+        server: ring.servers().get(peer.server)?.name.to_string(),
+        liveness: liveness(peer.liveness),
+        since_ms: ms(peer.since),
+        reason: peer.reason,
+        hints: peer.hints,
+        hint_bytes: peer.hint_bytes,
+        dirty_partitions: 0,
+        agreed_ms: peer.agreed.map(ms),
+        differing_partitions: peer.differing_partitions,
+        records_moved: peer.records_moved,
+    })
+}
+
+fn registers_json(status: &RegisterStatus) -> RegistersJson {
+    let refused = |refusal: &RedisRefusal| RefusedJson { command: refusal.command.clone(), reason: refusal.reason.name(), count: refusal.count };
+    RegistersJson {
+        voting: status.voting.name(),
+        registers: status.registers,
+        tombstones: status.tombstones,
+        bytes: status.bytes,
+        done: status.done,
+        not_done: status.not_done,
+        unknown: status.unknown,
+        conflicts: status.conflicts,
+        refused_rounds: status.refused_rounds,
+        redis_db0: status.redis_db0.map(Db0::name),
+        refused_commands: status.refusals.iter().map(refused).collect(),
+    }
+}
