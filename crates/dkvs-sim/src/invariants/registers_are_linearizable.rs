@@ -79,8 +79,8 @@ fn after(all: &[Operation], start: Micros) -> Option<Vec<Operation>> {
         !is_early(operation) && operation.id.is_none_or(|id| !early_ids.contains(&id))
     };
     let is_forgotten = |version| {
-        all.iter()
-            .any(|other| other.outcome == Outcome::Changed(version) && !is_known(other) && other != first)
+        let mut telling = all.iter().filter(|other| version_told(other) == Some(version)).peekable();
+        telling.peek().is_some() && telling.all(|other| !is_known(other) && other != first)
     };
     let kept = all.iter().filter_map(|operation| {
         let is_over = operation.outcome != Outcome::Unknown && operation.returned < first.called;
@@ -103,6 +103,16 @@ fn after(all: &[Operation], start: Micros) -> Option<Vec<Operation>> {
         }
     });
     Some(kept.collect())
+}
+
+fn version_told(operation: &Operation) -> Option<u64> {
+    match operation.outcome {
+        Outcome::Found(_, version)
+        | Outcome::Changed(version)
+        | Outcome::Added(_, version)
+        | Outcome::Conflict(version) => Some(version),
+        Outcome::Absent | Outcome::NothingDone | Outcome::Unknown => None,
+    }
 }
 
 /// Forgets an answer. The version in its condition may then be one that no answer tells, so that goes too.

@@ -73,6 +73,21 @@ fn a_value_goes_only_by_its_expiry_or_with_a_lost_majority() {
 }
 
 #[test]
+fn a_version_from_the_edge_of_an_excused_time_may_be_a_condition() {
+    let mut history = history(&[
+        (set(100, Condition::Always), Outcome::Changed(5)),
+        (set(200, Condition::Always), Outcome::Changed(2)),
+        (Request::Add(1), Outcome::Added(201, 3)),
+        (set(300, Condition::Version(3)), Outcome::Changed(4)),
+    ]);
+    // The increment overlaps the set from which the register is checked again.
+    history.registers.calls[2].operation.called = 12 * SECOND;
+    history.registers.lost.insert(name(), 6 * SECOND);
+    (history.servers_change, history.repaired) = (true, vec![7 * SECOND]);
+    assert_eq!(broken(&history), NONE);
+}
+
+#[test]
 fn late_calls_failed_calls_and_expired_values_are_caught() {
     let mut right = history(&[(Request::Add(1), Outcome::Added(1, 1)), (Request::Get, found(1, 1))]);
     right.healed = Some(0);
