@@ -7,7 +7,7 @@
 //!            /1/            its disk, which a test can fill or replace by a mount
 //!            /1/data/       its data directory
 //! ```
-//! All servers use free ports on loopback. A dropped fleet kills its processes and keeps their files.
+//! Servers use free ports on loopback, unless they are given addresses. A dropped fleet kills its processes and keeps their files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -31,7 +31,9 @@ const NODES: u32 = 16;
 pub struct Fleet {
     binary: PathBuf,
     directory: PathBuf,
-    ports: Vec<u16>,
+    addresses: Vec<SocketAddr>,
+    /// For each server, the program and arguments that stand before its own.
+    wrappers: Vec<Vec<String>>,
     running: Vec<Option<Process>>,
     /// A server that runs in a group of its own, and that group.
     marked: Option<(usize, u32)>,
@@ -48,20 +50,33 @@ impl Fleet {
         let mut ports = free_ports(count);
         // The ring's order. Clients expect addresses in it.
         ports.sort_unstable();
-        let lines: Vec<String> = ports.iter().map(|port| format!("127.0.0.1 {port} {NODES}\n")).collect();
-        fs::write(directory.join("servers.txt"), lines.concat()).expect("the directory can be written");
+        let addresses = ports.into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        Self::at(binary, directory, addresses.collect(), settings)
+    }
+
+    /// Like [`Self::new`], for servers with these addresses, in the ring's order.
+    ///
+    /// # Panics
+    /// When the directory cannot be written.
+    #[must_use]
+    pub fn at(binary: &Path, directory: &Path, addresses: Vec<SocketAddr>, settings: &str) -> Self {
+        let line = |address: &SocketAddr| format!("{} {} {NODES}\n", address.ip(), address.port());
+        let lines: String = addresses.iter().map(line).collect();
+        fs::write(directory.join("servers.txt"), lines).expect("the directory can be written");
         let fleet = Self {
             binary: binary.into(),
             directory: directory.into(),
-            ports,
-            running: (0..count).map(|_| None).collect(),
+            wrappers: vec![Vec::new(); addresses.len()],
+            running: addresses.iter().map(|_| None).collect(),
+            addresses,
             marked: None,
         };
         for server in fleet.all() {
             fs::create_dir_all(fleet.disk(server)).expect("the directory can be written");
-            let (number, port) = (1 + server, fleet.ports[server]);
+            let number = 1 + server;
+            let address = fleet.address(server);
             let config = format!(
-                "listen = \"127.0.0.1:{port}\"\nring_file = \"servers.txt\"\ndata_dir = \"{number}/data\"\n{settings}\n"
+                "listen = \"{address}\"\nring_file = \"servers.txt\"\ndata_dir = \"{number}/data\"\n{settings}\n"
             );
             let path = directory.join(format!("{number}.toml"));
             fs::write(path, config).expect("the directory can be written");
@@ -84,6 +99,11 @@ impl Fleet {
         self.marked = Some((server, group));
     }
 
+    /// Starts a server through another program, such as `nsenter`, which must execute it in its own place.
+    pub fn wrap(&mut self, server: usize, wrapper: Vec<String>) {
+        self.wrappers[server] = wrapper;
+    }
+
     /// Gives each server a Redis front end on a free port, before its start. Returns their addresses.
     #[must_use]
     pub fn configure_redis(&self) -> Vec<SocketAddr> {
@@ -92,13 +112,13 @@ impl Fleet {
             self.configure(server, &format!("redis = \"{address}\""));
             address
         };
-        free_ports(self.ports.len()).into_iter().enumerate().map(configure).collect()
+        free_ports(self.addresses.len()).into_iter().enumerate().map(configure).collect()
     }
 
     /// The numbers of all servers.
     #[must_use]
     pub fn all(&self) -> Vec<usize> {
-        (0..self.ports.len()).collect()
+        (0..self.addresses.len()).collect()
     }
 
     /// The directory above a server's data directory. It holds nothing else.
@@ -116,7 +136,7 @@ impl Fleet {
     /// The contents of the server's file `OWNER`.
     #[must_use]
     pub fn owner(&self, server: usize) -> String {
-        format!("127.0.0.1 {}", self.ports[server])
+        format!("{} {}", self.address(server).ip(), self.address(server).port())
     }
 
     fn log_path(&self, server: usize) -> PathBuf {
@@ -150,7 +170,14 @@ impl Fleet {
     pub fn launch(&mut self, server: usize) {
         assert!(!self.is_started(server), "one process a server");
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(server));
-        let mut command = Command::new(&self.binary);
+        let mut command = match &self.wrappers[server][..] {
+            [] => Command::new(&self.binary),
+            [wrapper, arguments @ ..] => {
+                let mut command = Command::new(wrapper);
+                command.args(arguments).arg(&self.binary);
+                command
+            }
+        };
         command.arg("--config").arg(self.directory.join(format!("{}.toml", 1 + server)));
         if let Some((_, group)) = self.marked.filter(|(marked, _)| *marked == server) {
             command.gid(group);
@@ -246,7 +273,13 @@ impl Fleet {
     /// When the kernel does not report it.
     #[must_use]
     pub fn resident_peak_mib(&self, server: usize) -> u64 {
-        self.process(server).number("status", "VmHWM").expect("Linux") / 1_024
+        self.try_resident_peak_mib(server).expect("Linux")
+    }
+
+    /// The same for a server that may have ended.
+    #[must_use]
+    pub fn try_resident_peak_mib(&self, server: usize) -> Option<u64> {
+        Some(self.running[server].as_ref()?.number("status", "VmHWM")? / 1_024)
     }
 
     /// The bytes that a running server has read from files so far, cached or not.
@@ -261,7 +294,7 @@ impl Fleet {
     /// A server's address.
     #[must_use]
     pub fn address(&self, server: usize) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.ports[server]))
+        self.addresses[server]
     }
 
     /// Stops a server with SIGTERM, and waits for its end.
@@ -278,14 +311,9 @@ impl Fleet {
     }
 
     /// The ring.
-    ///
-    /// # Panics
-    /// Never, because this type has written the ring file.
     #[must_use]
     pub fn ring(&self) -> Ring {
-        let name = |port| ServerName::new("127.0.0.1", port).expect("a name");
-        let entries = self.ports.iter().map(|&port| ServerEntry::new(name(port), NODES));
-        Ring::new(ServerList::new(entries.collect()).expect("a ring"))
+        Ring::new(server_list(&self.addresses))
     }
 
     /// A client of all servers.
@@ -301,7 +329,7 @@ impl Fleet {
     /// Waits until all servers vote on registers, so that the cluster can spare any one. The client needs the role
     /// admin.
     pub async fn wait_for_votes(&self, client: &Client) {
-        for (server, _) in (0..).map(ServerIndex::new).zip(&self.ports) {
+        for (server, _) in (0..).map(ServerIndex::new).zip(&self.addresses) {
             eventually("all servers to vote", async || {
                 client.register_status(server).await.ok()?.filter(|status| status.voting == Voting::Yes)
             })
@@ -315,6 +343,19 @@ impl Fleet {
         let port = Port::for_calls(&addresses).expect("a free port");
         Client::with_socket(port, self.ring(), addresses, None, config).expect("a configuration")
     }
+}
+
+/// The servers of a fleet with these addresses.
+///
+/// # Panics
+/// When an address occurs twice, or has port 0.
+#[must_use]
+pub fn server_list(addresses: &[SocketAddr]) -> ServerList {
+    let entry = |address: &SocketAddr| {
+        let name = ServerName::new(&address.ip().to_string(), address.port()).expect("a name");
+        ServerEntry::new(name, NODES)
+    };
+    ServerList::new(addresses.iter().map(entry).collect()).expect("a ring")
 }
 
 /// A directory for one run, named after its seed, below the directory of the build. It is removed when

@@ -264,7 +264,7 @@ fn split(rules: &mut [Rules], side: &[(Place, bool)], random: &mut StdRng) {
 /// Breaks servers until the bell rings, and leaves them as they are.
 pub(crate) fn break_servers(
     seed: u64,
-    servers: &Servers,
+    servers: &mut Servers,
     record: &Record,
     bell: &Bell,
     works: &dyn Fn(usize) -> bool,
@@ -279,7 +279,7 @@ pub(crate) fn break_servers(
         let duration = ms(&mut random, FAULT_MS);
         let named: Vec<usize> = two.iter().map(|server| 1 + server).collect();
         record.note(format_args!("servers: {fault:?} (of {named:?}) for {duration:?}"));
-        let kill = |which: &[usize]| {
+        let mut kill = |which: &[usize]| {
             servers.kill(which);
             bell.wait(duration);
             servers.start(which)
@@ -291,7 +291,7 @@ pub(crate) fn break_servers(
             ServerFault::KillOften => {
                 for _ in 0..random.random_range(2..=5) {
                     servers.kill(&two[..1]);
-                    servers.launch(two[0]);
+                    servers.fleet.launch(two[0]);
                     bell.wait(ms(&mut random, 0..=400));
                 }
                 servers.kill(&two[..1]);
@@ -322,15 +322,15 @@ pub(crate) fn break_servers(
 }
 
 fn pause(servers: &Servers, which: &[usize], bell: &Bell, duration: Duration) -> Result<(), String> {
-    which.iter().for_each(|&server| servers.pause(server));
+    servers.signal(which, "STOP");
     bell.wait(duration);
-    which.iter().for_each(|&server| servers.resume(server));
+    servers.signal(which, "CONT");
     Ok(())
 }
 
 /// Waits until a server works again after a full disk, and restarts it if needed.
 fn recover(
-    servers: &Servers,
+    servers: &mut Servers,
     record: &Record,
     bell: &Bell,
     works: &dyn Fn(usize) -> bool,

@@ -33,11 +33,11 @@ const SHOWN_LEN_MAX: usize = 600;
 /// Runs the test in the sandbox.
 pub(crate) fn inside(plan: &Plan) {
     let start = Instant::now();
-    let servers = match network::set_up().and_then(|()| Servers::new(plan)) {
+    let mut servers = match network::set_up().and_then(|()| Servers::new(plan)) {
         Ok(servers) => servers,
         Err(error) => return error.report(plan),
     };
-    let troubles = run(plan, start, &servers).unwrap_or_else(|error| panic!("{error}"));
+    let troubles = run(plan, start, &mut servers).unwrap_or_else(|error| panic!("{error}"));
     if troubles.is_empty() {
         return;
     }
@@ -49,7 +49,7 @@ pub(crate) fn inside(plan: &Plan) {
     panic!("{} violations", troubles.len());
 }
 
-fn run(plan: &Plan, start: Instant, servers: &Servers) -> Result<Vec<String>, NoSandbox> {
+fn run(plan: &Plan, start: Instant, servers: &mut Servers) -> Result<Vec<String>, NoSandbox> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
     let record = Arc::new(Record::new(&plan.directory));
@@ -129,7 +129,7 @@ fn run(plan: &Plan, start: Instant, servers: &Servers) -> Result<Vec<String>, No
 fn torment(
     seed: u64,
     faults: Duration,
-    servers: &Servers,
+    servers: &mut Servers,
     record: &Record,
     runtime: &Runtime,
     reader: &Reader,
