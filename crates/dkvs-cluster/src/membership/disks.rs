@@ -108,7 +108,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         if view.epoch == 0 {
             // All servers have answered, so registers need not wait for the end of a first change.
             let wishes = standings.values().map(|standing| Wish::from_bits(standing.protocol));
-            next.protocol = next.features().granted(wishes.fold(self.wish, Wish::and)).0;
+            next.protocol = next.settings().granted(wishes.fold(self.wish, Wish::and)).encode();
         }
         Ok((next, standings))
     }

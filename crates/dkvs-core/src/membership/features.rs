@@ -1,7 +1,7 @@
 //! The cluster-wide settings that a view holds beside its servers.
 //!
-//! They share the 16 bits of the view's `protocol`. Clients of the first release refuse a view with further fields, but
-//! accept any number there.
+//! [`ClusterSettings`] has them as fields. Encoded, they share the 16 bits of the view's `protocol`: released programs
+//! refuse a view with further fields, on the wire and in their source, but accept any number there.
 //!
 //! ```text
 //!   bits 0 to 7    the protocol
@@ -50,15 +50,65 @@ impl Db0 {
     }
 }
 
-/// The contents of a view's `protocol`.
+/// The settings that all servers share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterSettings {
+    /// The newest protocol that all servers speak.
+    pub protocol: u16,
+    /// How often an operator has let all servers vote with the registers that they hold.
+    pub recoveries: u16,
+    /// The mode of Redis database 0.
+    pub redis_db0: Db0,
+    /// Whether no membership change has happened, although the epoch is above 1.
+    pub has_first_layout: bool,
+}
+
+impl ClusterSettings {
+    /// Those that all servers agree on. The protocol never falls, and only one with registers has a mode.
+    #[must_use]
+    pub fn granted(self, wish: Wish) -> Self {
+        let protocol = self.protocol.max(wish.protocol);
+        let redis_db0 = wish.db0.filter(|_| protocol >= REGISTERS_PROTOCOL).unwrap_or(self.redis_db0);
+        Self { protocol, redis_db0, ..self }
+    }
+
+    /// After one more recovery. `None` without registers, or if the count is at its limit.
+    pub(crate) fn recovered(self) -> Option<Self> {
+        let is_possible = self.protocol >= REGISTERS_PROTOCOL && self.recoveries < RECOVERIES_MAX;
+        is_possible.then_some(Self { recoveries: self.recoveries + 1, has_first_layout: false, ..self })
+    }
+
+    /// The number that a view holds.
+    #[must_use]
+    pub fn encode(self) -> u16 {
+        let layout = if self.has_first_layout { FIRST_LAYOUT } else { 0 };
+        let mode = if self.redis_db0 == Db0::Atomic { ATOMIC } else { 0 };
+        self.protocol & PROTOCOL | self.recoveries << RECOVERIES_SHIFT | layout | mode
+    }
+}
+
+/// [`ClusterSettings`], encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features(pub u16);
 
 impl Features {
-    /// The newest protocol that all servers speak.
+    /// Undoes [`ClusterSettings::encode`].
+    #[must_use]
+    #[inline]
+    pub fn decode(self) -> ClusterSettings {
+        ClusterSettings {
+            protocol: self.0 & PROTOCOL,
+            recoveries: self.0 >> RECOVERIES_SHIFT & RECOVERIES_MAX,
+            redis_db0: if self.0 & ATOMIC == 0 { Db0::Quorum } else { Db0::Atomic },
+            has_first_layout: self.0 & FIRST_LAYOUT != 0,
+        }
+    }
+
+    /// See [`ClusterSettings::protocol`].
     #[must_use]
     pub fn protocol(self) -> u16 {
-        self.0 & PROTOCOL
+        self.decode().protocol
     }
 
     /// Whether all servers know the messages of `protocol`.
@@ -73,40 +123,22 @@ impl Features {
         self.speaks(REGISTERS_PROTOCOL)
     }
 
-    /// The mode of Redis database 0.
+    /// See [`ClusterSettings::redis_db0`].
     #[must_use]
     pub fn db0(self) -> Db0 {
-        if self.0 & ATOMIC == 0 { Db0::Quorum } else { Db0::Atomic }
+        self.decode().redis_db0
     }
 
-    /// How often an operator has let all servers vote with the registers that they hold.
+    /// See [`ClusterSettings::recoveries`].
     #[must_use]
     pub fn recoveries(self) -> u16 {
-        self.0 >> RECOVERIES_SHIFT & RECOVERIES_MAX
+        self.decode().recoveries
     }
 
-    pub(crate) fn is_first_layout(self) -> bool {
-        self.0 & FIRST_LAYOUT != 0
-    }
-
-    pub(crate) fn with_first_layout(self, is_first: bool) -> Self {
-        self.with(FIRST_LAYOUT, is_first)
-    }
-
-    /// The features that all servers agree on. The protocol never falls, and only one with registers has a mode.
+    /// See [`ClusterSettings::granted`].
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
-        let next = Self(self.0 & !PROTOCOL | self.protocol().max(wish.protocol & PROTOCOL));
-        wish.db0.filter(|_| next.has_registers()).map_or(next, |db0| next.with(ATOMIC, db0 == Db0::Atomic))
-    }
-
-    /// After one more recovery. `None` if the count is at its limit.
-    pub(crate) fn recovered(self) -> Option<Self> {
-        (self.recoveries() < RECOVERIES_MAX).then(|| Self(self.0 + (1 << RECOVERIES_SHIFT)))
-    }
-
-    fn with(self, flag: u16, is_set: bool) -> Self {
-        Self(if is_set { self.0 | flag } else { self.0 & !flag })
+        Self(self.decode().granted(wish).encode())
     }
 }
 

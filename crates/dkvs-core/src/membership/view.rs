@@ -37,7 +37,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::membership::features::{Db0, FIRST_PROTOCOL, Features, Wish};
+pub use crate::membership::features::{ClusterSettings, Db0, FIRST_PROTOCOL, Features, Wish};
 use crate::quorum::N_DEFAULT;
 use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError};
 
@@ -102,7 +102,7 @@ pub struct View {
     pub disks: BTreeMap<ServerName, DiskId>,
     /// Old servers whose disks are lost.
     pub lost: BTreeSet<ServerName>,
-    /// The newest protocol that all servers speak, and flags: see [`View::features`].
+    /// The encoded [settings](View::settings).
     pub protocol: u16,
 }
 
@@ -164,6 +164,12 @@ impl View {
 
     /// The protocol, and the settings that all servers share.
     #[must_use]
+    pub fn settings(&self) -> ClusterSettings {
+        self.features().decode()
+    }
+
+    /// The same, encoded.
+    #[must_use]
     pub fn features(&self) -> Features {
         Features(self.protocol)
     }
@@ -193,7 +199,7 @@ impl View {
     /// Whether the servers are still those of the first `servers.txt`, with their first disks.
     #[must_use]
     pub fn is_first_layout(&self) -> bool {
-        (self.epoch <= 1 || self.features().is_first_layout()) && self.new.is_none()
+        (self.epoch <= 1 || self.settings().has_first_layout) && self.new.is_none()
     }
 
     /// Whether it has a single server, and no change is under way.
@@ -277,7 +283,7 @@ impl View {
             return Err(ChangeError::AllLost);
         }
         let (epoch, old) = (self.epoch + 1, self.old.clone());
-        let Features(protocol) = self.features().with_first_layout(false);
+        let protocol = ClusterSettings { has_first_layout: false, ..self.settings() }.encode();
         let next = Self { epoch, old, new: Some(goal), disks, lost, protocol };
         next.servers()?;
         Ok(next)
@@ -348,18 +354,22 @@ impl View {
     /// [`View::upgraded`] for all that the servers agree on.
     #[must_use]
     pub fn granted(&self, wish: Wish) -> Option<Self> {
-        let (before, next) = (self.features(), self.features().granted(wish));
-        let is_due = next != before || wish.protocol == before.protocol() && self.lacks_disks();
-        let Features(protocol) = next.with_first_layout(self.epoch > 0 && self.is_first_layout());
-        (self.new.is_none() && is_due).then(|| Self { epoch: self.epoch + 1, protocol, ..self.clone() })
+        let before = self.settings();
+        let next = before.granted(wish);
+        let is_due = next != before || wish.protocol == before.protocol && self.lacks_disks();
+        let has_first_layout = self.epoch > 0 && self.is_first_layout();
+        (self.new.is_none() && is_due).then(|| self.next_with(ClusterSettings { has_first_layout, ..next }))
     }
 
     /// The view in which all servers vote with the registers that they hold, even after a rollback or corruption.
     /// `None` without registers, or after 63 such views.
     #[must_use]
     pub fn with_registers_recovered(&self) -> Option<Self> {
-        let next = self.features().recovered().filter(|features| features.has_registers())?;
-        Some(Self { epoch: self.epoch + 1, protocol: next.with_first_layout(false).0, ..self.clone() })
+        Some(self.next_with(self.settings().recovered()?))
+    }
+
+    fn next_with(&self, settings: ClusterSettings) -> Self {
+        Self { epoch: self.epoch + 1, protocol: settings.encode(), ..self.clone() }
     }
 
     fn alone(&self, layout: Layout) -> Self {

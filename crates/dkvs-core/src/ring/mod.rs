@@ -369,7 +369,7 @@ impl Ring {
     /// As [`View::is_first_layout`]: no key has had other owners yet.
     #[must_use]
     pub fn is_first_layout(&self) -> bool {
-        (self.epoch <= 1 || self.features.is_first_layout()) && !self.is_changing()
+        (self.epoch <= 1 || self.features.decode().has_first_layout) && !self.is_changing()
     }
 
     /// The id that this ring had in epoch 0, if it still has the first layout.
