@@ -44,7 +44,12 @@ impl DiskConditions {
     /// A disk whose reads and commits end at their first poll.
     #[must_use]
     pub fn instant() -> Self {
-        Self { read_max: Duration::ZERO, write_max: Duration::ZERO, flush_max: Duration::ZERO, ..Self::healthy() }
+        Self {
+            read_max: Duration::ZERO,
+            write_max: Duration::ZERO,
+            flush_max: Duration::ZERO,
+            ..Self::healthy()
+        }
     }
 }
 
@@ -72,4 +77,3 @@ pub fn flip(bytes: &mut [u8], random: &mut StdRng) {
         }
     }
 }
-

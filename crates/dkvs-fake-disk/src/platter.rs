@@ -233,7 +233,10 @@ impl Platter {
 
     fn flushed_by(&self, at: u64) -> usize {
         let flushed_before = at.saturating_sub(self.flush_interval_us);
-        self.journal.iter().take_while(|pending| pending.answered.is_some_and(|at| at < flushed_before)).count()
+        self.journal
+            .iter()
+            .take_while(|pending| pending.answered.is_some_and(|at| at < flushed_before))
+            .count()
     }
 
     pub(crate) fn fail(&mut self, reason: Arc<str>, at: u64) -> StoreError {

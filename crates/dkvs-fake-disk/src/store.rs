@@ -41,17 +41,28 @@ impl FakeStore {
         platter.is_used = true;
         platter.is_clean = false;
         platter.is_closed = false;
-        (Self { disk: disk.clone(), life: platter.life, turn: Default::default(), is_read_held: false.into() }, start)
+        (
+            Self {
+                disk: disk.clone(),
+                life: platter.life,
+                turn: Default::default(),
+                is_read_held: false.into(),
+            },
+            start,
+        )
     }
 
     fn platter(&self) -> Result<MutexGuard<'_, Platter>, StoreError> {
-        Some(self.disk.lock()).filter(|platter| platter.life == self.life && !platter.is_closed).ok_or(StoreError::Closed)
+        Some(self.disk.lock())
+            .filter(|platter| platter.life == self.life && !platter.is_closed)
+            .ok_or(StoreError::Closed)
     }
 
     fn readable(&self, keyspace: Keyspace, is_by_key: bool) -> Result<MutexGuard<'_, Platter>, StoreError> {
         let mut platter = self.platter()?;
         let fault = platter.conditions.read_fault;
-        let is_scripted = platter.script.unreadable.take_if(|failing| is_by_key && *failing == keyspace).is_some();
+        let is_scripted =
+            platter.script.unreadable.take_if(|failing| is_by_key && *failing == keyspace).is_some();
         if platter.random.random_bool(fault) || is_scripted {
             let source = Arc::new(std::io::Error::other("a bad sector, this once"));
             return Err(StoreError::Io { what: "cannot read", path: "disk".into(), source });
@@ -74,14 +85,20 @@ impl FakeStore {
         let mut platter = self.platter()?;
         platter.check_poison()?;
         let is_full = platter.conditions.free == 0;
-        if let Some(reason) = platter.script.failing.take().or(is_full.then(|| "no space left on device".into())) {
+        if let Some(reason) =
+            platter.script.failing.take().or(is_full.then(|| "no space left on device".into()))
+        {
             return Err(platter.fail(reason, now));
         }
         // The caller of the last commit may not have waited for its end.
         platter.answer(now);
         self.disk.observer.begins(&platter.visible, batch);
         platter.begin_commit(batch.clone());
-        Ok(if durability == Durability::Fsync { platter.conditions.flush_max } else { platter.conditions.write_max })
+        Ok(if durability == Durability::Fsync {
+            platter.conditions.flush_max
+        } else {
+            platter.conditions.write_max
+        })
     }
 
     /// Completes the last commit after its time has passed.
@@ -122,7 +139,12 @@ impl Contents for FakeStore {
         Entries(&self.readable(keyspace, true)?.visible).get(keyspace, key)
     }
 
-    fn scan(&self, keyspace: Keyspace, after: Option<&[u8]>, limit: ScanLimit) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn scan(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         Entries(&self.readable(keyspace, false)?.visible).scan(keyspace, after, limit)
     }
 }

@@ -37,7 +37,10 @@ pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value
     let ((ring, reports), registers) = join(client.health(STATUS_TIME_MAX), registers).await;
     let change = if ring.is_changing() { change(client).await } else { Value::Null };
     let names = ring.servers().iter().map(|entry| &entry.name);
-    let servers: Vec<_> = names.zip(&reports).map(|(name, report)| ServerJson::of(&ring, name, report, registers.get(name))).collect();
+    let servers: Vec<_> = names
+        .zip(&reports)
+        .map(|(name, report)| ServerJson::of(&ring, name, report, registers.get(name)))
+        .collect();
     Json(json!({
         "ok": reports.iter().any(|report| report.status.is_ok()),
         "ring": ring.id().to_string(),

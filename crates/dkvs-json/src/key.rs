@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dkvs::{Bytes, Client, Dot, HintReport, KeyReport, Partition, Position, Ring, ServerName, SiblingReport, SiblingState};
+use dkvs::{
+    Bytes, Client, Dot, HintReport, KeyReport, Partition, Position, Ring, ServerName, SiblingReport,
+    SiblingState,
+};
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -95,7 +98,8 @@ impl Copies {
     /// Whether all owners hold the same record; `None` if one did not answer, or its record is corrupt.
     #[must_use]
     pub fn agree(&self) -> Option<bool> {
-        let whole = self.owners.iter().map(|(_, report)| report.as_ref().ok().filter(|report| !report.is_damaged));
+        let whole =
+            self.owners.iter().map(|(_, report)| report.as_ref().ok().filter(|report| !report.is_damaged));
         let hashes: Option<BTreeSet<_>> = whole.map(|report| Some(report?.hash)).collect();
         hashes.map(|hashes| hashes.len() <= 1)
     }
@@ -103,7 +107,9 @@ impl Copies {
     /// Sizes stand for the values.
     #[must_use]
     pub fn json(&self) -> CopiesJson {
-        let hints = |report: &KeyReport| report.hints.iter().filter_map(|hint| hint_json(&self.ring, hint, report.clock_ms)).collect();
+        let hints = |report: &KeyReport| {
+            report.hints.iter().filter_map(|hint| hint_json(&self.ring, hint, report.clock_ms)).collect()
+        };
         let owner = |report: &KeyReport| OwnerJson {
             clock_ms: report.clock_ms,
             damaged: report.is_damaged,
@@ -158,4 +164,3 @@ fn hint_json(ring: &Ring, hint: &HintReport, clock_ms: u64) -> Option<HintJson> 
         siblings: siblings_json(&hint.siblings, clock_ms),
     })
 }
-

@@ -2,11 +2,9 @@
 //!
 //! The names of the fields are a promise to scripts.
 
-mod server;
-
 mod key;
-
 mod register;
+mod server;
 
 use std::time::Duration;
 
@@ -38,6 +36,12 @@ impl<T> Answered<T> {
         };
         Self { server: server.to_string(), reach }
     }
+}
+
+/// A server that gave no answer.
+#[must_use]
+pub fn down(server: &dkvs::ServerName, error: String) -> impl Serialize + use<> {
+    Answered { server: server.to_string(), reach: Reach::<()>::Down { error } }
 }
 
 fn ms(time: Duration) -> u64 {

@@ -32,7 +32,11 @@ struct AcceptedJson<V> {
 
 impl<V> AcceptorJson<V> {
     /// `version` chooses the type of versions.
-    pub fn of(name: &ServerName, report: &Result<RegisterReport, dkvs::Error>, version: fn(u64) -> V) -> Self {
+    pub fn of(
+        name: &ServerName,
+        report: &Result<RegisterReport, dkvs::Error>,
+        version: fn(u64) -> V,
+    ) -> Self {
         let accepted = |state: &StateReport| AcceptedJson {
             ballot: state.ballot.to_string(),
             version: version(state.version),

@@ -100,7 +100,12 @@ struct RefusedJson {
 impl ServerJson {
     /// The indices in the status refer to `ring`.
     #[must_use]
-    pub fn of(ring: &Ring, name: &ServerName, report: &ServerHealth, registers: Option<&RegisterStatus>) -> Self {
+    pub fn of(
+        ring: &Ring,
+        name: &ServerName,
+        report: &ServerHealth,
+        registers: Option<&RegisterStatus>,
+    ) -> Self {
         let health = report.health.as_ref().ok();
         let state = health.map(|health| health.state);
         Self {
@@ -155,7 +160,16 @@ fn status_json(ring: &Ring, status: Status) -> StatusJson {
 
 fn requests_json(report: RequestsReport) -> RequestsJson {
     let RequestsReport { operation, ok, not_found, unknown, unavailable, refused, total_us, times } = report;
-    RequestsJson { operation: operation.name(), ok, not_found, unknown, unavailable, refused, total_us, times }
+    RequestsJson {
+        operation: operation.name(),
+        ok,
+        not_found,
+        unknown,
+        unavailable,
+        refused,
+        total_us,
+        times,
+    }
 }
 
 /// `None` if the peer is not on the ring.
@@ -175,7 +189,11 @@ fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
 }
 
 fn registers_json(status: &RegisterStatus) -> RegistersJson {
-    let refused = |refusal: &RedisRefusal| RefusedJson { command: refusal.command.clone(), reason: refusal.reason.name(), count: refusal.count };
+    let refused = |refusal: &RedisRefusal| RefusedJson {
+        command: refusal.command.clone(),
+        reason: refusal.reason.name(),
+        count: refusal.count,
+    };
     RegistersJson {
         voting: status.voting.name(),
         registers: status.registers,

@@ -66,7 +66,7 @@ impl<K: PartialEq, I> Packer<K, I> {
                 last.bytes += len;
             }
             Some(_) | None => {
-                self.0.push(Packed { key, items: SmallVec::from_iter([item]), bytes: len, is_long })
+                self.0.push(Packed { key, items: SmallVec::from_iter([item]), bytes: len, is_long });
             }
         }
     }

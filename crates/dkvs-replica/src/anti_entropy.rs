@@ -204,9 +204,9 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use dkvs_fake_disk::Disk;
     use crate::replica::tests::open;
     use crate::{Terms, place_of, start_of};
+    use dkvs_fake_disk::Disk;
 
     /// The first of three servers that own all keys.
     fn anti_entropy() -> AntiEntropy {

@@ -281,8 +281,8 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use dkvs_fake_disk::{Disk, FakeStore};
     use crate::replica::tests::{Life, open, play};
+    use dkvs_fake_disk::{Disk, FakeStore};
 
     fn view(epoch: u64) -> View {
         let servers = servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap();
@@ -315,12 +315,12 @@ mod tests {
             let (life, views) = start(&disk).await;
             views.vote(&Ring::of(&view(0)).unwrap(), views.next_ballot(), Some(view(1))).await.unwrap();
             drop(life);
-            disk.cut_power();
+            disk.cut_power(0, true);
             let (life, views) = start(&disk).await;
             assert_eq!(views.accepted(), Some(view(1)));
             views.learn(view(1)).await.unwrap();
             drop(life);
-            disk.cut_power();
+            disk.cut_power(0, true);
             assert_eq!(*start(&disk).await.1.view(), view(1));
         });
     }

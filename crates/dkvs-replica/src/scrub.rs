@@ -145,8 +145,8 @@ mod tests {
 
     use super::*;
     use crate::replica::ReplicaConfig;
-    use dkvs_fake_disk::Disk;
     use crate::replica::tests::{KEY, open, open_with, play, read_record, value};
+    use dkvs_fake_disk::Disk;
 
     #[test]
     fn damage_on_the_disk_is_repaired_from_memory_if_memory_has_the_record() {

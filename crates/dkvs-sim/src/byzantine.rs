@@ -43,7 +43,7 @@ use rand::{Rng, RngExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::host::Host;
-use crate::network_faults::flip;
+use dkvs_fake_disk::flip;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::socket::SimSocket;

@@ -166,4 +166,3 @@ impl Disk {
         self.lock().poison.as_ref().map(|(_, at)| *at)
     }
 }
-

@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::value;
 use crate::clock::wall_clock;
-use dkvs_fake_disk::FakeStore;
 use crate::history::Given;
 use crate::host::PORT;
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
@@ -26,6 +25,7 @@ use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::now;
+use dkvs_fake_disk::FakeStore;
 
 /// Pause before a failed start is repeated, as a supervisor of a real server would.
 const RESTART_PAUSE: Duration = Duration::from_millis(200);

@@ -72,7 +72,8 @@ impl TestDisk {
 
     /// Sets the number of free bytes that the store reports. It takes writes all the same.
     pub fn set_free_bytes(&self, free_bytes: u64) {
-        *self.free_bytes.lock().unwrap_or_else(PoisonError::into_inner) = Some(free_bytes).filter(|free| *free < u64::MAX);
+        *self.free_bytes.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(free_bytes).filter(|free| *free < u64::MAX);
     }
 
     /// Opens the store again, with all that it held except the failed commit.
@@ -91,7 +92,12 @@ impl Contents for TestDisk {
         self.store().get(keyspace, key)
     }
 
-    fn scan(&self, keyspace: Keyspace, after: Option<&[u8]>, limit: ScanLimit) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn scan(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.store().scan(keyspace, after, limit)
     }
 }

@@ -68,7 +68,10 @@ pub(super) async fn run(
         Format::Json => {
             let (error, kind) =
                 failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
-            let acceptors = acceptors.iter().map(|(name, report)| AcceptorJson::of(name, report, |version| version)).collect();
+            let acceptors = acceptors
+                .iter()
+                .map(|(name, report)| AcceptorJson::of(name, report, |version| version))
+                .collect();
             out.json(&ExplainedJson {
                 ok: has_answer,
                 error,

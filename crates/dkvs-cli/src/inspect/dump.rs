@@ -11,7 +11,7 @@ use serde::Serialize;
 use tempfile::SpooledTempFile;
 
 use super::ring::{NodesJson, write_nodes};
-use super::status::{DownJson, names};
+use super::status::names;
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::printable::{escaped, text_or_hex};
@@ -120,7 +120,7 @@ fn write_dump_json(
             out.copy(&mut dump.lines)?;
             out.bytes(b"]}")
         }
-        Err(error) => out.json_part(&DownJson::new(name, error)),
+        Err(error) => out.json_part(&dkvs_json::down(name, error)),
     }
 }
 

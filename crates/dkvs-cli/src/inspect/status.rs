@@ -72,7 +72,9 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
         Format::Json => {
             let (error, kind) =
                 failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
-            let server = |((name, report), registers): (_, Option<_>)| ServerJson::of(&ring, name, &report, registers.as_ref());
+            let server = |((name, report), registers): (_, Option<_>)| {
+                ServerJson::of(&ring, name, &report, registers.as_ref())
+            };
             let servers = rows.into_iter().zip(registers).map(server).collect();
             let (ok, has_registers, redis_db0) = (failure.is_none(), client.has_registers(), db0.name());
             out.json(&StatusJson {
@@ -210,7 +212,7 @@ fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) 
     let Some(other) = ring.servers().get(peer.server).map(|entry| &entry.name) else { return };
     if peer.liveness != Liveness::Up {
         let liveness = liveness(peer.liveness);
-let since = uptime(peer.since);
+        let since = uptime(peer.since);
         note(&format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
     }
     if peer.hints > 0 {

@@ -152,7 +152,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 });
             }
             under_way.extend(
-                packer.into_iter().filter_map(|message| self.merge(&batch, message, terms, deadline)),
+                packer.into_iter().filter_map(|message| self.merge_many(&batch, message, terms, deadline)),
             );
             if batch.iter().all(Option::is_none) {
                 return;
@@ -219,7 +219,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// Sends an owner the records of those of the message's puts that are still in the batch.
-    fn merge(
+    fn merge_many(
         &self,
         batch: &Batch,
         Packed { key: owner, items: places, .. }: Packed<ServerIndex, usize>,

@@ -23,7 +23,7 @@ use dkvs_proto::register::Accepted;
 use rand::{Rng, RngExt};
 
 use super::Byzantine;
-use crate::network_faults::flip;
+use dkvs_fake_disk::flip;
 use crate::seed::pick;
 
 impl Byzantine {

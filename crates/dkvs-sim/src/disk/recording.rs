@@ -77,7 +77,6 @@ impl Observer for Recording {
             });
         }
     }
-
 }
 
 impl Recording {
@@ -98,5 +97,4 @@ impl Recording {
             recorder.reaps(Reaped { server: *server, at: now(), key, record });
         }
     }
-
 }

@@ -6,12 +6,12 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::server;
-use dkvs_fake_disk::DiskConditions;
 use crate::faults::{DiskFault, Fault};
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
 use crate::registers::losses;
 use crate::seed::pick;
 use crate::world::World;
+use dkvs_fake_disk::DiskConditions;
 
 /// Draws a fault that damages data. It needs `World::may_damage`.
 pub(super) fn damage(plan: &Plan, random: &mut StdRng) -> Option<Fault> {

@@ -41,13 +41,13 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{QUIET, shuffled};
-use dkvs_fake_disk::DiskConditions;
 use crate::faults::{Fault, OwnerFault, Strike};
 use crate::host::Host;
 use crate::invariants::acknowledged_writes_reach_all_owners::HINTED;
 use crate::plan::{Plan, Rests};
 use crate::seed::{self, pick};
 use crate::world::{World, owner};
+use dkvs_fake_disk::DiskConditions;
 
 /// Part of a dying disk's commits that fail.
 const FAILING: f64 = 0.2;

@@ -22,11 +22,11 @@ use turmoil::net::TcpListener;
 use super::PORT;
 use crate::client::Recorded;
 use crate::clock::wall_clock;
-use dkvs_fake_disk::FakeStore;
 use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::now;
+use dkvs_fake_disk::FakeStore;
 
 /// Pause between two looks at whether the front end must stop.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);

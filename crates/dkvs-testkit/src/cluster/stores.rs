@@ -129,5 +129,4 @@ impl Cluster {
         let store = &self.members[server.as_usize()].store;
         store.commit(batch, Durability::Memory).await.expect("a store in memory");
     }
-
 }

@@ -113,7 +113,7 @@ impl<S: Socket> Register<S> {
         match hint {
             Some(Hint::Proposer(ring, owner)) if ring == route.snapshot.ring.id() => route.next = Some(owner),
             Some(Hint::Avoid(ring, owner)) if ring == route.snapshot.ring.id() => {
-                route.passed_over.push(owner)
+                route.passed_over.push(owner);
             }
             Some(_) | None => {}
         }

@@ -7,8 +7,8 @@ use dkvs_core::merkle::Leaves;
 
 use crate::disk::partition_at;
 
-use dkvs_fake_disk::DiskConditions;
 use super::*;
+use dkvs_fake_disk::DiskConditions;
 
 const SEEDS: u64 = 100;
 const STEPS: u64 = 120;

@@ -218,7 +218,8 @@ fn hints_behind_a_damaged_one_are_found_after_a_restart() {
         life.done(commit).await.unwrap();
         life.has_kept(second, &record).await;
         life.close().await.unwrap();
-        disk.lock().spoil(&(Keyspace::Hints, hint::place_of(first, b"other")), dkvs_fake_disk::UNREADABLE.into());
+        disk.lock()
+            .spoil(&(Keyspace::Hints, hint::place_of(first, b"other")), dkvs_fake_disk::UNREADABLE.into());
         let life = open(&disk).await;
         assert_eq!(life.fetch_hints(&KEY).await.unwrap(), record);
         assert!(life.fetch_hints(b"other").await.is_err(), "nobody can tell what was in it");

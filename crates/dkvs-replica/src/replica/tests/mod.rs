@@ -6,7 +6,6 @@ mod commits;
 
 mod corruption;
 
-
 mod tombstone_gc;
 
 mod hints;
@@ -25,11 +24,11 @@ use tokio::runtime::Builder;
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use dkvs_fake_disk::{Disk, FakeStore};
 use super::write::{ClientWrite, Made, Merged, Terms};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
+use dkvs_fake_disk::{Disk, FakeStore};
 
 pub(crate) const KEY: Bytes = Bytes::from_static(b"k");
 
