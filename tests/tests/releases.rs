@@ -179,7 +179,7 @@ async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
         }
         fleet.launch(0);
         assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)), "{golden}: {file}");
-        assert!(fleet.log_since(0, 0).contains(" is damaged, "), "{}", fleet.log_since(0, 0));
+        assert!(fleet.log_since(0, 0).contains(" is corrupt, "), "{}", fleet.log_since(0, 0));
         assert_eq!(format_of(&fleet), "1\n");
     }
 }

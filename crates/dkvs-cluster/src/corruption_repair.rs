@@ -34,7 +34,7 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
     let replica = &owners.replica;
     loop {
         if let Err(error) = all(&owners).await {
-            tracing::warn!(%error, "cannot repair damaged records; trying again");
+            tracing::warn!(%error, "cannot repair corrupt records; trying again");
         }
         let [_, _, waiting] = replica.damage();
         if waiting == 0 {
@@ -53,7 +53,7 @@ async fn all<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>) -> Result<(), Store
         let Some(last) = places.last().cloned() else { return Ok(()) };
         for key in places.iter().filter_map(key_at) {
             if let Err(error) = one(owners, key).await {
-                tracing::warn!(%error, "cannot repair a damaged record; trying again");
+                tracing::warn!(%error, "cannot repair a corrupt record; trying again");
             }
         }
         after = Some(last);
@@ -89,7 +89,7 @@ async fn one<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>, key: Bytes) -> Resu
                 theirs.merge(&record);
             }
             (Err(reason), true) => {
-                tracing::debug!(?server, ?reason, "a damaged record waits for another owner");
+                tracing::debug!(?server, ?reason, "a corrupt record waits for another owner");
                 return Ok(());
             }
         }
@@ -103,7 +103,7 @@ async fn one<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>, key: Bytes) -> Resu
         let key = String::from_utf8_lossy(&key);
         tracing::warn!(
             ?key,
-            "the record was damaged on several owners: writes that only damaged copies had are lost"
+            "the record was corrupt on several owners: writes that only corrupt copies had are lost"
         );
     }
     theirs.merge(&beyond);

@@ -158,7 +158,7 @@ async fn one<S: Socket, T: Store>(
     let Some(Hint { record, durability, .. }) = hint else {
         tracing::error!(
             key = format_args!("{:?}", String::from_utf8_lossy(&key)),
-            "a hint is damaged: a comparison with its server will copy the write instead"
+            "a hint is corrupt: anti-entropy will copy the write instead"
         );
         replica.load_hints(Some(target), &key).await?;
         let commit = replica.hint_delivered(target, &key, None, Terms::BACKGROUND.durability)?;

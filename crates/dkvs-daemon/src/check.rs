@@ -100,7 +100,7 @@ fn print(summary: &Summary, began: Instant, out: &mut impl Write) -> io::Result<
         0 => writeln!(out, "  problems   none")?,
         findings => writeln!(
             out,
-            "  problems   {findings}: start the server, and it repairs damaged records from the other servers. \
+            "  problems   {findings}: start the server, and it repairs corrupt records from the other servers. \
              If it does not start, give it an empty directory, and the other servers fill it"
         )?,
     }

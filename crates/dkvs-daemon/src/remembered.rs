@@ -41,7 +41,7 @@ pub(crate) fn recall(directory: &Path) -> anyhow::Result<Option<ServerList>> {
     let servers = text.and_then(|text| Ok(parse(&text, &shown.to_string())?));
     servers.map(Some).map_err(|error| {
         anyhow!(
-            "{error:#}; dkvs-server wrote this file, and it is damaged: if the list of servers has not changed \
+            "{error:#}; dkvs-server wrote this file, and it is corrupt: if the list of servers has not changed \
              since, remove the file"
         )
     })
@@ -119,8 +119,8 @@ mod tests {
     fn a_damaged_note_is_told_by_its_file_and_with_what_to_do() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
-        for damaged in [&b"127.0.0.1 x 2\n"[..], b"127.0.0.1 1 \xFF\n", b"\n"] {
-            fs::write(&path, damaged).unwrap();
+        for corrupt in [&b"127.0.0.1 x 2\n"[..], b"127.0.0.1 1 \xFF\n", b"\n"] {
+            fs::write(&path, corrupt).unwrap();
             let message = recall(directory.path()).unwrap_err().to_string();
             assert!(message.starts_with(&path.display().to_string()), "{message}");
             assert!(message.ends_with("remove the file"), "{message}");

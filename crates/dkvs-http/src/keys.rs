@@ -216,7 +216,7 @@ fn context(front_end: &FrontEnd, key: &[u8], headers: &HeaderMap) -> Result<Opti
     match context.filter(|context| contexts.decode(key, context.as_bytes()).is_ok()) {
         Some(context) => Ok(Some(context)),
         None => Err(usage(
-            "DKVS-Context is damaged, too old, or of another key: get the key again, and send the context of that \
+            "DKVS-Context is corrupt, too old, or of another key: get the key again, and send the context of that \
              answer unchanged",
         )),
     }

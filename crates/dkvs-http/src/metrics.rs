@@ -153,10 +153,10 @@ fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
         ),
         gauge(
             "damaged_records",
-            "Damaged records that are not repaired yet.",
+            "Corrupt records that are not repaired yet.",
             to_f64(status.damaged_waiting),
         ),
-        counter("damaged_records_found", "Damaged records that the server has found.", status.damaged_found),
+        counter("damaged_records_found", "Corrupt records that the server has found.", status.damaged_found),
         counter(
             "siblings_over_limit",
             "Puts that left a key with more siblings than siblings_warn.",

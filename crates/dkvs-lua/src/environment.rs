@@ -6,7 +6,7 @@ use mlua::{Function, Lua, Table, Value};
 
 use crate::errors::{self, PRELUDE_NAME};
 use crate::libraries;
-use crate::native::{Call, Failure, Outcome, State, excerpt};
+use crate::native::{Call, Failure, NativeState, Outcome, excerpt};
 use crate::proxy::Protector;
 use crate::register::{native_function, register};
 
@@ -15,7 +15,7 @@ const STOCK_GLOBALS: &str = "_VERSION assert coroutine error getmetatable ipairs
     select string table tonumber tostring type";
 
 /// Builds the globals. Returns the table behind `_G`.
-pub(crate) fn build(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
+pub(crate) fn build(lua: &Lua, state: &Rc<NativeState>) -> mlua::Result<Table> {
     let (stock, globals) = (lua.globals(), lua.create_table()?);
     for name in STOCK_GLOBALS.split(' ') {
         globals.raw_set(name, stock.raw_get::<Value>(name)?)?;

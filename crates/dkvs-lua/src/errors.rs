@@ -26,7 +26,7 @@ pub(crate) fn raise(call: &Call<'_>, failure: Failure) -> mlua::Error {
     unwind()
 }
 
-/// An error whose meaning is kept elsewhere: in the meter, or in `State::thrown`.
+/// An error whose meaning is kept elsewhere: in the meter, or in `NativeState::thrown`.
 pub(crate) fn unwind() -> mlua::Error {
     mlua::Error::RuntimeError(String::new())
 }

@@ -36,7 +36,7 @@ pub(crate) enum Failure {
 }
 
 /// What the native functions of one VM share.
-pub(crate) struct State {
+pub(crate) struct NativeState {
     pub(crate) meter: Meter,
     pub(crate) settings: Cell<Settings>,
     pub(crate) host: HostLink,
@@ -53,7 +53,7 @@ pub(crate) struct State {
 /// One call of a native function. Arguments count from 1, as in Lua's error messages.
 pub(crate) struct Call<'a> {
     pub(crate) lua: &'a Lua,
-    pub(crate) state: &'a State,
+    pub(crate) state: &'a NativeState,
     pub(crate) meter: &'a Meter,
     pub(crate) arguments: MultiValue,
 }
@@ -175,7 +175,7 @@ impl Call<'_> {
         Err(Failure::Value(self.resolve(&results.pop_front().unwrap_or_default())?))
     }
 
-    /// Calls one of [`State::internals`].
+    /// Calls one of [`NativeState::internals`].
     pub(crate) fn invoke_internal(&self, name: &str, arguments: impl IntoLuaMulti) -> Outcome {
         self.invoke(&self.state.internals.raw_get(name)?, arguments)
     }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use mlua::{Function, Lua, Table, Value};
 
-use crate::native::{Call, Failure, Outcome, State};
+use crate::native::{Call, Failure, NativeState, Outcome};
 use crate::register::native_function;
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
@@ -29,12 +29,12 @@ pub(crate) fn writable<'a>(call: &'a Call<'_>) -> Outcome<&'a Table> {
 /// Makes proxies.
 pub(crate) struct Protector<'a> {
     lua: &'a Lua,
-    state: &'a State,
+    state: &'a NativeState,
     refuse: Function,
 }
 
 impl<'a> Protector<'a> {
-    pub(crate) fn new(lua: &'a Lua, state: &'a Rc<State>) -> mlua::Result<Self> {
+    pub(crate) fn new(lua: &'a Lua, state: &'a Rc<NativeState>) -> mlua::Result<Self> {
         let refuse = native_function(lua, state, |_| Err(Failure::message(READ_ONLY)))?;
         Ok(Self { lua, state, refuse })
     }

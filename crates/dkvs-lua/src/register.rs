@@ -6,19 +6,19 @@ use mlua::{Function, Lua, MultiValue, Table};
 
 use crate::errors;
 use crate::meter::VALUE_STEPS;
-use crate::native::{CALL_STEPS, Call, Failure, Native, State};
+use crate::native::{CALL_STEPS, Call, Failure, Native, NativeState};
 
 /// Sets fields of `table` to native functions.
 pub(crate) fn register(
     lua: &Lua,
-    state: &Rc<State>,
+    state: &Rc<NativeState>,
     table: &Table,
     natives: &[(&str, Native)],
 ) -> mlua::Result<()> {
     natives.iter().try_for_each(|&(name, native)| table.raw_set(name, native_function(lua, state, native)?))
 }
 
-pub(crate) fn native_function(lua: &Lua, state: &Rc<State>, native: Native) -> mlua::Result<Function> {
+pub(crate) fn native_function(lua: &Lua, state: &Rc<NativeState>, native: Native) -> mlua::Result<Function> {
     let state = Rc::clone(state);
     lua.create_function(move |lua, arguments: MultiValue| {
         let call = Call { lua, state: &state, meter: &state.meter, arguments };

@@ -10,7 +10,7 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, 
 use crate::host::{Host, HostLink};
 use crate::libraries::load;
 use crate::meter::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Meter};
-use crate::native::{Call, Failure, Outcome, State, excerpt};
+use crate::native::{Call, Failure, NativeState, Outcome, excerpt};
 use crate::register::native_function;
 use crate::settings::Settings;
 use crate::{Script, convert, environment, errors};
@@ -21,7 +21,7 @@ const COMPILED_MAX: usize = 1000;
 const IDLE_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct Vm {
-    state: Rc<State>,
+    state: Rc<NativeState>,
     globals: Table,
     xpcall: Function,
     uncaught: Function,
@@ -33,7 +33,7 @@ pub(crate) struct Vm {
 impl Vm {
     pub(crate) fn new(meter: Meter) -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        let state = Rc::new(State {
+        let state = Rc::new(NativeState {
             meter,
             settings: Cell::new(Settings::new("", 0)),
             host: HostLink::default(),

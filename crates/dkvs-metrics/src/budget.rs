@@ -93,7 +93,7 @@ impl Budget {
     pub async fn take(&self, amount: usize) -> Permit {
         let amount = amount.min(self.0.limit);
         if !self.try_add(amount) {
-            let _waiting = Waiting::begin(&self.0);
+            let _waiting = WaiterGuard::begin(&self.0);
             let _first = self.0.queue.lock().await;
             self.until(|| self.add_if_fits(amount)).await;
         }
@@ -128,7 +128,7 @@ impl Budget {
     /// Waits until [`Budget::is_overdrawn`] returns this. For budgets that are only charged: meanwhile
     /// [`Budget::try_take`] fails.
     pub async fn until_overdrawn(&self, is_overdrawn: bool) {
-        let _waiting = Waiting::begin(&self.0);
+        let _waiting = WaiterGuard::begin(&self.0);
         self.until(|| self.is_overdrawn() == is_overdrawn).await;
     }
 
@@ -203,16 +203,16 @@ impl Drop for Permit {
 }
 
 /// Counts a task as a waiter until dropped, so that cancellation is safe.
-struct Waiting<'a>(&'a Shared);
+struct WaiterGuard<'a>(&'a Shared);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn begin(shared: &'a Shared) -> Self {
         shared.waiters.fetch_add(1, SeqCst);
         Self(shared)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.waiters.fetch_sub(1, SeqCst);
     }

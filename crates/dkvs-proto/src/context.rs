@@ -29,7 +29,7 @@ pub const CONTEXT_KEY_LEN: usize = 16;
 
 /// The token is corrupt, of another version or key, or made with a retired secret. Nothing was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the context is damaged, too old, or of another key: read the key again for a fresh one")]
+#[error("the context is corrupt, too old, or of another key: read the key again for a fresh one")]
 pub struct ContextError;
 
 /// Makes and checks the contexts of a cluster.

@@ -1,7 +1,7 @@
 //! The format of a register's accepted state. It is the same on disk, in the cache and on the wire.
 //!
 //! ```text
-//!   head   u8 layout version, 1 | u8 flags: 1 has a value, 2 expires, 4 damaged | u8 type of the value
+//!   head   u8 layout version, 1 | u8 flags: 1 has a value, 2 expires, 4 corrupt | u8 type of the value
 //!          u64 number, u64 random part and u64 step of the ballot | u64 version | u64 time | u64 expiry
 //!          u32 CRC-32 of the head
 //!   body   u64 time of the newest forgotten change | u64 timekeeper | u8 changes
@@ -23,7 +23,7 @@ use crate::record::RecordError;
 const LAYOUT_VERSION: u8 = 1;
 const HAS_VALUE: u8 = 1;
 const EXPIRES: u8 = 2;
-const IS_DAMAGED: u8 = 4;
+const IS_CORRUPT: u8 = 4;
 const CRC_LEN: usize = 4;
 const HEAD_LEN: usize = 3 + 6 * 8 + CRC_LEN;
 const BODY_LEN_MIN: usize = 2 * 8 + 1 + CRC_LEN;
@@ -72,8 +72,8 @@ impl Head {
         let (version, time, expires) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let (kind, expires) =
             ((flags & HAS_VALUE != 0).then_some(Kind(kind)), (flags & EXPIRES != 0).then_some(expires));
-        let is_known = matches!(flags, 0 | HAS_VALUE | IS_DAMAGED) || flags == HAS_VALUE | EXPIRES;
-        is_known.then_some(Self { ballot, version, time, kind, expires, is_damaged: flags == IS_DAMAGED })
+        let is_known = matches!(flags, 0 | HAS_VALUE | IS_CORRUPT) || flags == HAS_VALUE | EXPIRES;
+        is_known.then_some(Self { ballot, version, time, kind, expires, is_damaged: flags == IS_CORRUPT })
     }
 }
 
@@ -91,7 +91,7 @@ impl Accepted {
     /// The mark for a state that was lost to corruption. The caller chooses the meaning of `ballot`.
     #[must_use]
     pub fn damaged(ballot: Ballot) -> Self {
-        Self::encode(ballot, &State::default(), IS_DAMAGED)
+        Self::encode(ballot, &State::default(), IS_CORRUPT)
     }
 
     fn encode(Ballot { round, step }: Ballot, state: &State, flags: u8) -> Self {

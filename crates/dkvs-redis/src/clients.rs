@@ -59,14 +59,14 @@ pub(crate) struct About {
     pub(crate) queued: Option<usize>,
     /// The numbers of channels, patterns and shard channels.
     pub(crate) subscriptions: [usize; 3],
-    pub(crate) state: State,
+    pub(crate) state: Activity,
     /// When `state` was last set.
     pub(crate) changed: Instant,
 }
 
 /// Which side the connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum Activity {
     /// Between requests.
     Idle,
     /// The client owes the rest of a request, or has to read its replies.
@@ -97,7 +97,7 @@ impl Clients {
             request_len: 0,
             queued: None,
             subscriptions: [0; 3],
-            state: State::Idle,
+            state: Activity::Idle,
             changed: now,
         };
         let closed = CancellationToken::new();
@@ -145,10 +145,10 @@ impl Clients {
             let About { state, changed, ref credential, .. } = *about;
             credentials.shown(credential.as_ref().unwrap_or(&open));
             let max = match state {
-                State::Idle if credential.is_none() && !credentials.is_open() => Some(STALL_MAX),
-                State::Idle => idle_max.filter(|_| !about.is_subscriber()),
-                State::Stalled => Some(STALL_MAX),
-                State::Busy => None,
+                Activity::Idle if credential.is_none() && !credentials.is_open() => Some(STALL_MAX),
+                Activity::Idle => idle_max.filter(|_| !about.is_subscriber()),
+                Activity::Stalled => Some(STALL_MAX),
+                Activity::Busy => None,
             };
             if max.is_some_and(|max| changed.elapsed() > max) {
                 client.closed.cancel();
@@ -177,7 +177,7 @@ impl Client {
         self.about.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn enter(&self, state: State) {
+    pub(crate) fn enter(&self, state: Activity) {
         let mut about = self.about();
         (about.state, about.changed, about.request_len) = (state, Instant::now(), 0);
     }

@@ -20,10 +20,10 @@ pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
 /// Shorter results are not charged. A connection has only a few hundred of them.
 pub(crate) const FREE_LEN_MAX: usize = 2 * 1024;
 
-/// [`Gathered`] charges its values in steps of this many bytes.
+/// [`ReplyValues`] charges its values in steps of this many bytes.
 const CHARGE_LEN: usize = 64 * 1024;
 
-/// Reads of short values bypass the budget, so [`Gathered`] waits for it itself after this many bytes of them.
+/// Reads of short values bypass the budget, so [`ReplyValues`] waits for it itself after this many bytes of them.
 const SHORT_VALUES_LEN: usize = 1024 * 1024;
 
 /// A client that makes no progress for this long is evicted while the budget is overdrawn.
@@ -37,7 +37,7 @@ const EXHAUSTED: Failure =
     Failure::fixed("TRYAGAIN the memory for replies is taken by replies that clients have not read yet");
 
 /// The values of one reply, while a command reads them. They count against the budget until this is dropped.
-pub(crate) struct Gathered {
+pub(crate) struct ReplyValues {
     budget: Budget,
     charges: Vec<Permit>,
     len: usize,
@@ -45,7 +45,7 @@ pub(crate) struct Gathered {
     short_len: usize,
 }
 
-impl Gathered {
+impl ReplyValues {
     pub(crate) fn new(budget: &Budget) -> Self {
         Self { budget: budget.clone(), charges: Vec::new(), len: 0, charged: 0, short_len: 0 }
     }

@@ -93,12 +93,12 @@ pub struct Views<T> {
     /// The server's name.
     pub name: ServerName,
     random: RefCell<StdRng>,
-    state: RefCell<State>,
+    state: RefCell<ViewState>,
     /// Signals that a newer view is durable and the server must enter it.
     pub news: Notify,
 }
 
-struct State {
+struct ViewState {
     view: Rc<View>,
     /// The epoch of the last view written, and its commit.
     written: (u64, u64),
@@ -113,7 +113,7 @@ impl<T: Store> Views<T> {
     /// Creates the state of a server that starts in `view`.
     pub fn new(replica: Rc<Replica<T>>, name: ServerName, view: View, kept: Notes, random: StdRng) -> Self {
         let votes = kept.votes.filter(|(epoch, _)| *epoch == view.epoch).map(|(_, votes)| votes);
-        let state = State {
+        let state = ViewState {
             written: (view.epoch, 0),
             votes: votes.unwrap_or_default(),
             disk: kept.disk.map(|disk| (disk, 0)),

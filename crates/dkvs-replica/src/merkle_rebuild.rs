@@ -23,7 +23,7 @@ pub async fn run<T: Store>(replica: Rc<Replica<T>>) {
             Ok(true) => sleep(PAGE_PAUSE).await,
             Ok(false) => replica.tree_news.notified().await,
             Err(error) => {
-                tracing::warn!(%error, "cannot read records for comparisons; trying again");
+                tracing::warn!(%error, "cannot read records for the Merkle tree; trying again");
                 sleep(ERROR_PAUSE).await;
             }
         }

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use crate::clock::Clock;
 use crate::disk::entry::Stored;
-use crate::disk::pages::{self, Damaged, beyond, or_damaged};
+use crate::disk::pages::{self, Corrupt, beyond, or_corrupt};
 use crate::disk::{key_at, partition_at, register};
 use crate::replica::Replica;
 use crate::throttle::Pace;
@@ -27,15 +27,15 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 
 /// Pauses after a failed read and after a corrupt page. The latter is short: one block may span many sparse partitions.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
-const DAMAGE_PAUSE: Duration = Duration::from_millis(2);
+const CORRUPTION_PAUSE: Duration = Duration::from_millis(2);
 
 /// The findings on one page.
 struct Looked {
     last: Option<Bytes>,
     bytes: usize,
-    damage: Option<Damaged>,
+    corruption: Option<Corrupt>,
     /// Corrupt entries, and registers that are missing from their index.
-    damaged: Vec<Bytes>,
+    corrupt: Vec<Bytes>,
     /// Records with expired bytes to drop, and tombstones that are missing from their index.
     reclaimable: Vec<Bytes>,
 }
@@ -49,18 +49,18 @@ impl Looked {
     ) -> Result<Self, StoreError> {
         let page = pages::page(contents, keyspace, after, PAGE)?;
         let bytes = page.byte_len();
-        let (last, damage) = (page.last().cloned(), page.damage.clone());
-        let mut looked = Self { last, bytes, damage, damaged: Vec::new(), reclaimable: Vec::new() };
+        let (last, corruption) = (page.last().cloned(), page.corruption.clone());
+        let mut looked = Self { last, bytes, corruption, corrupt: Vec::new(), reclaimable: Vec::new() };
         for (place, bytes) in page.entries {
             if keyspace == Keyspace::Registers {
-                looked.damaged.extend((!is_sound_register(contents, &place, bytes)?).then_some(place));
+                looked.corrupt.extend((!is_sound_register(contents, &place, bytes)?).then_some(place));
                 continue;
             }
             let Ok(stored) = Stored::read(bytes) else {
-                looked.damaged.push(place);
+                looked.corrupt.push(place);
                 continue;
             };
-            let is_known = || or_damaged(contents.get(Keyspace::Tombstones, &place)).map(|at| at != Ok(None));
+            let is_known = || or_corrupt(contents.get(Keyspace::Tombstones, &place)).map(|at| at != Ok(None));
             if stored.entry().record.drop_expired(long_ago) || stored.is_deleted() && !is_known()? {
                 looked.reclaimable.push(place);
             }
@@ -72,7 +72,7 @@ impl Looked {
 fn is_sound_register(contents: &dyn Contents, place: &[u8], bytes: Bytes) -> Result<bool, StoreError> {
     let Ok(accepted) = Accepted::read(bytes) else { return Ok(false) };
     let Some(indexed) = register::indexed(place, Some(accepted.head())) else { return Ok(true) };
-    Ok(or_damaged(contents.get(Keyspace::RegistersDue, &indexed))? != Ok(None))
+    Ok(or_corrupt(contents.get(Keyspace::RegistersDue, &indexed))? != Ok(None))
 }
 
 /// Scans all entries at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
@@ -104,24 +104,24 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Cl
         let looked =
             replica.read(move |contents| Looked::at(contents, keyspace, start.as_deref(), long_ago)).await;
         let (reason, pause) = match looked {
-            Ok(Looked { last: None, damage: None, .. }) => break,
-            Ok(Looked { last, bytes, damage, damaged, reclaimable }) => {
+            Ok(Looked { last: None, corruption: None, .. }) => break,
+            Ok(Looked { last, bytes, corruption, corrupt, reclaimable }) => {
                 is_told &= last.is_none();
                 after = last.or(after);
-                damaged.iter().for_each(|place| replica.look_for_damage_in(keyspace, place));
+                corrupt.iter().for_each(|place| replica.check_for_corruption_in(keyspace, place));
                 for key in reclaimable.iter().filter_map(key_at) {
                     reclaim(replica, &key).await;
                 }
                 pace.spend(bytes).await;
-                let Some(Damaged(reason)) = damage else { continue };
-                replica.doubt(keyspace, partition_at(after.as_deref().unwrap_or_default()));
-                (reason, DAMAGE_PAUSE)
+                let Some(Corrupt(reason)) = corruption else { continue };
+                replica.invalidate(keyspace, partition_at(after.as_deref().unwrap_or_default()));
+                (reason, CORRUPTION_PAUSE)
             }
             Err(error) => (error.to_string(), ERROR_PAUSE),
         };
         if !std::mem::replace(&mut is_told, true) {
             let partition = partition_at(after.as_deref().unwrap_or_default()).number();
-            tracing::error!(reason, partition, "the search for damage skips records that cannot be read");
+            tracing::error!(reason, partition, "the scrub skips records that cannot be read");
         }
         sleep(pause).await;
         match beyond(after.as_deref()) {
@@ -149,7 +149,7 @@ mod tests {
     use dkvs_fake_disk::Disk;
 
     #[test]
-    fn damage_on_the_disk_is_repaired_from_memory_if_memory_has_the_record() {
+    fn corruption_on_the_disk_is_repaired_from_memory_if_memory_has_the_record() {
         play(async {
             for is_in_memory in [true, false] {
                 let disk = Disk::new(1);

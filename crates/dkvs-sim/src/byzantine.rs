@@ -43,11 +43,11 @@ use rand::{Rng, RngExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::host::Host;
-use dkvs_fake_disk::flip;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::now;
+use dkvs_fake_disk::flip;
 
 /// Longest pause between two messages.
 const PAUSE_MAX: Duration = Duration::from_millis(400);

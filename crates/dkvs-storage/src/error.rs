@@ -47,7 +47,7 @@ pub enum StoreError {
 
     /// The data is corrupt or unreadable. Nothing changed. If this prevents opening, keep the directory for inspection,
     /// start with an empty one, and let the other replicas fill it.
-    #[error("{} is damaged, {what}: {detail}", path.display())]
+    #[error("{} is corrupt, {what}: {detail}", path.display())]
     Corrupt {
         /// The attempted action.
         what: &'static str,

@@ -98,7 +98,7 @@ pub enum Keyspace {
     Expiries,
     /// The states of registers.
     Registers,
-    /// An index of the registers that need attention: damaged, expiring and deleted ones.
+    /// An index of the registers that need attention: corrupt, expiring and deleted ones.
     RegistersDue,
 }
 

@@ -20,19 +20,19 @@ type Trees = [BTreeMap<Bytes, Bytes>; Keyspace::ALL.len()];
 /// A [`Store`] in memory, for simulations and tests.
 #[derive(Debug)]
 pub struct MemoryStore {
-    state: Mutex<State>,
+    state: Mutex<MemoryState>,
     /// Held by each read and commit, so that a read sees a snapshot.
     turn: Mutex<()>,
     free_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct MemoryState {
     trees: Trees,
     is_closed: bool,
 }
 
-impl State {
+impl MemoryState {
     fn open(&mut self) -> Result<&mut Trees, StoreError> {
         if self.is_closed { Err(StoreError::Closed) } else { Ok(&mut self.trees) }
     }
@@ -58,7 +58,7 @@ impl MemoryStore {
         self.lock().is_closed = false;
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, MemoryState> {
         // No code under this lock can panic, so the state is always consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

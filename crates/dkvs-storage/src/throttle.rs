@@ -17,12 +17,12 @@ use tokio::sync::oneshot;
 const POLL: Duration = Duration::from_millis(1);
 
 /// Tells a caller how its commit of `len` bytes has ended.
-pub(crate) struct Answer {
+pub(crate) struct CommitNotice {
     pub(crate) to: oneshot::Sender<Result<(), StoreError>>,
     pub(crate) len: usize,
 }
 
-type Held = (Answer, Result<(), StoreError>);
+type Held = (CommitNotice, Result<(), StoreError>);
 
 /// Delivers replies to their callers, in order.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ impl Throttle {
     }
 
     /// Answers at once, or has the thread answer later.
-    pub(crate) fn pass(&self, answer: Answer, result: Result<(), StoreError>) {
+    pub(crate) fn pass(&self, answer: CommitNotice, result: Result<(), StoreError>) {
         // A caller that has left needs no answer.
         if self.condition.backpressure.is_on() || self.held.load(Ordering::Acquire) > 0 {
             self.held.fetch_add(1, Ordering::Relaxed);

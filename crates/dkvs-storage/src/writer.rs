@@ -4,7 +4,7 @@ use crate::{
     Batch, Durability, StoreError,
     condition::Condition,
     reader::Step,
-    throttle::{Answer, Throttle},
+    throttle::{CommitNotice, Throttle},
     wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame, sync::Sync},
 };
 use dkvs_metrics::Budget;
@@ -140,10 +140,10 @@ impl Writer {
         }
         self.deferred = self.begun;
         let (to, answered) = oneshot::channel();
-        let answer = Answer { to, len };
+        let answer = CommitNotice { to, len };
         if needs_sync || self.asked > self.done {
             self.asked = self.begun;
-            let _ = self.syncs.send(Sync::Answer { needs_sync, answer });
+            let _ = self.syncs.send(Sync::CommitNotice { needs_sync, answer });
         } else {
             self.throttle.pass(answer, Ok(()));
         }

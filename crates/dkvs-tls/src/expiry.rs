@@ -61,9 +61,9 @@ mod tests {
             assert_eq!(not_after(der).map(utc::format), Some(format!("{year}-03-04T00:00:00Z")));
             for place in 0..der.len() {
                 assert_eq!(not_after(&der[..place]), None);
-                let mut damaged = der.to_vec();
-                damaged[place] ^= 0x88;
-                let _any_result = not_after(&damaged);
+                let mut corrupt = der.to_vec();
+                corrupt[place] ^= 0x88;
+                let _any_result = not_after(&corrupt);
             }
         }
     }

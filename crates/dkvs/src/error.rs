@@ -326,7 +326,7 @@ pub(crate) fn in_words(refusal: &Refusal) -> String {
             "it does not vote on registers: its disk is not confirmed yet, or has lost votes".into()
         }
         Refusal::NotOwner => "it does not own the key".into(),
-        Refusal::BadContext => "the context is damaged, too old, or of another key: get the key again".into(),
+        Refusal::BadContext => "the context is corrupt, too old, or of another key: get the key again".into(),
         Refusal::TooLong { what, len, len_max } => {
             format!("the {what} has {len} bytes; at most {len_max} are allowed")
         }
@@ -336,7 +336,7 @@ pub(crate) fn in_words(refusal: &Refusal) -> String {
         Refusal::DiskFull { path, free, needed } => {
             format!("{DISK_FULL}: {path} has {free} bytes free, but needs {needed}")
         }
-        Refusal::Damaged => "its copy of the key is damaged, and being repaired from the other owners".into(),
+        Refusal::Damaged => "its copy of the key is corrupt, and being repaired from the other owners".into(),
         Refusal::TooManySiblings { siblings, .. } => {
             format!("the key has {siblings} siblings, too many for a put")
         }

@@ -51,7 +51,7 @@ const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
 /// The window and the queue for one kind of operation: reads or writes.
 pub(crate) struct Window {
-    state: Mutex<State>,
+    state: Mutex<WindowState>,
     /// Runs the queue's timer, because the callers' threads may have no timers.
     pub(crate) runtime: Handle,
     taken: Gauge,
@@ -65,12 +65,12 @@ pub(crate) struct WindowPermit {
     is_only: bool,
 }
 
-struct State {
+struct WindowState {
     size: f64,
     size_max: f64,
     taken: u32,
     busy_at: Option<Instant>,
-    queue: VecDeque<Waiting>,
+    queue: VecDeque<QueuedOperation>,
     /// The recent waiting time per position in the queue.
     pace: Duration,
     /// Whether an operation has timed out in the queue since one last found a free slot on arrival.
@@ -80,7 +80,7 @@ struct State {
 }
 
 /// A queued operation. Dropping it refuses the operation.
-struct Waiting {
+struct QueuedOperation {
     since: Instant,
     until: Instant,
     /// Its position in the queue on arrival, counted from 1.
@@ -101,7 +101,7 @@ impl Window {
         }
         let (taken, waiting) = (Gauge::new(size), Gauge::new(usize::MAX));
         let size = f64::from(u32::try_from(size).unwrap_or(u32::MAX));
-        let state = State {
+        let state = WindowState {
             size,
             size_max: size,
             taken: 0,
@@ -120,7 +120,7 @@ impl Window {
         [self.taken.level(taken), self.waiting.level(waiting)]
     }
 
-    fn measure(&self, state: &State) {
+    fn measure(&self, state: &WindowState) {
         self.taken.set(state.taken as usize);
         self.waiting.set(state.queue.len());
     }
@@ -168,7 +168,7 @@ impl Window {
         }
         let (admit, admitted) = oneshot::channel();
         let (until, number) = (now + timeout / WAIT_SHARE, ahead.saturating_add(1));
-        state.queue.push_back(Waiting { since: now, until, number, admit });
+        state.queue.push_back(QueuedOperation { since: now, until, number, admit });
         self.taken.was_full();
         self.measure(&state);
         if !std::mem::replace(&mut state.is_watched, true) {
@@ -186,7 +186,7 @@ impl Window {
     }
 
     /// Admits queued operations while the window has capacity.
-    fn admit<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
+    fn admit<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, WindowState>) {
         while let Some(next) = state.next() {
             // The woken operation may need the lock.
             drop(state);
@@ -218,7 +218,7 @@ impl Window {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, WindowState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -236,7 +236,7 @@ impl Drop for WindowPermit {
     }
 }
 
-impl State {
+impl WindowState {
     fn has_capacity(&self) -> bool {
         f64::from(self.taken) + 1.0 <= self.size
     }
@@ -264,15 +264,15 @@ impl State {
     }
 
     /// Gives a slot to the head of the queue, if the window has capacity.
-    fn next(&mut self) -> Option<Waiting> {
+    fn next(&mut self) -> Option<QueuedOperation> {
         let next = if self.has_capacity() { self.queue.pop_front()? } else { return None };
         self.taken += 1;
         self.pace = next.since.elapsed() / next.number;
         Some(next)
     }
 
-    fn take_late(&mut self, now: Instant) -> VecDeque<Waiting> {
-        let is_late = |waiting: &Waiting| waiting.until <= now;
+    fn take_late(&mut self, now: Instant) -> VecDeque<QueuedOperation> {
+        let is_late = |waiting: &QueuedOperation| waiting.until <= now;
         let mut late = VecDeque::new();
         if self.queue.iter().any(is_late) {
             (late, self.queue) = self.queue.drain(..).partition(is_late);

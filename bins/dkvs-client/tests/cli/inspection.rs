@@ -269,7 +269,7 @@ fn explain_shows_who_is_down_and_what_is_kept_for_it() {
         "{ran:?}"
     );
     assert!(
-        ran.code == 0 && ran.text().ends_with("\nsome owners did not answer, or have a damaged record\n"),
+        ran.code == 0 && ran.text().ends_with("\nsome owners did not answer, or have a corrupt record\n"),
         "{ran:?}"
     );
     let (_, kept) = ran.text().split_once(hint).expect("the hint");

@@ -74,7 +74,7 @@ async fn a_check_tells_what_is_there_what_is_damaged_and_changes_nothing() {
     let damaged = check(directory);
     assert_eq!(damaged.status, Some(1), "{damaged:?}");
     assert!(damaged.stdout.contains("not stopped cleanly, or copied"), "{damaged:?}");
-    assert!(damaged.stdout.contains("damaged: ") && damaged.stdout.contains("partition "), "{damaged:?}");
+    assert!(damaged.stdout.contains("corrupt: ") && damaged.stdout.contains("partition "), "{damaged:?}");
     assert!(damaged.stdout.contains("problems   1: start the server"), "{damaged:?}");
 }
 
@@ -114,7 +114,7 @@ async fn damage_in_what_a_server_remembers_is_found_and_refused_with_what_to_do(
     let (status, error) = refused(directory, &arguments.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(status, Some(1), "{error}");
     assert!(
-        error.contains("error: cannot start on ") && error.contains("data/store/trees/meta is damaged, "),
+        error.contains("error: cannot start on ") && error.contains("data/store/trees/meta is corrupt, "),
         "{error}"
     );
     assert!(error.contains("start with an empty one"), "{error}");

@@ -39,7 +39,7 @@ servers, and this one needs none. So if a lost server still runs, there will be 
 that the other never sees. Writes that only lost servers had are lost, and registers may go back to older values.
 
 Use --registers if the servers run, but half of them or more no longer vote on registers, because their disks were \
-put back or are damaged. All then vote with what they hold, so registers may go back to older values.
+put back or are corrupt. All then vote with what they hold, so registers may go back to older values.
 
 Examples:
   dkvs-client cluster recover --lost 10.0.0.1 4000 --lost 10.0.0.2 4000 --yes

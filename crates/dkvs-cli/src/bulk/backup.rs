@@ -1,14 +1,14 @@
-//! `backup`: an export that reads with a strict quorum, is [sealed](super::seal), and always begins anew.
+//! `backup`: an export that reads with a strict quorum, is [checksummed](super::checksum), and always begins anew.
 
 use std::io::Write;
 use std::path::Path;
 
 use serde_json::json;
 
+use super::checksum::BackupWriter;
 use super::export::{Export, Exported};
 use super::line::Origin;
 use super::partial::Cursor;
-use super::seal::Packer;
 use super::target::Target;
 use super::{is_stdout, now_ms, open_strict};
 use crate::args::Common;
@@ -80,7 +80,7 @@ async fn save(
     origin: &Origin,
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<Saved, Failure> {
-    let (mut packer, mut file_bytes) = (Packer::new(), 0);
+    let (mut packer, mut file_bytes) = (BackupWriter::new(), 0);
     let mut write = |bytes: Vec<u8>| {
         file_bytes += bytes.len() as u64;
         write(&bytes)

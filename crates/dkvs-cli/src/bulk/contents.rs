@@ -10,9 +10,9 @@ use dkvs::{Bytes, Partition};
 use tokio::sync::mpsc;
 
 use super::blocks::{Block, read_blocks, trimmed};
+use super::checksum::Checked;
 use super::line::{Holds, Line, Origin};
 use super::partial::Cursor;
-use super::seal::Checked;
 use crate::failure::Failure;
 use crate::printable::one_line;
 
@@ -38,7 +38,7 @@ pub(super) struct Contents {
     has_ended: bool,
     /// What is wrong with a line. The rest is still read, because a wrong checksum would explain it better.
     mistake: Option<String>,
-    is_sealed: Arc<AtomicBool>,
+    has_checksum: Arc<AtomicBool>,
 }
 
 impl Name {
@@ -54,17 +54,17 @@ impl Name {
 impl Contents {
     /// `file` names the reader in errors.
     pub(super) fn new(file: &str, reader: impl Read + Send + 'static) -> Self {
-        let is_sealed = Arc::new(AtomicBool::new(false));
+        let has_checksum = Arc::new(AtomicBool::new(false));
         Self {
             file: file.into(),
-            blocks: read_blocks(Checked::new(reader, is_sealed.clone())),
+            blocks: read_blocks(Checked::new(reader, has_checksum.clone())),
             block: Block { lines: Vec::new(), first: 1, read: 0 },
             offset: 0,
             number: 0,
             origin: None,
             has_ended: false,
             mistake: None,
-            is_sealed,
+            has_checksum,
         }
     }
 
@@ -104,9 +104,9 @@ impl Contents {
         self.number
     }
 
-    /// Whether the file has ended with the right seal.
-    pub(super) fn is_sealed(&self) -> bool {
-        self.is_sealed.load(Ordering::Acquire)
+    /// Whether the file has ended with the right trailer.
+    pub(super) fn has_checksum(&self) -> bool {
+        self.has_checksum.load(Ordering::Acquire)
     }
 
     pub(super) fn bad(&self, reason: String) -> Failure {

@@ -5,7 +5,7 @@
 //!   export   pages ──> gets ──> line ────> file
 //!   import   file  ──> line ──> add ──────> get, then puts of the missing values
 //!            redis ───────────> replace ──> get, then a put if the value differs
-//!   backup   export ──> seal ────────────> file
+//!   backup   export ──> checksum ────────> file
 //!   verify   file  ──> contents ─────────> a summary
 //!   restore  contents and pages ──> merge ──> get, then puts or a delete if the key differs
 //! ```
@@ -41,7 +41,7 @@ mod replace;
 
 mod redis;
 
-mod seal;
+mod checksum;
 
 mod backup;
 

@@ -28,7 +28,7 @@ pub(super) struct Summary {
     pub(super) databases: BTreeMap<u8, u64>,
     /// The first line whose key does not come after the one before it.
     pub(super) out_of_order: Option<u64>,
-    is_sealed: bool,
+    has_checksum: bool,
     /// Registers included.
     keys: u64,
     with_siblings: u64,
@@ -50,7 +50,7 @@ pub(super) async fn run(path: &Path, out: &mut Output<impl Write>) -> Result<(),
     out.text(format_args!("OK {}\n", summary.title()))?;
     out.rows(&summary.rows())?;
     out.finish()?;
-    if !summary.is_sealed {
+    if !summary.has_checksum {
         note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");
     }
     if summary.origin.may_lack_keys {
@@ -73,8 +73,9 @@ pub(super) async fn verify(mut contents: Contents, size: Option<u64>) -> Result<
         last = Some(name);
         progress.update(contents.file_bytes(), || format!("verifying: {} keys", grouped(summary.keys)));
     }
-    let (origin, is_sealed, file_bytes) = (contents.origin(), contents.is_sealed(), contents.file_bytes());
-    Ok(Summary { origin, is_sealed, file_bytes, ..summary })
+    let (origin, has_checksum, file_bytes) =
+        (contents.origin(), contents.has_checksum(), contents.file_bytes());
+    Ok(Summary { origin, has_checksum, file_bytes, ..summary })
 }
 
 /// Why a file cannot be restored, and what to do instead.
@@ -97,7 +98,7 @@ pub(super) fn value_len(holds: &Holds) -> usize {
 impl Summary {
     /// `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
     pub(super) fn title(&self) -> String {
-        let what = if self.is_sealed { "a backup" } else { "an export" };
+        let what = if self.has_checksum { "a backup" } else { "an export" };
         let Some(started) = self.origin.started else {
             return format!("{what} that does not record its time");
         };
@@ -150,7 +151,7 @@ impl Summary {
     fn json(&self) -> serde_json::Value {
         json!({
             "ok": true,
-            "is_backup": self.is_sealed,
+            "is_backup": self.has_checksum,
             "is_in_order": self.out_of_order.is_none(),
             "may_lack_keys": self.origin.may_lack_keys,
             "started": self.origin.started,

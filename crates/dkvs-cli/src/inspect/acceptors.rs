@@ -123,7 +123,7 @@ fn row((name, report): &Acceptor) -> Vec<String> {
     let Ok(report) = report else { return vec![name.to_string(), "down".into()] };
     let mut row = vec![name.to_string(), report.voting.name().into(), report.promise.to_string()];
     row.extend(match &report.state {
-        _ if report.is_damaged => ["-", "-", "damaged, not repaired yet"].map(str::to_owned),
+        _ if report.is_damaged => ["-", "-", "corrupt, not repaired yet"].map(str::to_owned),
         None => ["-", "-", "nothing"].map(str::to_owned),
         Some(state) => [state.ballot.to_string(), state.version.to_string(), content(state)],
     });

@@ -48,7 +48,7 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
     for (name, report) in owners {
         match report {
             Ok(report) if report.is_damaged => {
-                out.text(format_args!("{name}: damaged, not repaired yet\n"))?;
+                out.text(format_args!("{name}: corrupt, not repaired yet\n"))?;
             }
             Ok(report) if report.vv.is_empty() => out.text(format_args!("{name}: nothing\n"))?,
             Ok(report) => {
@@ -76,7 +76,7 @@ fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> R
     let verdict = match copies.agree() {
         Some(true) => "all owners hold the same record",
         Some(false) => "owners hold different records",
-        None => "some owners did not answer, or have a damaged record",
+        None => "some owners did not answer, or have a corrupt record",
     };
     out.text(format_args!("{verdict}\n"))?;
     out.finish()?;
@@ -115,7 +115,7 @@ fn sibling_row(indent: &str, sibling: &SiblingReport, clock_ms: u64) -> Vec<Stri
 }
 
 fn hint_hash(hint: &HintReport) -> String {
-    hint.hash.map_or_else(|| "damaged".into(), |hash| format!("record {hash:?}"))
+    hint.hash.map_or_else(|| "corrupt".into(), |hash| format!("record {hash:?}"))
 }
 
 /// Formats a time in UTC, to the second. Time 0, of pairs given to a server at its start, is shown as `-`.

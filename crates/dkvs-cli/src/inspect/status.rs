@@ -197,7 +197,7 @@ fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
     }
     let Some(status) = member(report) else { return };
     if status.damaged_waiting > 0 {
-        let records = counted(status.damaged_waiting, "damaged record");
+        let records = counted(status.damaged_waiting, "corrupt record");
         note(&format!("{name} still has to repair {records}; see its log"));
     }
     if status.partitions_unread > 0 {
@@ -230,7 +230,7 @@ fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) 
     {
         let (disagree, within) = (uptime(disagree), uptime(within));
         note(&format!(
-            "no comparison has found {name} and {other} equal for {disagree}; it should take at most {within}"
+            "anti-entropy has not found {name} and {other} equal for {disagree}; it should take at most {within}"
         ));
     }
 }

@@ -41,7 +41,7 @@ const OPTIONAL: [&str; 8] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", 
 
 /// A column of the table, by which the rows can be sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
+enum SortColumn {
     Server,
     Keys,
     Bytes,
@@ -74,7 +74,7 @@ struct View {
     rows: Vec<Row>,
     problems: Vec<String>,
     change: Option<String>,
-    order: Order,
+    order: SortColumn,
     is_reversed: bool,
 }
 
@@ -132,7 +132,7 @@ fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
 impl View {
     fn new() -> Self {
         let (rows, problems) = (Vec::new(), Vec::new());
-        Self { rows, problems, change: None, order: Order::Server, is_reversed: false }
+        Self { rows, problems, change: None, order: SortColumn::Server, is_reversed: false }
     }
 
     fn update(&mut self, Answers { ring, reports, registers, change }: Answers) {
@@ -157,11 +157,11 @@ impl View {
         match letter {
             'q' => return false,
             'c' | 'd' if has_control => return false,
-            's' => self.order = Order::Server,
-            'k' => self.order = Order::Keys,
-            'b' => self.order = Order::Bytes,
-            'h' => self.order = Order::Hints,
-            't' => self.order = Order::Turn,
+            's' => self.order = SortColumn::Server,
+            'k' => self.order = SortColumn::Keys,
+            'b' => self.order = SortColumn::Bytes,
+            'h' => self.order = SortColumn::Hints,
+            't' => self.order = SortColumn::Turn,
             'r' => self.is_reversed = !self.is_reversed,
             _ => {}
         }
@@ -174,11 +174,11 @@ impl View {
         let number = |row: &Row, of: fn(&Status) -> u64| Reverse(row.status.as_ref().map(of));
         match self.order {
             // The servers' own order.
-            Order::Server => {}
-            Order::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
-            Order::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
-            Order::Hints => rows.sort_by_key(|row| number(row, hints)),
-            Order::Turn => rows.sort_by_key(|row| {
+            SortColumn::Server => {}
+            SortColumn::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
+            SortColumn::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
+            SortColumn::Hints => rows.sort_by_key(|row| number(row, hints)),
+            SortColumn::Turn => rows.sort_by_key(|row| {
                 number(row, |status| u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX))
             }),
         }

@@ -155,7 +155,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
                 Ok(Ended::Repaired(_)) => (has_reason, pause) = (true, AFTER_REPAIR),
                 Ok(Ended::Later) => (has_reason, pause) = (true, RETRY),
                 Err(halt) => {
-                    tracing::debug!(?server, %halt, "a comparison could not be finished");
+                    tracing::debug!(?server, %halt, "an anti-entropy round could not be finished");
                     (has_reason, pause) = (true, RETRY);
                 }
             }
@@ -345,8 +345,8 @@ fn unexpected(answer: &RepairAnswer) -> Halt {
     match answer {
         RepairAnswer::NotBuilt => Halt::NotBuilt,
         RepairAnswer::Busy => Halt::Busy,
-        RepairAnswer::Differing(_) | RepairAnswer::Keys { .. } | RepairAnswer::Done => {
-            Halt::NotAnswered(OwnerAnswer::Refused(Refusal::Invalid("answered another comparison".into())))
-        }
+        RepairAnswer::Differing(_) | RepairAnswer::Keys { .. } | RepairAnswer::Done => Halt::NotAnswered(
+            OwnerAnswer::Refused(Refusal::Invalid("answered another anti-entropy request".into())),
+        ),
     }
 }

@@ -92,7 +92,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         names: &[Bytes],
     ) -> Result<(), Halt> {
         let began = Instant::now();
-        let settled = registers.settle(names).await;
+        let settled = registers.repropose(names).await;
         let len = settled.iter().flatten().map(|settled| RECORD_LEN + settled.len as usize).sum();
         let moved = settled.iter().flatten().filter(|settled| settled.holders.contains(&self.server)).count();
         self.pair.moved.set(self.pair.moved.get() + moved as u64);

@@ -87,7 +87,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             %owner,
             %error,
             count,
-            "cannot keep a write for an owner that missed it; a comparison will copy it"
+            "cannot keep a write for an owner that missed it; anti-entropy will copy it"
         );
     }
 }

@@ -26,7 +26,7 @@ impl<S: Socket> Peers<S> {
     pub(super) async fn watch_name(&self, server: ServerIndex) {
         while self.name(server).ip().is_none() {
             let next = Instant::now() + self.ping_interval;
-            if let Some(address) = self.addresses.doubted(server) {
+            if let Some(address) = self.addresses.stale_address(server) {
                 self.addresses.look_again(server);
                 let ping = ReplicaRequest { ring: self.ring.id(), from: self.me, to: server, ask: Ask::Ping };
                 let answer =

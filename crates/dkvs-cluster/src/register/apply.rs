@@ -1,4 +1,4 @@
-//! Runs a batch of orders on a register's state, and notes the outcome that each gets if the result is decided.
+//! Runs a batch of commands on a register's state, and notes the outcome that each gets if the result is decided.
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Slot};
@@ -7,9 +7,9 @@ use dkvs_core::register::Value;
 use dkvs_core::register::state::{Answer, Applied, NO_TIMEKEEPER, Now, Proposal, Ran, State};
 use dkvs_proto::message::register::Outcome;
 
-use super::queue::{Job, Waiting};
+use super::queue::{Job, QueuedCommand};
 
-/// The result of a batch. It has an entry for each order.
+/// The result of a batch. It has an entry for each command.
 #[derive(Default)]
 pub(super) struct Run {
     pub(super) state: State,
@@ -19,26 +19,26 @@ pub(super) struct Run {
 
 struct Entry {
     outcome: Outcome,
-    /// Whether the state lists the order.
+    /// Whether the state lists the command.
     is_listed: bool,
 }
 
 impl Run {
-    pub(super) fn of(orders: &[Waiting], mut proposal: Proposal, now: Now) -> Self {
-        let entries = orders.iter().map(|order| apply(&mut proposal, order, now)).collect();
-        let must_write = proposal.is_changed || orders.iter().any(Waiting::is_settle);
+    pub(super) fn of(commands: &[QueuedCommand], mut proposal: Proposal, now: Now) -> Self {
+        let entries = commands.iter().map(|command| apply(&mut proposal, command, now)).collect();
+        let must_write = proposal.is_changed || commands.iter().any(QueuedCommand::is_reproposal);
         Self { state: proposal.state, must_write, entries }
     }
 
-    /// Marks the orders that are in the state, once that was proposed. They may take effect from now on, so another
+    /// Marks the commands that are in the state, once that was proposed. They may take effect from now on, so another
     /// attempt treats them as repeated.
-    pub(super) fn mark_proposed(&self, orders: &mut [Waiting]) {
-        for (order, entry) in orders.iter_mut().zip(&self.entries) {
-            if let Job::Change(change) = &mut order.job
+    pub(super) fn mark_proposed(&self, commands: &mut [QueuedCommand]) {
+        for (command, entry) in commands.iter_mut().zip(&self.entries) {
+            if let Job::Change(change) = &mut command.job
                 && entry.is_listed
             {
                 change.stamp.is_repeated = true;
-                order.was_proposed = true;
+                command.was_proposed = true;
             }
         }
     }
@@ -48,11 +48,15 @@ impl Run {
     }
 }
 
-fn apply(proposal: &mut Proposal, order: &Waiting, Now { wall_ms: now, timekeeper, .. }: Now) -> Entry {
+fn apply(
+    proposal: &mut Proposal,
+    command: &QueuedCommand,
+    Now { wall_ms: now, timekeeper, .. }: Now,
+) -> Entry {
     let State { value, version, .. } = &proposal.state;
     let done = |Answer { version, reply }| Outcome::Done { version, reply: Bytes::copy_from_slice(&reply) };
-    let outcome = match &order.job {
-        _ if order.is_late() => Outcome::Late,
+    let outcome = match &command.job {
+        _ if command.is_late() => Outcome::Late,
         Job::Read(command) => Outcome::Done { version: *version, reply: read(command, value.clone(), now) },
         Job::Reserve(..) => {
             Outcome::Reserved { version: *version, reply: read(&Command::Fetch, value.clone(), now), now }
@@ -66,7 +70,7 @@ fn apply(proposal: &mut Proposal, order: &Waiting, Now { wall_ms: now, timekeepe
                 Applied::Forgotten => Outcome::Forgotten,
             }
         }
-        Job::Release(_) | Job::Settle => Outcome::Interrupted,
+        Job::Release(_) | Job::Repropose => Outcome::Interrupted,
     };
     Entry { outcome, is_listed: false }
 }

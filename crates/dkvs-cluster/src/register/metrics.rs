@@ -25,7 +25,7 @@ pub(crate) struct RegisterMetrics {
     unknown: AtomicU64,
     conflicts: AtomicU64,
     refused_rounds: AtomicU64,
-    /// The orders in the queue that changed last.
+    /// The commands in the queue that changed last.
     pub(super) waiting: Gauge,
     /// The bytes under way to the acceptor that was asked last.
     pub(super) vote_bytes: Gauge,

@@ -4,14 +4,14 @@
 //!   Propose ──> queue ──> proposer ──> votes ──> acceptor      here, and on the other owners
 //!   ReadRegisters ─────────────────────────────> acceptor
 //! ```
-//! - [`queue`] admits orders, and lines them up by key. Those that wait together share a proposal.
-//! - [`proposer`] drives the two phases, [`apply`] runs the orders, and [`votes`] sends the phases in batches.
+//! - [`queue`] admits commands, and lines them up by key. Those that wait together share a proposal.
+//! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
 //! - [`acceptor`] answers proposers and direct reads.
-//! - [`settle`] has a state accepted again. That is the only repair: [`crate::anti_entropy`] and [`sweep`] use it.
+//! - [`repropose`] has a state accepted again. That is the only repair: [`crate::anti_entropy`] and [`sweep`] use it.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!
-//! A [`Registers`] belongs to one ring. A new view ends its rounds and its orders, and clients repeat those.
+//! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
 
 mod queue;
 
@@ -23,7 +23,7 @@ mod votes;
 
 mod acceptor;
 
-mod settle;
+mod repropose;
 
 mod sweep;
 
@@ -102,7 +102,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     pub(crate) async fn run(self: Rc<Self>) {
         let others = async {
             self.confirm_disk().await;
-            tokio::join!(biased; self.tell_counter(), self.repair_damaged(), self.sweep());
+            tokio::join!(biased; self.tell_counter(), self.repair_corrupt(), self.sweep());
         };
         tokio::join!(biased; self.publish_totals(), others);
     }
@@ -136,7 +136,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     fn proposer(&self, group: &Group) -> Option<ServerIndex> {
         let peers = &self.owners.peers;
         let is_able = |&owner: &ServerIndex| {
-            owner == peers.me || peers.is_up(owner) && !self.outboxes[owner.as_usize()].is_doubted.get()
+            owner == peers.me || peers.is_up(owner) && !self.outboxes[owner.as_usize()].is_suspected.get()
         };
         group.owners.iter().copied().find(is_able)
     }

@@ -1,4 +1,4 @@
-//! Decides the orders for one register: carries out the steps of a [`Proposer`], until one attempt succeeds.
+//! Decides the commands for one register: carries out the steps of a [`Proposer`], until one attempt succeeds.
 //!
 //! The rules of Paxos are in [`dkvs_core::register::proposer`]. This file only moves votes and watches deadlines.
 
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Registers;
 use super::apply::Run;
-use super::queue::{Job, Waiting};
+use super::queue::{Job, QueuedCommand};
 
 /// A proposer that seems cut off tries for this long, so that its clients have time for another one.
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
@@ -49,16 +49,20 @@ struct OwnVote {
 }
 
 impl<S: Socket, T: Store> Registers<S, T> {
-    /// Gives each order its outcome. If the last one reserves the register, returns that reservation.
-    pub(super) async fn decide(self: &Rc<Self>, name: &Bytes, mut orders: Vec<Waiting>) -> Option<Hold> {
+    /// Gives each command its outcome. If the last one reserves the register, returns that reservation.
+    pub(super) async fn decide(
+        self: &Rc<Self>,
+        name: &Bytes,
+        mut commands: Vec<QueuedCommand>,
+    ) -> Option<Hold> {
         let mut missed = Outcome::Late;
         loop {
             let now = Instant::now();
-            for order in orders.extract_if(.., |order| order.deadline() <= now) {
-                self.end(order, missed.clone());
+            for command in commands.extract_if(.., |command| command.deadline() <= now) {
+                self.end(command, missed.clone());
             }
-            let deadline = orders.iter().map(Waiting::deadline).min()?;
-            missed = match self.attempt(name, &mut orders, deadline).await {
+            let deadline = commands.iter().map(QueuedCommand::deadline).min()?;
+            missed = match self.attempt(name, &mut commands, deadline).await {
                 Ok(hold) => return hold,
                 Err(Failure::Outbid) => missed,
                 Err(Failure::NoQuorum { outcome, is_final: false }) => outcome,
@@ -66,15 +70,15 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 Err(Failure::Refused(refusal)) => break missed = Outcome::Refused(refusal),
             };
         }
-        orders.into_iter().for_each(|order| self.end(order, missed.clone()));
+        commands.into_iter().for_each(|command| self.end(command, missed.clone()));
         None
     }
 
-    /// Takes out and answers all `orders`, or none.
+    /// Takes out and answers all `commands`, or none.
     async fn attempt(
         self: &Rc<Self>,
         name: &Bytes,
-        orders: &mut Vec<Waiting>,
+        commands: &mut Vec<QueuedCommand>,
         deadline: Instant,
     ) -> Result<Option<Hold>, Failure> {
         let peers = &self.owners.peers;
@@ -101,13 +105,13 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 ProposerStep::Apply(base) => {
                     // The register may have left the cache during the first phase.
                     self.load(name).await?;
-                    run = self.apply(base, orders);
+                    run = self.apply(base, commands);
                     proposer.applied(run.must_write);
                 }
                 ProposerStep::Accept(ballot) => {
                     let proposal = Accepted::new(ballot, &run.state);
                     let own_vote = self.accept_here(group, name, &proposal)?;
-                    run.mark_proposed(orders);
+                    run.mark_proposed(commands);
                     settled = Some(summary(ballot, &run.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
@@ -128,9 +132,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
                     () = &mut timer => proposer.time_is_up(),
                 },
                 ProposerStep::Answer => {
-                    let (hold, settling) = self.answer(name, std::mem::take(orders), run);
-                    if let Some(settled) = settled.filter(|_| !settling.is_empty()) {
-                        self.answer_settling(group, proposer.tally(), votes, settled, settling);
+                    let (hold, reproposals) = self.answer(name, std::mem::take(commands), run);
+                    if let Some(settled) = settled.filter(|_| !reproposals.is_empty()) {
+                        self.answer_reproposals(group, proposer.tally(), votes, settled, reproposals);
                     }
                     return Ok(hold);
                 }
@@ -163,7 +167,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         self.check().map_err(Failure::Refused)
     }
 
-    fn apply(&self, base: Base<Accepted>, orders: &[Waiting]) -> Run {
+    fn apply(&self, base: Base<Accepted>, commands: &[QueuedCommand]) -> Run {
         let state = match base {
             Base::Held(accepted) => accepted.state(),
             Base::Absent { floor } => State::absent(floor),
@@ -172,7 +176,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let time = self.clock.time();
         let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
         let now = Now { wall_ms: time.now, timekeeper, listed_ms_max };
-        Run::of(orders, Proposal::expiring_by(state, now, time.earliest), now)
+        Run::of(commands, Proposal::expiring_by(state, now, time.earliest), now)
     }
 
     // ------------------------------------------------------------------------------------------------- votes
@@ -247,33 +251,38 @@ impl<S: Socket, T: Store> Registers<S, T> {
 
     // ----------------------------------------------------------------------------------------------- answers
 
-    /// Ends the orders of a decided run. Returns its reservation, and the orders that want the state settled.
-    fn answer(&self, name: &[u8], orders: Vec<Waiting>, run: Run) -> (Option<Hold>, Vec<Waiting>) {
+    /// Ends the commands of a decided run. Returns its reservation, and the commands that want the state proposed again.
+    fn answer(
+        &self,
+        name: &[u8],
+        commands: Vec<QueuedCommand>,
+        run: Run,
+    ) -> (Option<Hold>, Vec<QueuedCommand>) {
         let mut hold = None;
-        let mut settling = Vec::new();
-        for (order, outcome) in orders.into_iter().zip(run.into_outcomes()) {
-            if let Job::Reserve(op, time) = order.job {
+        let mut reproposals = Vec::new();
+        for (command, outcome) in commands.into_iter().zip(run.into_outcomes()) {
+            if let Job::Reserve(op, time) = command.job {
                 hold = Some((time, self.reserve(name, op, outcome.clone())));
             }
-            if order.is_settle() { settling.push(order) } else { self.end(order, outcome) }
+            if command.is_reproposal() { reproposals.push(command) } else { self.end(command, outcome) }
         }
-        (hold, settling)
+        (hold, reproposals)
     }
 
-    /// Ends the orders that want a state settled, once all owners that are up have answered too.
-    fn answer_settling(
+    /// Ends the commands that want a state proposed again, once all owners that are up have answered too.
+    fn answer_reproposals(
         self: &Rc<Self>,
         group: &Group,
         tally: &Tally,
         mut votes: impl Stream<Item = (ServerIndex, Voted)> + Unpin + 'static,
         mut settled: Settled,
-        orders: Vec<Waiting>,
+        commands: Vec<QueuedCommand>,
     ) {
         let peers = &self.owners.peers;
         let is_awaited =
             |&owner: &ServerIndex| !tally.has_heard(owner) && (owner == peers.me || peers.is_up(owner));
         let mut awaited: Vec<_> = group.owners.iter().copied().filter(is_awaited).collect();
-        let deadline = orders.iter().map(Waiting::deadline).min().unwrap_or_else(Instant::now);
+        let deadline = commands.iter().map(QueuedCommand::deadline).min().unwrap_or_else(Instant::now);
         settled.holders.extend(tally.voters());
         let registers = self.clone();
         self.spawn(async move {
@@ -283,7 +292,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 awaited.retain(|other| *other != owner);
                 settled.holders.extend((voted == Voted::Accepted).then_some(owner));
             }
-            orders.into_iter().for_each(|order| registers.end(order, Outcome::Settled(settled.clone())));
+            commands
+                .into_iter()
+                .for_each(|command| registers.end(command, Outcome::Settled(settled.clone())));
         });
     }
 }

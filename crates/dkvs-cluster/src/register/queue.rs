@@ -1,9 +1,9 @@
-//! Admits orders, and lines them up by register.
+//! Admits commands, and lines them up by register.
 //!
-//! Each register with orders has one task. It takes up to 32 of them, first come, first served, and decides them in one
+//! Each register with commands has one task. It takes up to 32 of them, first come, first served, and decides them in one
 //! proposal. So a hot key costs one sync for 32 commands.
 //!
-//! A transaction *reserves* its register: the orders behind it wait until it ends, or for its time limit. Its last step
+//! A transaction *reserves* its register: the commands behind it wait until it ends, or for its time limit. Its last step
 //! skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last step.
 
 use std::cell::{Cell, RefCell};
@@ -26,19 +26,19 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Registers;
 use crate::coordinator::time_left;
 
-/// Most orders that wait for one register.
+/// Most commands that wait for one register.
 pub(super) const WAITING_MAX: usize = 1_024;
 
-/// Most orders in one request.
+/// Most commands in one request.
 const ORDERS_MAX: usize = 128;
 
 /// The longest reservation.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
-/// The orders for one register.
+/// The commands for one register.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedCommand>,
     holder: Option<Reservation>,
     /// The transaction that has ended last. A retransmission of its first step must not reserve the register again.
     ended: Option<OpId>,
@@ -58,7 +58,7 @@ pub(super) enum Job {
     Change(Change),
     Reserve(OpId, Duration),
     Release(OpId),
-    Settle,
+    Repropose,
 }
 
 pub(super) struct Change {
@@ -69,8 +69,8 @@ pub(super) struct Change {
     pub(super) has_own_time: bool,
 }
 
-/// An order that has no outcome yet.
-pub(super) struct Waiting {
+/// A command that has no outcome yet.
+pub(super) struct QueuedCommand {
     pub(super) job: Job,
     /// Whether it was in a proposal, which may yet be decided.
     pub(super) was_proposed: bool,
@@ -78,16 +78,16 @@ pub(super) struct Waiting {
     index: usize,
 }
 
-/// What the orders of one request share. The last of them to end sends the answer.
+/// What the commands of one request share. The last of them to end sends the answer.
 struct Request {
     deadline: Instant,
     lease: Lease,
     outcomes: RefCell<Vec<Outcome>>,
-    answer: Cell<Option<Answer>>,
+    answer: Cell<Option<OnOutcomes>>,
     _end: oneshot::Sender<()>,
 }
 
-type Answer = Box<dyn FnOnce(Vec<Outcome>)>;
+type OnOutcomes = Box<dyn FnOnce(Vec<Outcome>)>;
 
 impl Request {
     fn answer(&self) {
@@ -101,7 +101,7 @@ impl Drop for Request {
     }
 }
 
-impl Waiting {
+impl QueuedCommand {
     pub(super) fn deadline(&self) -> Instant {
         self.request.deadline
     }
@@ -111,8 +111,8 @@ impl Waiting {
         matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated) && !self.request.lease.holds()
     }
 
-    pub(super) fn is_settle(&self) -> bool {
-        matches!(self.job, Job::Settle)
+    pub(super) fn is_reproposal(&self) -> bool {
+        matches!(self.job, Job::Repropose)
     }
 }
 
@@ -121,42 +121,44 @@ impl Job {
         match self {
             Self::Change(change) => Some(change.stamp.op),
             Self::Reserve(op, _) | Self::Release(op) => Some(*op),
-            Self::Read(_) | Self::Settle => None,
+            Self::Read(_) | Self::Repropose => None,
         }
     }
 }
 
 impl<S: Socket, T: Store> Registers<S, T> {
-    /// Takes a request. It is answered when all its orders have ended, or at its deadline.
+    /// Takes a request. It is answered when all its commands have ended, or at its deadline.
     pub(crate) fn propose(
         self: &Rc<Self>,
-        Propose { passed_over, timeout_ms, orders, .. }: Propose,
+        Propose { passed_over, timeout_ms, commands, .. }: Propose,
         lease: Lease,
         answer: impl FnOnce(Vec<Outcome>) + 'static,
     ) {
-        if orders.len() > ORDERS_MAX {
+        if commands.len() > ORDERS_MAX {
             return answer(Vec::new());
         }
         for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
-            outbox.is_doubted.set(true);
+            outbox.is_suspected.set(true);
         }
         let deadline = Instant::now() + time_left(timeout_ms, self.config.timeout_max);
-        let outcomes = RefCell::new(vec![Outcome::Interrupted; orders.len()]);
+        let outcomes = RefCell::new(vec![Outcome::Interrupted; commands.len()]);
         let (_end, ended) = oneshot::channel();
         let request =
             Rc::new(Request { deadline, lease, outcomes, answer: Cell::new(Some(Box::new(answer))), _end });
-        let (is_batch, mut waits) = (orders.len() > 1, false);
-        for (index, Order { name, action }) in orders.into_iter().enumerate() {
+        let (is_batch, mut waits) = (commands.len() > 1, false);
+        for (index, Order { name, action }) in commands.into_iter().enumerate() {
             match self.admit(&name, action) {
                 Ok(job) => {
-                    waits |= self
-                        .enqueue(name, Waiting { job, was_proposed: false, request: request.clone(), index });
+                    waits |= self.enqueue(
+                        name,
+                        QueuedCommand { job, was_proposed: false, request: request.clone(), index },
+                    );
                 }
                 Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
             }
         }
         if is_batch && waits {
-            // An order behind a long queue must not make the others miss their deadline.
+            // A command behind a long queue must not make the others miss their deadline.
             let request = Rc::downgrade(&request);
             self.spawn(async move {
                 if timeout_at(deadline, ended).await.is_err() {
@@ -194,12 +196,12 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 Job::Reserve(op, Duration::from_millis(hold_ms.into()).min(HOLD_MAX))
             }
             Action::Release(op) => Job::Release(op),
-            Action::Settle => Job::Settle,
+            Action::Settle => Job::Repropose,
         })
     }
 
-    /// Returns whether other orders are before it.
-    fn enqueue(self: &Rc<Self>, name: Bytes, order: Waiting) -> bool {
+    /// Returns whether other commands are before it.
+    fn enqueue(self: &Rc<Self>, name: Bytes, command: QueuedCommand) -> bool {
         let mut queues = self.queues.borrow_mut();
         let queue = queues.entry(name);
         let waits = matches!(queue, Entry::Occupied(_));
@@ -210,8 +212,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 queue.insert(Queue::default())
             }
         };
-        let is_its = |holder: &Reservation| order.job.transaction() == Some(holder.op);
-        if let Job::Reserve(op, _) = order.job
+        let is_its = |holder: &Reservation| command.job.transaction() == Some(holder.op);
+        if let Job::Reserve(op, _) = command.job
             && let Some(outcome) = queue
                 .holder
                 .as_ref()
@@ -219,36 +221,36 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 .map(|holder| holder.outcome.clone())
                 .or((queue.ended == Some(op)).then_some(Outcome::Late))
         {
-            self.end(order, outcome);
+            self.end(command, outcome);
             return false;
         }
         let ended = queue.holder.take_if(|holder| is_its(holder)).map(|holder| holder.op);
         queue.ended = ended.or(queue.ended);
-        if matches!(order.job, Job::Release(_)) {
-            self.end(order, Outcome::Done { version: 0, reply: Bytes::new() });
+        if matches!(command.job, Job::Release(_)) {
+            self.end(command, Outcome::Done { version: 0, reply: Bytes::new() });
         } else if ended.is_some() {
-            queue.waiting.push_front(order);
+            queue.waiting.push_front(command);
         } else if queue.waiting.len() < WAITING_MAX {
-            queue.waiting.push_back(order);
+            queue.waiting.push_back(command);
             self.metrics.waiting.set(queue.waiting.len());
         } else {
             self.metrics.waiting.was_full();
-            self.end(order, Outcome::Refused(Refusal::Overloaded));
+            self.end(command, Outcome::Refused(Refusal::Overloaded));
         }
         waits
     }
 
-    /// Decides a register's orders until none is left.
+    /// Decides a register's commands until none is left.
     async fn serve(self: Rc<Self>, name: Bytes) {
-        while let Some(orders) = self.take(&name) {
-            if let Some((hold, ended)) = self.decide(&name, orders).await {
+        while let Some(commands) = self.take(&name) {
+            if let Some((hold, ended)) = self.decide(&name, commands).await {
                 let _ = timeout(hold, ended).await;
             }
         }
     }
 
-    /// The orders of the next proposal. A reservation comes last.
-    fn take(&self, name: &[u8]) -> Option<Vec<Waiting>> {
+    /// The commands of the next proposal. A reservation comes last.
+    fn take(&self, name: &[u8]) -> Option<Vec<QueuedCommand>> {
         let mut queues = self.queues.borrow_mut();
         let Some(Queue { waiting, holder, .. }) =
             queues.get_mut(name).filter(|queue| !queue.waiting.is_empty())
@@ -258,10 +260,11 @@ impl<S: Socket, T: Store> Registers<S, T> {
         };
         *holder = None;
         let reserve =
-            waiting.iter().take(COMMANDS_MAX).position(|order| matches!(order.job, Job::Reserve(..)));
-        let orders = waiting.drain(..reserve.map_or(COMMANDS_MAX.min(waiting.len()), |at| at + 1)).collect();
+            waiting.iter().take(COMMANDS_MAX).position(|command| matches!(command.job, Job::Reserve(..)));
+        let commands =
+            waiting.drain(..reserve.map_or(COMMANDS_MAX.min(waiting.len()), |at| at + 1)).collect();
         self.metrics.waiting.set(waiting.len());
-        Some(orders)
+        Some(commands)
     }
 
     /// Reserves a register. The result completes when the transaction ends.
@@ -273,18 +276,18 @@ impl<S: Socket, T: Store> Registers<S, T> {
         ended
     }
 
-    /// Gives an order its outcome.
-    pub(super) fn end(&self, order: Waiting, mut outcome: Outcome) {
+    /// Gives a command its outcome.
+    pub(super) fn end(&self, command: QueuedCommand, mut outcome: Outcome) {
         if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
-            *was_proposed = order.was_proposed;
-        } else if order.was_proposed && matches!(outcome, Outcome::Refused(_) | Outcome::Late) {
+            *was_proposed = command.was_proposed;
+        } else if command.was_proposed && matches!(outcome, Outcome::Refused(_) | Outcome::Late) {
             outcome = Outcome::Interrupted;
         }
-        if matches!(order.job, Job::Read(_) | Job::Change(..)) {
+        if matches!(command.job, Job::Read(_) | Job::Change(..)) {
             self.metrics.count(&outcome);
         }
         // The request may have been answered at its deadline.
-        if let Some(place) = order.request.outcomes.borrow_mut().get_mut(order.index) {
+        if let Some(place) = command.request.outcomes.borrow_mut().get_mut(command.index) {
             *place = outcome;
         }
     }

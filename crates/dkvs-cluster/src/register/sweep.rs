@@ -38,13 +38,13 @@ const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl<S: Socket, T: Store> Registers<S, T> {
-    /// Has damaged states replaced, until dropped.
-    pub(super) async fn repair_damaged(self: &Rc<Self>) {
+    /// Has corrupt states replaced, until dropped.
+    pub(super) async fn repair_corrupt(self: &Rc<Self>) {
         let (peers, replica) = (&self.owners.peers, &self.owners.replica);
         let is_own = |name: &Bytes| self.group(name).owners.contains(&peers.me);
         let mut pause = REPAIR_PAUSE;
         loop {
-            let repair = async |names: Vec<Bytes>| self.settle(&names).await.iter().any(Option::is_some);
+            let repair = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             if self.for_each_due(Due::Damaged, 1, is_own, repair).await {
                 pause = match timeout(pause, replica.register_damage_news.notified()).await {
                     Ok(()) => REPAIR_PAUSE,
@@ -69,7 +69,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             }
             let Some(now) = self.confirmed_time().map(|time| time.earliest) else { continue };
             let is_proposer = |name: &Bytes| self.proposer(self.group(name)) == Some(peers.me);
-            let expire = async |names: Vec<Bytes>| self.settle(&names).await.iter().any(Option::is_some);
+            let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, now.saturating_sub(EXPIRY_GRACE_MS), is_proposer, expire).await;
             if interval.is_zero()
                 || peers.ring.is_changing()
@@ -113,7 +113,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
 
     /// Removes those of the registers that were deleted before `until`. Returns whether all servers took part.
     async fn collect(self: &Rc<Self>, names: Vec<Bytes>, until: WallMs) -> bool {
-        let settled = self.settle(&names).await;
+        let settled = self.repropose(&names).await;
         let is_everywhere = |name: &Bytes, Settled { holders, .. }: &Settled| {
             self.group(name).owners.iter().all(|owner| holders.contains(owner))
         };

@@ -48,7 +48,7 @@ pub(super) struct Outbox {
     messages: Cell<usize>,
     bytes: Cell<usize>,
     /// Whether it has failed a client or this server since its last vote. No client is redirected to it then.
-    pub(super) is_doubted: Cell<bool>,
+    pub(super) is_suspected: Cell<bool>,
 }
 
 type Question = (Vote, oneshot::Sender<Voted>);
@@ -128,13 +128,13 @@ impl<S: Socket, T: Store> Registers<S, T> {
             match &voted {
                 Voted::Refused(Refusal::Overloaded | Refusal::WrongRing { .. }) => continue,
                 Voted::Refused(Refusal::Damaged) => {}
-                Voted::Refused(_) => outbox.is_doubted.set(true),
+                Voted::Refused(_) => outbox.is_suspected.set(true),
                 Voted::TooLate(later) => {
-                    outbox.is_doubted.set(false);
+                    outbox.is_suspected.set(false);
                     self.rounds.borrow_mut().measured(asked_at.elapsed());
                     self.outbid(self.group(&name), *later);
                 }
-                Voted::Promised { .. } | Voted::Accepted => outbox.is_doubted.set(false),
+                Voted::Promised { .. } | Voted::Accepted => outbox.is_suspected.set(false),
             }
             // The quorum may have been reached.
             let _ = waiting.send(voted);

@@ -184,15 +184,15 @@ pub struct FailureDetector {
     /// Indexed by `ServerIndex`.
     views: Vec<View>,
     /// Shorter calls do not count as timeouts.
-    patience: Duration,
+    wait_min: Duration,
     start: Duration,
 }
 
 impl FailureDetector {
-    /// A detector for `servers` servers. An unanswered call counts only if it waited for at least `patience`.
+    /// A detector for `servers` servers. An unanswered call counts only if it waited for at least `wait_min`.
     #[must_use]
-    pub fn new(servers: usize, patience: Duration, now: Duration) -> Self {
-        Self { views: vec![View::new(now); servers], patience, start: now }
+    pub fn new(servers: usize, wait_min: Duration, now: Duration) -> Self {
+        Self { views: vec![View::new(now); servers], wait_min, start: now }
     }
 
     /// Carries the views over to a new ring. `before` gives each server's old index, or `None` for a new server.
@@ -246,7 +246,7 @@ impl FailureDetector {
                 view.no_stream = Some((now, port));
                 view.answered(now);
             }
-            CallEnd::Unanswered if now >= began + self.patience && began >= view.learned => {
+            CallEnd::Unanswered if now >= began + self.wait_min && began >= view.learned => {
                 view.timed_out(now);
             }
             CallEnd::Unanswered | CallEnd::SaysNothing => {}

@@ -54,11 +54,11 @@ impl Time {
 #[derive(Clone, Debug)]
 pub struct Clocks<W> {
     /// Oldest first.
-    answers: Vec<Answer<W>>,
+    answers: Vec<ClockSample<W>>,
 }
 
 #[derive(Clone, Debug)]
-struct Answer<W> {
+struct ClockSample<W> {
     witness: W,
     heard: Duration,
     /// What its clock showed when the monotonic one showed 0.
@@ -96,7 +96,7 @@ impl<W: PartialEq> Clocks<W> {
         if self.answers.len() == WITNESSES_MAX {
             self.answers.remove(0);
         }
-        self.answers.push(Answer { witness, heard, origin });
+        self.answers.push(ClockSample { witness, heard, origin });
     }
 
     /// Forgets the witnesses that do not `stay`.
@@ -137,7 +137,7 @@ impl<W: PartialEq> Clocks<W> {
     /// What each witness's clock shows at this moment.
     fn bounds(&self, monotonic: Duration) -> impl Iterator<Item = Bounds> {
         let elapsed_ms = ms(monotonic);
-        self.answers.iter().map(move |Answer { origin, .. }| Bounds {
+        self.answers.iter().map(move |ClockSample { origin, .. }| Bounds {
             low: origin.low.saturating_add(elapsed_ms),
             high: origin.high.saturating_add(elapsed_ms),
         })

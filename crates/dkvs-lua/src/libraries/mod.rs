@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table};
 
-use super::native::{Native, State};
+use super::native::{Native, NativeState};
 use super::register::register;
 
 /// The native functions that only `prelude.lua` calls.
@@ -24,7 +24,7 @@ pub(super) const FOR_PRELUDE: &[(&str, Native)] =
     &[("charge_coroutine", base::charge_coroutine), ("match_from", string::match_from)];
 
 /// Adds the libraries to `globals`.
-pub(super) fn install(lua: &Lua, state: &Rc<State>, globals: &Table) -> mlua::Result<()> {
+pub(super) fn install(lua: &Lua, state: &Rc<NativeState>, globals: &Table) -> mlua::Result<()> {
     let library = |name: &str, natives| -> mlua::Result<Table> {
         let table = globals.raw_get::<Option<Table>>(name)?.map_or_else(|| lua.create_table(), Ok)?;
         register(lua, state, &table, natives)?;

@@ -22,10 +22,10 @@ pub(super) const PAUSE: Duration = Duration::from_secs(3);
 pub(super) struct HostName {
     name: ServerName,
     resolver: Resolver,
-    state: Mutex<State>,
+    state: Mutex<Lookup>,
 }
 
-struct State {
+struct Lookup {
     resolved: Result<SocketAddr, Arc<io::Error>>,
     /// Why the resolved address is not in use.
     stale: Option<Stale>,
@@ -45,7 +45,7 @@ impl HostName {
     /// A name starts out unresolved.
     pub(super) fn new(name: ServerName, resolver: Resolver) -> Arc<Self> {
         let resolved = Err(no_address(&name, "the resolver has not answered yet"));
-        let state = State { resolved, stale: None, is_looked_up: false, again_at: Instant::now() };
+        let state = Lookup { resolved, stale: None, is_looked_up: false, again_at: Instant::now() };
         Arc::new(Self { name, resolver, state: Mutex::new(state) })
     }
 
@@ -58,7 +58,7 @@ impl HostName {
         }
     }
 
-    pub(super) fn doubted(&self) -> Option<SocketAddr> {
+    pub(super) fn stale_address(&self) -> Option<SocketAddr> {
         let state = lock(&self.state);
         state.stale.and(state.resolved.clone().ok())
     }

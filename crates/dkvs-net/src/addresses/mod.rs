@@ -154,8 +154,8 @@ impl Addresses {
 
     /// The address of a server's name, if that is not in use. The caller should try it now and then.
     #[must_use]
-    pub fn doubted(&self, server: ServerIndex) -> Option<SocketAddr> {
-        self.host_name(server)?.doubted()
+    pub fn stale_address(&self, server: ServerIndex) -> Option<SocketAddr> {
+        self.host_name(server)?.stale_address()
     }
 
     fn none(resolver: Resolver) -> Self {
@@ -292,7 +292,7 @@ mod tests {
         while server.current(peer).is_err() {
             thread::yield_now();
         }
-        let found = || (front_end.current(peer).ok(), server.doubted(peer));
+        let found = || (front_end.current(peer).ok(), server.stale_address(peer));
         assert_eq!(front_end.current(own).unwrap(), place(9));
         server.is_not_at(peer, place(2));
         assert_eq!(found(), (None, Some(place(2))));

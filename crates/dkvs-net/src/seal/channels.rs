@@ -78,7 +78,7 @@ pub(crate) enum Junk {
     NoChannel,
     #[error("it came twice, or very late")]
     Repeated,
-    #[error("it was damaged or forged")]
+    #[error("it was corrupted or forged")]
     Forged,
     #[error("it comes from this port itself")]
     Reflected,
@@ -86,7 +86,7 @@ pub(crate) enum Junk {
 
 /// What a call needs to know about the channel to a server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Way {
+pub(crate) struct ChannelInfo {
     pub(crate) session: u64,
     pub(crate) clock: KnownClock,
     /// Whether the channel is due for rekeying.
@@ -231,10 +231,10 @@ impl Channels {
     }
 
     /// The channel for calls to this address. `None` until a handshake has given the server's clock.
-    pub(crate) fn way(&self, to: SocketAddr, now: Instant) -> Option<Way> {
+    pub(crate) fn info(&self, to: SocketAddr, now: Instant) -> Option<ChannelInfo> {
         let outgoing = self.outgoing.get(&to).filter(|outgoing| outgoing.lives(now))?;
         let is_old = now - outgoing.made >= RENEWED_AFTER || outgoing.sent >= RENEWED_AFTER_DATAGRAMS;
-        Some(Way { session: outgoing.session, clock: outgoing.clock?, is_old })
+        Some(ChannelInfo { session: outgoing.session, clock: outgoing.clock?, is_old })
     }
 
     /// Refines the estimate of a server's clock. Ignores readings from another session, which had another clock.

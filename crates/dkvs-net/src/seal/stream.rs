@@ -133,7 +133,7 @@ impl<T: AsyncRead + Unpin> SealedStream<T> {
             }
             let (length, sealed) = chunk.split_at_mut(LENGTH_LEN);
             let opened = keys.open.open(*counter, length, sealed).map(|text| text.len());
-            let text_len = opened.filter(|&len| len > 0).ok_or_else(|| malformed("a damaged chunk"))?;
+            let text_len = opened.filter(|&len| len > 0).ok_or_else(|| malformed("a corrupt chunk"))?;
             (*text, *len, *counter) = (LENGTH_LEN..LENGTH_LEN + text_len, 0, *counter + 1);
         }
         Poll::Ready(Ok(()))

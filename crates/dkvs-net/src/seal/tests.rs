@@ -154,17 +154,17 @@ async fn both_sides_hear_each_other_and_know_the_sender() {
     let answer = server.seal(&client, b"answer");
     assert_eq!(client.open(&server, &answer), Ok((8, b"answer".to_vec())));
     let now = Instant::now();
-    let way = client.channels.way(server.address, now).unwrap();
+    let way = client.channels.info(server.address, now).unwrap();
     assert_eq!((way.session, way.is_old), (8, false));
     assert_eq!(way.clock.at_most(now), ExpiryClock::new(8 << 40).reading(now));
-    assert!(server.channels.way(client.address, now).is_none(), "a client takes no requests");
+    assert!(server.channels.info(client.address, now).is_none(), "a client takes no requests");
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_servers_share_a_channel() {
     let (mut first, mut second) = (Port::server(1, 7), Port::server(2, 8));
     first.connect(&mut second);
-    assert_eq!(second.channels.way(first.address, Instant::now()).unwrap().session, 7);
+    assert_eq!(second.channels.info(first.address, Instant::now()).unwrap().session, 7);
     let request = second.seal(&first, b"request");
     assert_eq!(first.open(&second, &request), Ok((8, b"request".to_vec())));
 }
@@ -177,9 +177,9 @@ async fn no_damaged_datagram_is_taken_and_none_twice() {
         assert!(server.open(&client, &datagram[..len]).is_err(), "{len} bytes");
     }
     for bit in 0..datagram.len() * 8 {
-        let mut damaged = datagram.clone();
-        damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(server.open(&client, &damaged).is_err(), "bit {bit}");
+        let mut corrupt = datagram.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        assert!(server.open(&client, &corrupt).is_err(), "bit {bit}");
     }
     assert!(server.open(&client, &[&datagram[..], &[0]].concat()).is_err());
     assert!(server.open(&Port::client(3, 9), &datagram).is_err(), "it comes from another address");
@@ -209,21 +209,21 @@ async fn no_counter_seals_two_datagrams() {
 async fn no_damaged_handshake_makes_a_channel() {
     let (mut client, mut server) = (Port::client(1, 7), Port::server(2, 8));
     let hello = client.hello(&server);
-    let damaged = |datagram: &[u8], bit: usize| {
-        let mut damaged = datagram.to_vec();
-        damaged[bit / 8] ^= 1 << (bit % 8);
-        damaged
+    let corrupt = |datagram: &[u8], bit: usize| {
+        let mut corrupt = datagram.to_vec();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        corrupt
     };
     for bit in 0..hello.len() * 8 {
-        assert!(server.channels.received(Instant::now(), client.address, &mut damaged(&hello, bit)).is_err());
+        assert!(server.channels.received(Instant::now(), client.address, &mut corrupt(&hello, bit)).is_err());
     }
     for len in 0..hello.len() {
         assert!(server.answer(client.address, &hello[..len]).is_err(), "{len} bytes");
     }
     let answer = server.answer(client.address, &hello).unwrap();
     for bit in 0..answer.len() * 8 {
-        let mut damaged = damaged(&answer, bit);
-        assert!(client.channels.received(Instant::now(), server.address, &mut damaged).is_err(), "bit {bit}");
+        let mut corrupt = corrupt(&answer, bit);
+        assert!(client.channels.received(Instant::now(), server.address, &mut corrupt).is_err(), "bit {bit}");
     }
     for len in 0..answer.len() {
         assert!(client.hear_answer(&server, &answer[..len]).is_err(), "{len} bytes");
@@ -346,7 +346,7 @@ async fn repeated_hellos_cost_little_and_push_out_no_open_channel() {
 async fn a_channel_is_replaced_in_time_and_works_a_little_longer() {
     let (mut client, mut server) = connected();
     let is_old = |client: &Port, server: &Port| {
-        client.channels.way(server.address, Instant::now()).map(|way| way.is_old)
+        client.channels.info(server.address, Instant::now()).map(|way| way.is_old)
     };
     tokio::time::advance(29 * SECOND).await;
     assert_eq!(is_old(&client, &server), Some(false));
@@ -382,11 +382,11 @@ async fn an_old_process_does_not_take_the_place_of_a_new_one() {
     tokio::time::advance(SECOND).await;
     me.connect(&mut new);
     assert_eq!(me.open(&old, &held_back), Ok((8, b"held back".to_vec())));
-    assert_eq!(me.channels.way(new.address, Instant::now()).unwrap().session, 9);
+    assert_eq!(me.channels.info(new.address, Instant::now()).unwrap().session, 9);
     tokio::time::advance(SECOND).await;
     let mut newest = Port::server(2, 10);
     newest.connect(&mut me);
-    assert_eq!(me.channels.way(new.address, Instant::now()).unwrap().session, 10);
+    assert_eq!(me.channels.info(new.address, Instant::now()).unwrap().session, 10);
 }
 
 /// Two ends of a sealed stream over a connection.
@@ -461,7 +461,7 @@ async fn the_clock_of_an_earlier_process_is_not_taken_for_the_present_one() {
     let (mut client, server) = connected();
     let reading = |client: &Port| {
         let now = Instant::now();
-        client.channels.way(server.address, now).expect("a channel").clock.at_most(now)
+        client.channels.info(server.address, now).expect("a channel").clock.at_most(now)
     };
     let known = reading(&client);
     client.channels.told(server.address, 9, known + 1_000_000, Instant::now());

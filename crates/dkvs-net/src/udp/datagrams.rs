@@ -107,7 +107,7 @@ impl Datagrams {
     /// Handles a new channel with the process at this address.
     fn joined(&mut self, now: Instant, to: SocketAddr, local: Option<IpAddr>) {
         self.channels.set_local(to, local);
-        if let Some(way) = self.channels.way(to, now) {
+        if let Some(way) = self.channels.info(to, now) {
             self.peers.joined(now, to, way, &mut self.outbox);
         }
     }

@@ -20,7 +20,7 @@ use crate::keyspace::databases::Keyspace;
 use crate::keyspace::quorum::Fetched;
 use crate::keyspace::quorum::shown;
 use crate::machine::time;
-use crate::reply_budget::Gathered;
+use crate::reply_budget::ReplyValues;
 use crate::session::Caller;
 use dkvs_resp::Reply;
 
@@ -145,13 +145,13 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
     }
     let (Step { key, command, count }, finish) = (plan.steps.remove(0), plan.finish);
     let (step, front_end) = (run_step(caller, keyspace, key, command), caller.front_end.clone());
-    let mut gathered = (count > 1).then(|| Gathered::new(&front_end.budget));
+    let mut reply_values = (count > 1).then(|| ReplyValues::new(&front_end.budget));
     let step = async move {
         let (reply, charge) = step.await?;
-        if let Some(gathered) = &mut gathered {
-            gathered.add(reply.carried_len(), count).await?;
+        if let Some(reply_values) = &mut reply_values {
+            reply_values.add(reply.carried_len(), count).await?;
         }
-        Ok::<_, Failure>(([reply], (charge, gathered)))
+        Ok::<_, Failure>(([reply], (charge, reply_values)))
     };
     Ok(match keyspace {
         // The read is under way, and needs no task.
@@ -162,17 +162,17 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
 
 fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
     start_steps(caller.front_end.clone(), finish, async move {
-        let (mut gathered, mut replies) =
-            (Gathered::new(&caller.front_end.budget), Vec::with_capacity(steps.len()));
+        let (mut reply_values, mut replies) =
+            (ReplyValues::new(&caller.front_end.budget), Vec::with_capacity(steps.len()));
         let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
         let read = |Step { key, command, .. }| run_step(&caller, keyspace, key, command);
         let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);
         while let Some(read) = reads.next().await {
             let (reply, _) = read?;
-            gathered.add(reply.carried_len(), counts[replies.len()]).await?;
+            reply_values.add(reply.carried_len(), counts[replies.len()]).await?;
             replies.push(reply);
         }
-        Ok((replies, gathered))
+        Ok((replies, reply_values))
     })
 }
 

@@ -143,7 +143,7 @@ impl Connection {
             Run::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments[1..])).await,
             Run::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
             Run::Session(run) => {
-                self.settle().await?;
+                self.flush_pipeline().await?;
                 let front_end = self.session.caller.front_end.clone();
                 let answer = run(&mut self.session, &front_end, &arguments);
                 self.answer_to(spec.name, answer).await
@@ -166,7 +166,7 @@ impl Connection {
                 self.answer(Ok(Reply::OK)).await
             }
             Run::Watch => {
-                self.settle().await?;
+                self.flush_pipeline().await?;
                 let answer = Box::pin(self.watch(&arguments[1..])).await;
                 self.answer_to(spec.name, answer).await
             }
@@ -245,7 +245,7 @@ impl Connection {
 
     /// Appends a reply that is ready.
     pub(super) async fn answer(&mut self, answer: Answer) -> Result<(), End> {
-        self.settle().await?;
+        self.flush_pipeline().await?;
         if self.wants_reply() {
             self.output.push(&answer.unwrap_or_else(Reply::from), self.session.version);
         }

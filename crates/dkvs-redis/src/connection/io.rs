@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, End};
-use crate::clients::State;
+use crate::clients::Activity;
 use crate::reply_budget::STALL_MAX;
 use crate::session::Session;
 use dkvs_resp::ProtocolError;
@@ -50,11 +50,11 @@ impl Connection {
         }
         self.output.shrink(KEPT_LEN);
         let has_begun = self.decoder.has_begun() || !self.input.is_empty();
-        self.session.client.enter(if has_begun { State::Stalled } else { State::Idle });
+        self.session.client.enter(if has_begun { Activity::Stalled } else { Activity::Idle });
         let len = self.take_capacity()?;
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);
-            self.session.client.enter(State::Busy);
+            self.session.client.enter(Activity::Busy);
             // A long backlog must not starve other connections.
             tokio::task::yield_now().await;
             return Ok(());
@@ -80,7 +80,7 @@ impl Connection {
             read = read => read? > 0,
             () = has_message => true,
         };
-        self.session.client.enter(State::Busy);
+        self.session.client.enter(Activity::Busy);
         if is_open { Ok(()) } else { Err(End::Closed) }
     }
 
@@ -115,7 +115,7 @@ impl Connection {
         let Self { stream, output, backlog, session: Session { client, caller, .. }, .. } = self;
         let budget = &caller.front_end.budget;
         let _charge = budget.charge(output.len());
-        client.enter(State::Stalled);
+        client.enter(Activity::Stalled);
         let mut moved_at = Instant::now();
         loop {
             // One client's backlog may take at most half of the shared budget.
@@ -158,12 +158,12 @@ impl Connection {
                 Progress::Sent => break,
                 Progress::Moved => {
                     moved_at = Instant::now();
-                    client.enter(State::Stalled);
+                    client.enter(Activity::Stalled);
                 }
                 Progress::InputEnded => is_reading = false,
             }
         }
-        client.enter(State::Busy);
+        client.enter(Activity::Busy);
         Ok(())
     }
 }

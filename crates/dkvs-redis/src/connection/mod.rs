@@ -36,7 +36,7 @@ use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
 use self::pipeline::UnderWay;
-use crate::clients::State;
+use crate::clients::Activity;
 use crate::connection::buffers::{Backlog, Output};
 use crate::connection::multi::Queue;
 use crate::connection::transport::Transport;
@@ -127,7 +127,7 @@ impl Connection {
         if matches!(error, ProtocolError::TooBig(_)) && !self.session.must_authenticate() {
             self.session.front_end().note_refusal("(request)", RefusalReason::Limit);
         }
-        if self.settle().await.is_err() {
+        if self.flush_pipeline().await.is_err() {
             return false;
         }
         self.output.push(&Failure::other(error).into(), self.session.version);
@@ -154,7 +154,7 @@ impl Connection {
             }
         }
         self.session.front_end().count_commands(commands);
-        self.settle().await?;
+        self.flush_pipeline().await?;
         if self.session.subscriber.is_some() {
             self.deliver().await?;
         }
@@ -168,7 +168,7 @@ pub(crate) async fn serve(stream: Transport, session: Session, stop: Cancellatio
     let (client, front_end): (_, Arc<FrontEnd>) = (session.client.clone(), session.caller.front_end.clone());
     let _open = front_end.config.metrics.connected();
     let serving = async {
-        client.enter(State::Stalled);
+        client.enter(Activity::Stalled);
         match Stream::open(stream, front_end.config.tls.as_ref()).await {
             Ok(stream) => Connection::new(stream, session).run(stop).await,
             Err(error) => {

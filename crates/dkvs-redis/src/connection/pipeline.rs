@@ -35,7 +35,7 @@ pub(super) struct UnderWay {
 
 impl Connection {
     /// Waits for all commands in flight.
-    pub(super) async fn settle(&mut self) -> Result<(), End> {
+    pub(super) async fn flush_pipeline(&mut self) -> Result<(), End> {
         while !self.under_way.is_empty() {
             self.retire().await?;
         }
@@ -68,7 +68,7 @@ impl Connection {
 
     /// Waits for all commands in flight, and flushes their replies.
     pub(super) async fn finish(&mut self) -> Result<(), End> {
-        self.settle().await?;
+        self.flush_pipeline().await?;
         Ok(self.write().await?)
     }
 

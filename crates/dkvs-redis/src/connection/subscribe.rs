@@ -17,7 +17,7 @@ impl Connection {
         kind: TopicKind,
         names: &[Bytes],
     ) -> Result<(), End> {
-        self.settle().await?;
+        self.flush_pipeline().await?;
         for name in names {
             if let Err(failure) = self.session.subscriber().subscribe(kind, name) {
                 return self.answer(Err(failure)).await;
@@ -36,7 +36,7 @@ impl Connection {
         kind: TopicKind,
         names: &[Bytes],
     ) -> Result<(), End> {
-        self.settle().await?;
+        self.flush_pipeline().await?;
         let mut names = names.to_vec();
         if let Some(subscriber) = self.session.subscriber.as_ref().filter(|_| names.is_empty()) {
             names = subscriber.names(kind);

@@ -101,7 +101,7 @@ impl Connection {
                 return self.answer(Err(Failure::aborted("a WATCH has failed"))).await;
             }
         };
-        self.settle().await?;
+        self.flush_pipeline().await?;
         let mut parts = VecDeque::with_capacity(queue.commands.len());
         for queued in queue.commands {
             parts.push_back((self.part(&queued).await, queued));
@@ -159,14 +159,14 @@ impl Connection {
                 .count();
             match part.name().cloned() {
                 Some(name) if neighbors > 0 => {
-                    self.settle().await?;
+                    self.flush_pipeline().await?;
                     let step = iter::once((part, queued)).chain(parts.drain(..neighbors)).collect();
                     self.transact(name, step, None, false).await?;
                 }
                 None | Some(_) => self.execute_queued(queued).await?,
             }
         }
-        self.settle().await
+        self.flush_pipeline().await
     }
 
     /// Runs the jobs among `parts` in one step. `is_whole` if they are all that `EXEC` replies with.
@@ -215,7 +215,7 @@ impl Connection {
             let answer = match finish {
                 Some(Ok(finish)) => {
                     // Earlier messages leave first, and a long transaction must not hold the thread.
-                    self.settle().await?;
+                    self.flush_pipeline().await?;
                     tokio::task::consume_budget().await;
                     reply_of(&front_end, results.next().expect("each job has a result"), finish).await
                 }
@@ -228,7 +228,7 @@ impl Connection {
             count(&queued, &answer);
             self.answer_to(queued.spec.name, answer).await?;
         }
-        self.settle().await
+        self.flush_pipeline().await
     }
 
     fn begin_replies(&mut self, count: usize) {

@@ -55,11 +55,11 @@ pub(crate) enum WhileDraining {
 pub(crate) struct Drain {
     /// Spares commands the lock.
     is_on: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<DrainState>,
 }
 
 #[derive(Clone, Copy, Default)]
-enum State {
+enum DrainState {
     #[default]
     Starting,
     Serving,
@@ -114,14 +114,14 @@ impl Drain {
         if !self.is_on.load(Ordering::Relaxed) {
             return None;
         }
-        if let State::Draining { reason, .. } = *self.lock() { Some(reason) } else { None }
+        if let DrainState::Draining { reason, .. } = *self.lock() { Some(reason) } else { None }
     }
 
     /// Takes the latest finding. Returns whether all connections must close now.
     pub(crate) fn follow(&self, found: Option<Reason>, now: Instant) -> bool {
         let before = self.reason();
         let must_close = self.lock().advance(found, now);
-        self.is_on.store(matches!(*self.lock(), State::Draining { .. }), Ordering::Relaxed);
+        self.is_on.store(matches!(*self.lock(), DrainState::Draining { .. }), Ordering::Relaxed);
         match self.reason() {
             after if after == before => {}
             Some(reason) => tracing::warn!("sending Redis clients to other servers: this one {reason}"),
@@ -130,12 +130,12 @@ impl Drain {
         must_close
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DrainState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl DrainState {
     fn advance(&mut self, found: Option<Reason>, now: Instant) -> bool {
         let begin = |reason| Self::Draining { reason, close_at: Some(now + NOTICE) };
         *self = match (*self, found) {

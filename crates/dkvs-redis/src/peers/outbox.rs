@@ -31,7 +31,7 @@ const REQUEST_LEN: usize = 128 << 10;
 
 pub(crate) struct Outbox {
     pub(super) server: ServerName,
-    state: Mutex<State>,
+    state: Mutex<OutboxState>,
     has_messages: Notify,
 }
 
@@ -66,18 +66,18 @@ impl Peer {
     }
 }
 
-struct State {
+struct OutboxState {
     peer: Peer,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedMessage>,
     waiting_len: usize,
 }
 
 /// A message, and the publisher that waits for the number of its receivers.
-type Waiting = (Published, Option<oneshot::Sender<u32>>);
+type QueuedMessage = (Published, Option<oneshot::Sender<u32>>);
 
 impl Outbox {
     pub(super) fn new(server: ServerName) -> Self {
-        let state = State {
+        let state = OutboxState {
             peer: Peer { reach: Reach::Fit, address: None },
             waiting: VecDeque::new(),
             waiting_len: 0,
@@ -155,7 +155,7 @@ impl Outbox {
         Reach::Fit
     }
 
-    async fn send(&self, cluster: &dyn Cluster, batch: Vec<Waiting>) -> bool {
+    async fn send(&self, cluster: &dyn Cluster, batch: Vec<QueuedMessage>) -> bool {
         let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let answer = cluster.ask_front_end(&self.server, FrontEndAsk::Publish(messages)).await;
         if let Some(FrontEndAnswer::Counts(counts)) = &answer {
@@ -167,7 +167,7 @@ impl Outbox {
         answer.is_some()
     }
 
-    fn take(&self) -> Option<Vec<Waiting>> {
+    fn take(&self) -> Option<Vec<QueuedMessage>> {
         let (mut state, mut batch, mut len) = (self.lock(), Vec::new(), 0);
         while len < REQUEST_LEN
             && let Some(waiting) = state.waiting.pop_front()
@@ -188,7 +188,7 @@ impl Outbox {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, OutboxState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -29,12 +29,12 @@ pub(crate) struct Subscriber {
 pub(super) struct Mailbox {
     pub(super) client: Arc<Client>,
     metrics: Arc<Metrics>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Undelivered>,
     has_messages: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Undelivered {
     /// Each with the pattern that it has matched.
     messages: VecDeque<(Arc<Delivery>, Option<Bytes>)>,
     len: usize,
@@ -148,7 +148,7 @@ impl Mailbox {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, Undelivered> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

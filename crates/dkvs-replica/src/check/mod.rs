@@ -12,7 +12,7 @@ use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::entry::Stored;
 use crate::disk::hint::{Kept, decode_kept};
-use crate::disk::pages::{self, Damaged, or_damaged};
+use crate::disk::pages::{self, Corrupt, or_corrupt};
 use crate::disk::register::VoteNote;
 use crate::disk::{key_at, place_of};
 use crate::replica::corruption;
@@ -137,16 +137,16 @@ impl fmt::Display for Finding {
         let text = |key: &Bytes| format!("{:?}", String::from_utf8_lossy(key));
         match self {
             Self::Damaged { key, partition, reason } => {
-                write!(f, "partition {partition}, key {}: damaged: {reason}", text(key))
+                write!(f, "partition {partition}, key {}: corrupt: {reason}", text(key))
             }
             Self::Incomplete { key, partition } => {
-                write!(f, "partition {partition}, key {}: was damaged, not repaired yet", text(key))
+                write!(f, "partition {partition}, key {}: was corrupt, not repaired yet", text(key))
             }
             Self::Misplaced { key, partition } => {
                 write!(f, "partition {partition}, key {}: belongs to another partition", text(key))
             }
             Self::DamagedHint { key, partition } => {
-                write!(f, "partition {partition}, key {}: a hint for another server is damaged", text(key))
+                write!(f, "partition {partition}, key {}: a hint for another server is corrupt", text(key))
             }
             Self::NoHint { place } => write!(f, "an entry in the list of hints is not a hint: {place:?}"),
             Self::HintsUnreadable { reason } => {
@@ -164,7 +164,7 @@ impl fmt::Display for Finding {
             }
             Self::DamagedRegister { name } => {
                 let (db, key) = (name.first().unwrap_or(&0), name.slice(name.len().min(1)..));
-                write!(f, "database {db}, register {}: damaged", text(&key))
+                write!(f, "database {db}, register {}: corrupt", text(&key))
             }
             Self::RegistersUnreadable { keyspace, reason } => {
                 write!(f, "part of the keyspace {} cannot be read: {reason}", keyspace.name())
@@ -214,7 +214,7 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
 /// Whether the store has any metadata, corrupt or not.
 fn has_meta(contents: &dyn Contents) -> Result<bool, StoreError> {
     let one = ScanLimit { entries_max: 1, ..PAGE };
-    Ok(or_damaged(contents.scan(Keyspace::Meta, None, one))?.map_or(true, |page| !page.is_empty()))
+    Ok(or_corrupt(contents.scan(Keyspace::Meta, None, one))?.map_or(true, |page| !page.is_empty()))
 }
 
 enum Read {
@@ -237,7 +237,7 @@ fn read_all(
     let mut gap: Option<(u16, String)> = None;
     loop {
         let page = pages::page(contents, keyspace, after.as_deref(), PAGE)?;
-        if (page.last().is_some() || page.damage.is_none())
+        if (page.last().is_some() || page.corruption.is_none())
             && let Some((first, reason)) = gap.take()
         {
             met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
@@ -245,10 +245,10 @@ fn read_all(
         let is_end = page.last().is_none();
         after = page.last().cloned().or(after);
         page.entries.into_iter().for_each(|(place, value)| met(Read::Entry(place, value)));
-        match page.damage {
+        match page.corruption {
             None if is_end => return Ok(()),
             None => {}
-            Some(Damaged(reason)) => {
+            Some(Corrupt(reason)) => {
                 let (first, reason) = gap.take().unwrap_or((after.as_ref().map_or(0, partition_of), reason));
                 after = pages::beyond(after.as_deref());
                 if after.is_none() {
@@ -310,7 +310,7 @@ fn check_meta(contents: &dyn Contents, found: &mut impl FnMut(Finding)) -> Resul
             let Some(place) = corruption::place_on_list(&place) else { return };
             let key = key_at(&place).unwrap_or_default();
             if contents.get(Keyspace::Records, &place_of(&key)).is_ok_and(|entry| entry.is_none()) {
-                let reason = "it was found damaged, and its entry is gone".into();
+                let reason = "it was found corrupt, and its entry is gone".into();
                 found(Finding::Damaged { key, partition: partition_of(&place), reason });
             }
         }
@@ -323,7 +323,7 @@ fn check_registers(
     summary: &mut Summary,
     found: &mut impl FnMut(Finding),
 ) -> Result<(), StoreError> {
-    if or_damaged(VoteNote::read(contents))?.is_err() {
+    if or_corrupt(VoteNote::read(contents))?.is_err() {
         found(Finding::NoPromises);
     }
     for keyspace in [Keyspace::Registers, Keyspace::RegistersDue] {

@@ -46,9 +46,9 @@ async fn everything_that_is_wrong_is_found_and_nothing_else() {
     let (none, summary) = findings(&store);
     assert_eq!((none, summary.records, summary.keys, summary.partitions), (vec![], 1, 1, 1));
 
-    let mut damaged = entry(b"damaged", false);
-    damaged[20] ^= 1;
-    put(&store, Keyspace::Records, place_of(b"damaged"), damaged).await;
+    let mut corrupt = entry(b"damaged", false);
+    corrupt[20] ^= 1;
+    put(&store, Keyspace::Records, place_of(b"damaged"), corrupt).await;
     put(&store, Keyspace::Records, place_of(b"incomplete"), entry(b"incomplete", true)).await;
     let mut elsewhere = place_of(b"misplaced").to_vec();
     elsewhere[0] ^= 1;
@@ -64,11 +64,11 @@ async fn everything_that_is_wrong_is_found_and_nothing_else() {
 #[tokio::test]
 async fn hints_are_counted_and_those_that_cannot_be_read_are_found() {
     let store = MemoryStore::new();
-    let (whole, damaged) = (hint_entry(b"whole"), hint_entry(b"damaged"));
+    let (whole, corrupt) = (hint_entry(b"whole"), hint_entry(b"damaged"));
     put(&store, Keyspace::Hints, whole.0, whole.1.to_vec()).await;
-    let mut bytes = damaged.1.to_vec();
+    let mut bytes = corrupt.1.to_vec();
     bytes[20] ^= 1;
-    put(&store, Keyspace::Hints, damaged.0, bytes).await;
+    put(&store, Keyspace::Hints, corrupt.0, bytes).await;
     put(&store, Keyspace::Hints, Bytes::from_static(b"?"), vec![1]).await;
     let (found, summary) = findings(&store);
     let key = Bytes::from_static(b"damaged");
@@ -91,13 +91,13 @@ async fn an_unreadable_identity_and_a_lost_entry_are_found() {
 }
 
 /// Creates a store whose only SSTable holds these entries, and corrupts one of its data blocks.
-async fn damaged_store(dir: &std::path::Path, damaged: Keyspace, entries: &[(Bytes, Vec<u8>)]) -> DiskStore {
+async fn damaged_store(dir: &std::path::Path, corrupt: Keyspace, entries: &[(Bytes, Vec<u8>)]) -> DiskStore {
     // The second commit finds the WAL segment full, and causes a flush.
     let config = DiskConfig { log_bytes_max: 100, ..DiskConfig::default() };
     let store = DiskStore::open(dir, &config).unwrap();
     let mut batch = Batch::new();
     for (place, value) in entries {
-        batch.put(damaged, place.clone(), value.clone());
+        batch.put(corrupt, place.clone(), value.clone());
     }
     store.commit(batch, Durability::Memory).await.unwrap();
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
@@ -105,7 +105,7 @@ async fn damaged_store(dir: &std::path::Path, damaged: Keyspace, entries: &[(Byt
 
     // A tree has a folder once it has keys.
     let is_own =
-        |tree: &std::path::PathBuf| tree.file_name().unwrap().to_str().unwrap().starts_with(damaged.name());
+        |tree: &std::path::PathBuf| tree.file_name().unwrap().to_str().unwrap().starts_with(corrupt.name());
     let mut trees = std::fs::read_dir(dir.join("trees")).unwrap().map(|tree| tree.unwrap().path());
     let tables = trees.find(is_own).unwrap().join("tables");
     let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
@@ -134,8 +134,8 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
     let contents = store.contents().unwrap();
     let can_be_read = |key: &&String| contents.get(Keyspace::Records, &place_of(key.as_bytes())).is_ok();
     let readable = keys.iter().filter(can_be_read).count() as u64;
-    assert!((300..400).contains(&readable), "{readable} keys are beside the damaged block");
-    assert!(keys[7..10].iter().all(|key| can_be_read(&key)), "two of them have damage of their own");
+    assert!((300..400).contains(&readable), "{readable} keys are beside the corrupt block");
+    assert!(keys[7..10].iter().all(|key| can_be_read(&key)), "two of them have corruption of their own");
 
     let mut findings = Vec::new();
     let summary = check(&contents, |finding| findings.push(finding)).unwrap();

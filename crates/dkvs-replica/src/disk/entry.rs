@@ -277,9 +277,9 @@ mod tests {
     fn every_flipped_bit_and_every_truncation_is_noticed() {
         let bytes = Stored::new(b"k", &entry(), ODD).bytes().clone();
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(Stored::read(damaged.into()).is_err(), "bit {bit}");
+            let mut corrupt = bytes.to_vec();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(Stored::read(corrupt.into()).is_err(), "bit {bit}");
         }
         for len in 0..bytes.len() {
             assert!(Stored::read(bytes.slice(..len)).is_err(), "{len} bytes");

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hint_reads_back_and_damage_is_noticed() {
+    fn a_hint_reads_back_and_corruption_is_noticed() {
         let record = Record::initial(b"k", "v".into());
         let own = Some(Dot { actor: Actor { incarnation: 7, epoch: 8 }, counter: 9 });
         for durability in [Durability::Memory, Durability::Interval, Durability::Fsync] {
@@ -151,9 +151,9 @@ mod tests {
         }
         let bytes = Hint { record, own, durability: Durability::Fsync }.encode();
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(Hint::decode(&damaged.into()).is_err(), "bit {bit}");
+            let mut corrupt = bytes.to_vec();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(Hint::decode(&corrupt.into()).is_err(), "bit {bit}");
         }
         for len in 0..bytes.len() {
             assert!(Hint::decode(&bytes.slice(..len)).is_err(), "{len} bytes");

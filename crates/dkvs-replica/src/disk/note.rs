@@ -32,10 +32,10 @@ pub(crate) fn read_note<N: DeserializeOwned, A>(
         (crc32fast::hash(bytes).to_be_bytes() == *crc).then(|| codec::decode(note).ok())?
     };
     let Some(bytes) = contents.get(Keyspace::Meta, name)? else { return Ok(None) };
-    let damaged = || StoreError::Corrupt {
+    let corrupt = || StoreError::Corrupt {
         what: "reading",
         path: Default::default(),
-        detail: format!("the note {:?} is damaged", String::from_utf8_lossy(name)).into(),
+        detail: format!("the note {:?} is corrupt", String::from_utf8_lossy(name)).into(),
     };
-    decode(&bytes).and_then(check).map(Some).ok_or_else(damaged)
+    decode(&bytes).and_then(check).map(Some).ok_or_else(corrupt)
 }

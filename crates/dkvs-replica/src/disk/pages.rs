@@ -1,7 +1,7 @@
 //! Paged scans that tolerate corruption.
 //!
 //! A server survives corruption, because the other owners can repair its records. So corruption is a value here
-//! ([`Damaged`]). An error means that the store is unavailable for now.
+//! ([`Corrupt`]). An error means that the store is unavailable for now.
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
@@ -12,13 +12,13 @@ use super::{partition_at, start_of};
 
 /// Corruption, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Damaged(pub(crate) String);
+pub(crate) struct Corrupt(pub(crate) String);
 
 /// Separates corruption from the store's other errors.
-pub(crate) fn or_damaged<A>(read: Result<A, StoreError>) -> Result<Result<A, Damaged>, StoreError> {
+pub(crate) fn or_corrupt<A>(read: Result<A, StoreError>) -> Result<Result<A, Corrupt>, StoreError> {
     match read {
         Ok(found) => Ok(Ok(found)),
-        Err(error @ StoreError::Corrupt { .. }) => Ok(Err(Damaged(error.to_string()))),
+        Err(error @ StoreError::Corrupt { .. }) => Ok(Err(Corrupt(error.to_string()))),
         Err(
             error @ (StoreError::Refused { .. }
             | StoreError::Poisoned { .. }
@@ -35,7 +35,7 @@ pub(crate) fn or_damaged<A>(read: Result<A, StoreError>) -> Result<Result<A, Dam
 pub(crate) struct Page<V = Bytes> {
     pub(crate) entries: Vec<(Bytes, V)>,
     /// Set if the page ends at an unreadable entry.
-    pub(crate) damage: Option<Damaged>,
+    pub(crate) corruption: Option<Corrupt>,
 }
 
 impl<V> Page<V> {
@@ -59,8 +59,8 @@ pub(crate) fn page(
     after: Option<&[u8]>,
     limit: ScanLimit,
 ) -> Result<Page, StoreError> {
-    match or_damaged(contents.scan(keyspace, after, limit))? {
-        Ok(entries) => Ok(Page { entries, damage: None }),
+    match or_corrupt(contents.scan(keyspace, after, limit))? {
+        Ok(entries) => Ok(Page { entries, corruption: None }),
         Err(_) => from_heads(contents, keyspace, after, limit, |_| None),
     }
 }
@@ -91,20 +91,20 @@ fn from_heads(
     limit: ScanLimit,
     shorten: fn(&[u8]) -> Option<Bytes>,
 ) -> Result<Page, StoreError> {
-    let Page { entries: heads, damage } = heads(contents, keyspace, after, limit)?;
+    let Page { entries: heads, corruption } = heads(contents, keyspace, after, limit)?;
     let (mut entries, mut len) = (Vec::with_capacity(heads.len()), 0);
     for (place, head) in heads {
         if len > 0 && len >= limit.bytes_max {
-            return Ok(Page { entries, damage: None });
+            return Ok(Page { entries, corruption: None });
         }
         let bytes = match head.is_whole().then(|| head.bytes.clone()).or_else(|| shorten(&head.bytes)) {
             Some(bytes) => bytes,
-            None => or_damaged(contents.get(keyspace, &place))?.ok().flatten().unwrap_or(head.bytes),
+            None => or_corrupt(contents.get(keyspace, &place))?.ok().flatten().unwrap_or(head.bytes),
         };
         len += place.len() + bytes.len();
         entries.push((place, bytes));
     }
-    Ok(Page { entries, damage })
+    Ok(Page { entries, corruption })
 }
 
 /// Reads heads up to the first corrupt entry. One corrupt block fails a whole scan, which is then retried entry by
@@ -115,18 +115,18 @@ pub(crate) fn heads(
     after: Option<&[u8]>,
     limit: ScanLimit,
 ) -> Result<Page<Head>, StoreError> {
-    if let Ok(entries) = or_damaged(contents.scan_heads(keyspace, after, limit))? {
-        return Ok(Page { entries, damage: None });
+    if let Ok(entries) = or_corrupt(contents.scan_heads(keyspace, after, limit))? {
+        return Ok(Page { entries, corruption: None });
     }
     let one = ScanLimit { entries_max: 1, ..limit };
-    let mut page = Page { entries: Vec::new(), damage: None };
+    let mut page = Page { entries: Vec::new(), corruption: None };
     while page.entries.len() < limit.entries_max {
         let after = page.last().map(|place| &place[..]).or(after);
-        match or_damaged(contents.scan_heads(keyspace, after, one))? {
+        match or_corrupt(contents.scan_heads(keyspace, after, one))? {
             Ok(next) if next.is_empty() => break,
             Ok(next) => page.entries.extend(next),
-            Err(damage) => {
-                page.damage = Some(damage);
+            Err(corruption) => {
+                page.corruption = Some(corruption);
                 break;
             }
         }

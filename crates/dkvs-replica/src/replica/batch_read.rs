@@ -65,8 +65,10 @@ impl<T: Store> Replica<T> {
         let page = self.read(move |contents| pages::outlines(contents, keyspace, &start, KEYS));
         let page = self.pieces.next(page).await?;
         // The engine does not report where corruption ends.
-        let end =
-            page.last().cloned().or_else(|| page.damage.as_ref().and_then(|_| pages::beyond(Some(&after))));
+        let end = page
+            .last()
+            .cloned()
+            .or_else(|| page.corruption.as_ref().and_then(|_| pages::beyond(Some(&after))));
         let wanted = page.entries.iter().filter(|(place, _)| partitions.contains(partition_at(place)));
         let copies = |bytes| if keyspace == Keyspace::Records { copies_in(bytes) } else { 0 };
         let keys = wanted.filter_map(|(place, bytes)| Some((key_at(place)?, copies(bytes)))).collect();
@@ -144,7 +146,7 @@ fn read_hashes(
     {
         let page = pages::outlines(contents, keyspace, after, HASHED)?;
         len += page.byte_len();
-        let end = match &page.damage {
+        let end = match &page.corruption {
             Some(_) => pages::beyond(Some(page.last().unwrap_or(after))),
             None => page.last().cloned(),
         };

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
 
-use crate::disk::pages::{Damaged, or_damaged};
+use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::{key_at, partition_at};
 
 const PREFIX: &[u8] = b"damaged/";
@@ -23,7 +23,7 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 /// What is known about a corrupt record.
 #[derive(Debug)]
 pub(crate) struct Remains {
-    pub(crate) reason: Damaged,
+    pub(crate) reason: Corrupt,
     /// The corrupt bytes, as far as they could be read.
     pub(crate) bytes: Bytes,
     /// Whether the record was known to hold nothing but tombstones.
@@ -39,10 +39,10 @@ impl Remains {
         contents: &dyn Contents,
         place: &Bytes,
         bytes: Bytes,
-        reason: Damaged,
+        reason: Corrupt,
     ) -> Result<Self, StoreError> {
         let has = |keyspace, place: &[u8]| {
-            let found = or_damaged(contents.get(keyspace, place))?;
+            let found = or_corrupt(contents.get(keyspace, place))?;
             Ok::<_, StoreError>(found.ok().map(|found| found.is_some()))
         };
         let was_deleted = has(Keyspace::Tombstones, place)? == Some(true);
@@ -53,7 +53,7 @@ impl Remains {
 
 /// The repair list and its counters.
 #[derive(Debug, Default)]
-pub(crate) struct Damage {
+pub(crate) struct CorruptRecords {
     /// Corrupt records found since startup.
     pub(crate) found: u64,
     /// How often a record was found corrupt again before its repair.
@@ -68,7 +68,7 @@ pub(crate) struct Damage {
     staged: Batch,
 }
 
-impl Damage {
+impl CorruptRecords {
     /// Counts the pending repairs that an earlier run left.
     pub(crate) fn count(contents: &dyn Contents) -> Result<u64, StoreError> {
         let (mut waiting, mut after) = (0, None);
@@ -90,7 +90,7 @@ impl Damage {
             partition = partition_at(place).number(),
             key = format_args!("{:?}", String::from_utf8_lossy(&key_at(place).unwrap_or_default())),
             reason = remains.reason.0,
-            "a stored record is damaged: clients do not see it, and the other owners' copies will repair it"
+            "a stored record is corrupt: clients do not see it, and the other owners' copies will repair it"
         );
         self.found += 1;
         self.again += u64::from(remains.was_listed != Some(false));

@@ -39,7 +39,7 @@ struct Found {
     keys: Vec<ListedKey>,
     keys_len: usize,
     looked_at: usize,
-    damaged: Vec<Bytes>,
+    corrupt: Vec<Bytes>,
 }
 
 impl<T: Store> Replica<T> {
@@ -58,8 +58,8 @@ impl<T: Store> Replica<T> {
         let records_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
         let read = self.read(move |contents| Found::read(contents, db, after, last, records_max, now));
         let (found, reached) = read.await?;
-        for place in &found.damaged {
-            self.look_for_damage_in(keyspace_of(db), place);
+        for place in &found.corrupt {
+            self.check_for_corruption_in(keyspace_of(db), place);
         }
         if found.looked_at == 0 && reached.is_some() {
             return Err(ReplicaError::Damaged);
@@ -79,11 +79,11 @@ impl<T: Store> Replica<T> {
         });
         let page = page.await?;
         let next = page.last().cloned().map(Token);
-        if let (Some(damage), true) = (&page.damage, page.entries.is_empty()) {
+        if let (Some(corruption), true) = (&page.corruption, page.entries.is_empty()) {
             return Err(StoreError::Corrupt {
                 what: "reading",
                 path: self.config.data_dir.clone().into(),
-                detail: damage.0.clone().into(),
+                detail: corruption.0.clone().into(),
             });
         }
         let now = self.clock.now();
@@ -91,7 +91,7 @@ impl<T: Store> Replica<T> {
             Ok(stored) if stored.is_incomplete() => None,
             Ok(stored) => scan_entry(key_at(&place)?, &stored.entry().record, now),
             Err(_) => {
-                self.look_for_damage(&place);
+                self.check_for_corruption(&place);
                 None
             }
         };
@@ -122,7 +122,7 @@ impl Found {
             let limit = ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX };
             let page = pages::outlines(contents, keyspace_of(db), &after, limit)?;
             read_len += page.byte_len();
-            if page.entries.is_empty() && page.damage.is_none() {
+            if page.entries.is_empty() && page.corruption.is_none() {
                 return Ok((found, None));
             }
             for (place, bytes) in page.entries {
@@ -135,7 +135,7 @@ impl Found {
                 }
                 after = place;
             }
-            if page.damage.is_some() {
+            if page.corruption.is_some() {
                 break;
             }
         }
@@ -154,7 +154,7 @@ impl Found {
                 Shown::Value => stored.fingerprint(),
             },
             Err(_) => {
-                self.damaged.push(place.clone());
+                self.corrupt.push(place.clone());
                 EntryHash::ZERO
             }
         };
@@ -172,7 +172,7 @@ impl Found {
             Ok(head) if head.expires.is_some_and(|expires| now > expires) => EntryHash::ZERO,
             Ok(head) => register::digest(place, Some(head)),
             Err(_) => {
-                self.damaged.push(place.clone());
+                self.corrupt.push(place.clone());
                 EntryHash::ZERO
             }
         };

@@ -136,37 +136,37 @@ impl MerkleTree {
     /// Applies a page; `None` if the read failed. Returns the storage keys of corrupt entries, which hash to zero until
     /// they are quarantined.
     pub(crate) fn end_page(&mut self, page: Option<&Page>) -> Vec<Bytes> {
-        let damaged = page.map(|page| self.add_page(page)).unwrap_or_default();
+        let corrupt = page.map(|page| self.add_page(page)).unwrap_or_default();
         for change in self.meanwhile.take().unwrap_or_default() {
             self.apply(&change);
         }
-        damaged
+        corrupt
     }
 
     fn add_page(&mut self, page: &Page) -> Vec<Bytes> {
-        let mut damaged = Vec::new();
+        let mut corrupt = Vec::new();
         let mut now = self.reading.take();
         for (place, bytes) in &page.entries {
             let Some(reading) = reach(&mut self.leaves, now.take(), Some(partition_at(place))) else { break };
             let hash = match digest_at(self.keyspace, place, bytes) {
                 Some((digest, _)) => digest,
                 None => {
-                    damaged.push(place.clone());
+                    corrupt.push(place.clone());
                     EntryHash::ZERO
                 }
             };
             now = Some(Reading { after: place.clone(), sum: reading.sum ^ hash, ..reading });
         }
-        self.reading = match (&page.damage, now) {
+        self.reading = match (&page.corruption, now) {
             // The engine does not report in which partition the corruption ends.
-            (Some(damage), Some(reading)) => {
+            (Some(corruption), Some(reading)) => {
                 let partition = reading.partition.number();
                 if !std::mem::replace(&mut self.is_told, true) {
-                    let reason = &damage.0;
+                    let reason = &corruption.0;
                     tracing::error!(
                         partition,
                         reason,
-                        "some records cannot be read; comparisons will restore them from other servers"
+                        "some records cannot be read; anti-entropy will restore them from other servers"
                     );
                 }
                 self.leaves.set(reading.partition, Some(self.odd));
@@ -177,11 +177,11 @@ impl MerkleTree {
                 if page.entries.is_empty() { reach(&mut self.leaves, now, None) } else { now }
             }
         };
-        damaged
+        corrupt
     }
 
     /// Marks a partition with unreadable entries for a rebuild, unless it is empty.
-    pub(crate) fn doubt(&mut self, partition: Partition) {
+    pub(crate) fn invalidate(&mut self, partition: Partition) {
         let is_read = self.reading.as_ref().is_some_and(|reading| reading.partition == partition);
         if !is_read && self.leaves.get(partition).is_some_and(|sum| sum != EntryHash::ZERO) {
             self.leaves.set(partition, None);
@@ -249,7 +249,7 @@ mod tests {
     use dkvs_core::causal::record::Record;
 
     use super::*;
-    use crate::disk::pages::Damaged;
+    use crate::disk::pages::Corrupt;
     use crate::disk::{key_at, place_of};
 
     const ODD: EntryHash = EntryHash::from_bytes([7; 16]);
@@ -273,7 +273,7 @@ mod tests {
     fn page(store: &Store, after: &Bytes) -> Page {
         let range = (std::ops::Bound::Excluded(after.clone()), std::ops::Bound::Unbounded);
         let entries = store.range(range).take(100).map(|(place, value)| (place.clone(), value.clone()));
-        Page { entries: entries.collect(), damage: None }
+        Page { entries: entries.collect(), corruption: None }
     }
 
     /// The sums over the store's entries.
@@ -312,7 +312,7 @@ mod tests {
 
         // Replacing an unknown entry invalidates its leaf, even during a page read.
         let place = place_of(b"key 77");
-        tree.doubt(partition_at(&place_of(b"key 78")));
+        tree.invalidate(partition_at(&place_of(b"key 78")));
         let after = tree.begin_page().unwrap();
         let read = page(&store, &after);
         let lost = Stored::new(b"key 77", &Entry { is_incomplete: true, ..Entry::default() }, ODD);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_costs_the_partitions_around_it_and_no_others() {
+    fn corruption_costs_the_partitions_around_it_and_no_others() {
         let store = store();
         let truth = truth(&store);
         let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
@@ -337,7 +337,7 @@ mod tests {
             let mut page = page(&store, &after);
             if let Some(end) = page.entries.iter().position(|(place, _)| rotten.contains(place)) {
                 page.entries.truncate(end);
-                page.damage = Some(Damaged("a wrong checksum".into()));
+                page.corruption = Some(Corrupt("a wrong checksum".into()));
             }
             tree.end_page(Some(&page));
         }
@@ -347,8 +347,8 @@ mod tests {
         // The partition before the corruption is affected too: its end was not seen.
         assert_eq!((wrong.first(), wrong.last()), (Some(&held[99]), Some(&held[119])));
 
-        // A doubted partition is read again, unless it is empty.
-        tree.doubt(held[7]);
+        // An invalidated partition is read again, unless it is empty.
+        tree.invalidate(held[7]);
         assert!(!tree.is_known());
         let after = tree.begin_page().unwrap();
         tree.end_page(Some(&page(&store, &after)));
@@ -374,9 +374,9 @@ mod tests {
             assert!(decode(&kept.slice(..len)).is_none(), "{len} bytes");
         }
         for bit in 0..kept.len() * 8 {
-            let mut damaged = kept.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&damaged.into()).is_none(), "bit {bit}");
+            let mut corrupt = kept.to_vec();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&corrupt.into()).is_none(), "bit {bit}");
         }
     }
 }

@@ -66,7 +66,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::cache::Cache;
-use self::corruption::Damage;
+use self::corruption::CorruptRecords;
 use self::group_commit::Commits;
 use self::hints::{Counted, Hints, Tally};
 use self::loading::Loading;
@@ -78,7 +78,7 @@ use self::registers::Registers;
 use crate::clock::Clock;
 use crate::commit_times::CommitTimes;
 use crate::disk::hint::Target;
-use crate::disk::pages::{self, or_damaged};
+use crate::disk::pages::{self, or_corrupt};
 use crate::siblings::{SiblingLimits, SiblingWarnings};
 use crate::throttle::Pieces;
 
@@ -99,7 +99,7 @@ pub enum ReplicaError {
     #[error("storage failed: {0}")]
     Storage(#[from] StoreError),
     /// The record is corrupt and not repaired yet. Nothing was done.
-    #[error("the stored record is damaged, and not repaired yet")]
+    #[error("the stored record is corrupt, and not repaired yet")]
     Damaged,
 }
 
@@ -145,13 +145,13 @@ pub struct ReplicaConfig {
 }
 
 /// Everything that changes with commits.
-struct State {
+struct ReplicaState {
     records: Cache,
     hints: Hints,
     registers: Registers,
     commits: Commits,
     identity: Identity,
-    damage: Damage,
+    corruption: CorruptRecords,
     tree: MerkleTree,
     totals: Totals,
     loading: Loading,
@@ -164,7 +164,7 @@ struct State {
     under_way: UnderWay,
 }
 
-impl State {
+impl ReplicaState {
     fn table(&mut self, keyspace: Keyspace) -> &mut Cache {
         match keyspace {
             Keyspace::Hints => &mut self.hints.cache,
@@ -181,7 +181,10 @@ impl State {
 
     fn has_staged(&self) -> bool {
         let has_notes = !self.notes.is_empty() || self.registers.has_staged();
-        self.records.has_staged() || self.hints.cache.has_staged() || self.damage.has_staged() || has_notes
+        self.records.has_staged()
+            || self.hints.cache.has_staged()
+            || self.corruption.has_staged()
+            || has_notes
     }
 
     /// The commit that has all changes so far.
@@ -213,7 +216,7 @@ pub struct Replica<T> {
     store: Arc<T>,
     config: ReplicaConfig,
     clock: Rc<Clock>,
-    state: RefCell<State>,
+    state: RefCell<ReplicaState>,
     in_use: InUse,
     siblings: SiblingWarnings,
     /// Schedules large background tasks.
@@ -244,7 +247,7 @@ struct Left {
     identity: Option<(u64, u32)>,
     totals: Totals,
     leaves: Option<Bytes>,
-    damaged: u64,
+    corrupt: u64,
     hints: Counted,
     has_records: bool,
     registers: registers::Left,
@@ -253,16 +256,16 @@ struct Left {
 impl Left {
     fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let meta =
-            |key: &[u8]| or_damaged(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
+            |key: &[u8]| or_corrupt(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
         Ok(Self {
             identity: identity::stored(contents)?,
             totals: meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default(),
             leaves: meta(&merkle::key(Keyspace::Records))?,
             registers: registers::Left::read(contents)?,
-            damaged: Damage::count(contents)?,
+            corrupt: CorruptRecords::count(contents)?,
             hints: Hints::count(contents)?,
-            has_records: or_damaged(contents.scan_heads(Keyspace::Records, None, one))?
+            has_records: or_corrupt(contents.scan_heads(Keyspace::Records, None, one))?
                 .map_or(true, |page| !page.is_empty()),
         })
     }
@@ -293,7 +296,9 @@ impl<T: Store> Replica<T> {
         store.commit(batch, Durability::Fsync).await?;
 
         let Totals { keys, tombstones, bytes } = left.totals;
-        let (incarnation, damaged) = (format!("{:016x}", identity.incarnation()), left.damaged);
+        let incarnation = format!("{:016x}", identity.incarnation());
+        // The field has this name in logs that programs read.
+        let damaged = left.corrupt;
         match start {
             Start::New | Start::Clean => {
                 tracing::info!(?start, incarnation, keys, tombstones, bytes, damaged, "records opened");
@@ -303,13 +308,13 @@ impl<T: Store> Replica<T> {
                 tracing::warn!(?start, incarnation, keys, tombstones, bytes, damaged, "records recovered");
             }
         }
-        let state = State {
+        let state = ReplicaState {
             records: Cache::new(config.table_bytes_max, !left.has_records),
             hints: Hints::new(left.hints, config.others.clone(), config.hint_bytes_max),
             registers,
             commits: Commits::new(config.durability),
             identity,
-            damage: Damage::new(damaged),
+            corruption: CorruptRecords::new(damaged),
             tree,
             totals: left.totals,
             loading: Loading::default(),
@@ -359,16 +364,16 @@ impl<T: Store> Replica<T> {
         };
         let read =
             self.store.read(move |contents| pages::outlines(contents, keyspace, &after, TREE_PAGE)).await;
-        let damaged = self.state.borrow_mut().tree(keyspace).end_page(read.as_ref().ok());
-        damaged.iter().for_each(|place| self.look_for_damage_in(keyspace, place));
+        let corrupt = self.state.borrow_mut().tree(keyspace).end_page(read.as_ref().ok());
+        corrupt.iter().for_each(|place| self.check_for_corruption_in(keyspace, place));
         read?;
         Ok(true)
     }
 
     /// Rebuilds the leaf of a partition with unreadable records, so that anti-entropy repairs it.
-    pub(crate) fn doubt(&self, keyspace: Keyspace, partition: Partition) {
+    pub(crate) fn invalidate(&self, keyspace: Keyspace, partition: Partition) {
         let mut state = self.state.borrow_mut();
-        state.tree(keyspace).doubt(partition);
+        state.tree(keyspace).invalidate(partition);
         if !state.tree(keyspace).is_known() {
             self.tree_news.notify_one();
         }
@@ -381,7 +386,7 @@ impl<T: Store> Replica<T> {
 
     /// Corruption counters: records found since startup, repeat findings before a repair, and pending repairs.
     pub fn damage(&self) -> [u64; 3] {
-        let Damage { found, again, waiting, .. } = &self.state.borrow().damage;
+        let CorruptRecords { found, again, waiting, .. } = &self.state.borrow().corruption;
         [*found, *again, *waiting]
     }
 
@@ -431,7 +436,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Divides the cache's capacity between records and registers.
-    fn balance(&self, State { records, registers, .. }: &mut State) {
+    fn balance(&self, ReplicaState { records, registers, .. }: &mut ReplicaState) {
         records.share(&mut registers.cache, self.config.table_bytes_max);
     }
 

@@ -13,7 +13,7 @@ use dkvs_storage::{Contents, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
 
 use super::loading::{Found, LoadTarget};
-use super::{Replica, ReplicaError, State};
+use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
 use crate::disk::place_of;
@@ -25,12 +25,12 @@ const READ_LEN_MAX: usize = 4 << 20;
 /// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
 /// dropping this, before any await.
 struct Hold<'a> {
-    state: &'a RefCell<State>,
+    state: &'a RefCell<ReplicaState>,
     place: LoadTarget,
 }
 
 impl<'a> Hold<'a> {
-    fn new(state: &'a RefCell<State>, place: LoadTarget) -> Self {
+    fn new(state: &'a RefCell<ReplicaState>, place: LoadTarget) -> Self {
         state.borrow_mut().table(place.0).hold(&place.1);
         Self { state, place }
     }
@@ -162,10 +162,10 @@ impl<T: Store> Replica<T> {
     fn arrived(&self, (_, key): &LoadTarget, found: Found) {
         match found {
             Found::Record(stored) => self.state.borrow_mut().records.insert(key, stored.bytes().clone()),
-            Found::Damaged(remains) => self.put_aside(key, &place_of(key), remains),
+            Found::Corrupt(remains) => self.put_aside(key, &place_of(key), remains),
             Found::Hint(bytes) => self.state.borrow_mut().hints.cache.insert(key, bytes),
             Found::Register(Ok(bytes)) => self.state.borrow_mut().registers.cache.insert(key, bytes),
-            Found::Register(Err(damage)) => self.lose_register(key, &damage),
+            Found::Register(Err(corruption)) => self.lose_register(key, &corruption),
         }
         self.balance(&mut self.state.borrow_mut());
     }

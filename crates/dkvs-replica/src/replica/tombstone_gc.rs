@@ -96,7 +96,7 @@ impl<T: Store> Replica<T> {
             .read(move |contents| pages::page(contents, Keyspace::Tombstones, start.as_deref(), TOMBSTONES));
         let page = page.await?;
         let next = page.last().cloned().or_else(|| {
-            let reason = &page.damage.as_ref()?.0;
+            let reason = &page.corruption.as_ref()?.0;
             tracing::error!(reason, ?after, "part of the list of deleted keys cannot be read");
             pages::beyond(after.as_deref())
         });

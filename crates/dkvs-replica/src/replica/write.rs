@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::corruption::Remains;
 use super::metadata::totals::Totals;
-use super::{Replica, ReplicaConfig, ReplicaError, State};
+use super::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
 use crate::disk::{key_at, note, place_of};
@@ -195,13 +195,13 @@ impl<T: Store> Replica<T> {
         Ok(self.made(state, key, event, terms))
     }
 
-    fn made(&self, state: &mut State, key: &Bytes, event: Event, terms: Terms) -> Made {
+    fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, terms: Terms) -> Made {
         let record = Stored::trusted(state.records.newest(key)).record_bytes();
         Made { event, record, commit: self.needed(state, state.records.commit_of(key), terms) }
     }
 
     /// The commit that a reply must wait for, if its write is in commit `newest`.
-    pub(super) fn needed(&self, state: &mut State, newest: u64, terms: Terms) -> u64 {
+    pub(super) fn needed(&self, state: &mut ReplicaState, newest: u64, terms: Terms) -> u64 {
         let commit = state.commits.needed(newest, level(terms.durability));
         if state.commits.is_asked_for() {
             self.changed();
@@ -211,7 +211,7 @@ impl<T: Store> Replica<T> {
 
     pub(super) fn event(
         &self,
-        state: &mut State,
+        state: &mut ReplicaState,
         key: &[u8],
         entry: &mut Entry,
         ClientWrite { op, body, context, expires, written }: ClientWrite,
@@ -248,7 +248,7 @@ impl<T: Store> Replica<T> {
         Ok(Merged { missed, commit: self.needed(state, state.records.commit_of(key), terms) })
     }
 
-    fn stage(&self, state: &mut State, key: &Bytes, entry: &mut Entry) {
+    fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
         if entry.record.siblings().iter().any(|sibling| sibling.write.expires.is_some()) {
             entry.record.drop_expired(self.clock.surely_long_ago());
         }
@@ -273,33 +273,33 @@ impl<T: Store> Replica<T> {
         // These totals overwrite `state.totals` when the commit in flight is done.
         state.under_way.totals.replace(before, after);
         state.records.insert(key, stored.bytes().clone());
-        state.damage.put_aside(place, remains);
+        state.corruption.put_aside(place, remains);
         self.stage(state, key, &mut entry);
     }
 
     /// Handles suspected corruption: rewrites the entry if it is cached, or else loads it, which quarantines it.
-    pub(crate) fn look_for_damage(self: &std::rc::Rc<Self>, place: &Bytes) {
+    pub(crate) fn check_for_corruption(self: &std::rc::Rc<Self>, place: &Bytes) {
         let Some(key) = key_at(place) else { return };
         if self.is_at_hand(&key) {
             let state = &mut *self.state.borrow_mut();
             let mut entry = Stored::trusted(state.records.newest(&key)).entry();
-            state.damage.written_again(place);
+            state.corruption.written_again(place);
             return self.stage(state, &key, &mut entry);
         }
         let replica = self.clone();
         tokio::task::spawn_local(async move {
             if let Err(error) = replica.load(&key).await {
-                tracing::debug!(%error, "a record that seems damaged cannot be read now");
+                tracing::debug!(%error, "a record that seems corrupt cannot be read now");
             }
         });
     }
 
-    /// [`Replica::look_for_damage`] for a record or a register.
-    pub(crate) fn look_for_damage_in(self: &std::rc::Rc<Self>, keyspace: Keyspace, place: &Bytes) {
+    /// [`Replica::check_for_corruption`] for a record or a register.
+    pub(crate) fn check_for_corruption_in(self: &std::rc::Rc<Self>, keyspace: Keyspace, place: &Bytes) {
         if keyspace == Keyspace::Registers {
             self.rewrite_register(place);
         } else {
-            self.look_for_damage(place);
+            self.check_for_corruption(place);
         }
     }
 
@@ -311,11 +311,11 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let place = place_of(key);
         let mut entry = Stored::trusted(state.records.newest(key)).entry();
-        if state.damage.again != again || !entry.is_incomplete || state.damage.is_fresh(&place) {
+        if state.corruption.again != again || !entry.is_incomplete || state.corruption.is_fresh(&place) {
             return Ok(());
         }
         entry.repair(theirs).map_err(|refused| refusal(refused, key, &entry, &self.config))?;
-        state.damage.repaired(&place);
+        state.corruption.repaired(&place);
         self.stage(state, key, &mut entry);
         Ok(())
     }

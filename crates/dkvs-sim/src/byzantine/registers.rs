@@ -23,8 +23,8 @@ use dkvs_proto::register::Accepted;
 use rand::{Rng, RngExt};
 
 use super::Byzantine;
-use dkvs_fake_disk::flip;
 use crate::seed::pick;
+use dkvs_fake_disk::flip;
 
 impl Byzantine {
     /// Draws a request that a server might send about registers.

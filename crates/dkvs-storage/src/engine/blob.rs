@@ -104,15 +104,15 @@ impl Blobs {
 
     /// The directory of a file of `len` bytes.
     pub(crate) fn list(&self, id: u64, len: u64) -> Result<Vec<Listed>, StoreError> {
-        let damaged =
+        let corrupt =
             || StoreError::corrupt("reading", self.path(id), "its directory is not what was written");
-        let (mut start, end) = ([0; 8], len.checked_sub(8).ok_or_else(damaged)?);
+        let (mut start, end) = ([0; 8], len.checked_sub(8).ok_or_else(corrupt)?);
         self.read_at(id, end, &mut start)?;
         let start = u64::from_le_bytes(start);
-        let len = end.checked_sub(start).and_then(|len| usize::try_from(len).ok()).ok_or_else(damaged)?;
+        let len = end.checked_sub(start).and_then(|len| usize::try_from(len).ok()).ok_or_else(corrupt)?;
         let mut bytes = vec![0; len];
         self.read_at(id, start, &mut bytes)?;
-        files::checked(&bytes).and_then(decode_directory).ok_or_else(damaged)
+        files::checked(&bytes).and_then(decode_directory).ok_or_else(corrupt)
     }
 
     fn path(&self, id: u64) -> PathBuf {

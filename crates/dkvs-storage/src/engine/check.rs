@@ -35,27 +35,27 @@ pub(crate) fn check_tree(dir: &Path) -> Result<(), StoreError> {
     let current = fs::read(&path).map_err(unreadable(&path))?;
     let mut bytes = &current[..];
     let (Ok(id), Ok(checksum)) = (bytes.try_get_u64_le(), bytes.try_get_u128_le()) else {
-        return Err(damaged(&path, "it is cut short"));
+        return Err(corrupt(&path, "it is cut short"));
     };
     if bytes != [0] {
-        return Err(damaged(&path, "it does not end as it must"));
+        return Err(corrupt(&path, "it does not end as it must"));
     }
     let version = dir.join(format!("v{id}"));
     let text = match fs::read(&version) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Err(damaged(&path, &format!("it names version {id}, which is not there")));
+            return Err(corrupt(&path, &format!("it names version {id}, which is not there")));
         }
         text => text.map_err(unreadable(&version))?,
     };
     if xxh3_128(&text) != checksum {
-        let detail = format!("its checksum is not the one in {}, or that one is damaged", path.display());
-        return Err(damaged(&version, &detail));
+        let detail = format!("its checksum is not the one in {}, or that one is corrupt", path.display());
+        return Err(corrupt(&version, &detail));
     }
-    let tables = listed_tables(&text).ok_or_else(|| damaged(&version, "it lists no tables"))?;
+    let tables = listed_tables(&text).ok_or_else(|| corrupt(&version, "it lists no tables"))?;
     tables.into_iter().try_for_each(|table| check_table(&dir.join("tables").join(table.to_string())))
 }
 
-fn damaged(path: &Path, detail: &str) -> StoreError {
+fn corrupt(path: &Path, detail: &str) -> StoreError {
     StoreError::corrupt("opening", path, detail)
 }
 
@@ -87,7 +87,7 @@ fn listed_tables(version: &[u8]) -> Option<Vec<u64>> {
 
 /// Checks where a table says that its parts are.
 fn check_table(path: &Path) -> Result<(), StoreError> {
-    let is_damaged = |detail| Err(damaged(path, detail));
+    let is_damaged = |detail| Err(corrupt(path, detail));
     let mut file = File::open(path).map_err(unreadable(path))?;
     let len = file.metadata().map_err(unreadable(path))?.len();
     let Some(trailer_start) = len.checked_sub(TRAILER_LEN) else { return is_damaged("it is cut short") };

@@ -4,7 +4,7 @@ use super::{Segment, mark::SyncMark};
 use crate::{
     StoreError,
     condition::Condition,
-    throttle::{Answer, Throttle},
+    throttle::{CommitNotice, Throttle},
 };
 use std::{
     fs::File,
@@ -19,7 +19,7 @@ use std::{
 /// A message for the sync thread.
 pub(crate) enum Sync {
     /// Answers a commit, after a sync if it needs one.
-    Answer { needs_sync: bool, answer: Answer },
+    CommitNotice { needs_sync: bool, answer: CommitNotice },
     /// Asks for a sync within the flush interval.
     Soon,
     /// Commits are written to this segment now.
@@ -75,7 +75,7 @@ impl Syncer {
         let (mut answers, mut must_sync, mut result) = (Vec::new(), false, Ok(()));
         for request in requests {
             match request {
-                Sync::Answer { needs_sync, answer } => {
+                Sync::CommitNotice { needs_sync, answer } => {
                     must_sync |= needs_sync;
                     answers.push(answer);
                 }

@@ -111,9 +111,9 @@ fn a_directory_that_lost_its_store_is_refused() {
     let (_above, path) = fresh();
     stop_cleanly(&path);
     fs::remove_dir_all(path.join("store")).unwrap();
-    assert!(refusal(&path).ends_with("store is damaged, opening: it is gone"));
+    assert!(refusal(&path).ends_with("store is corrupt, opening: it is gone"));
     fs::create_dir(path.join("store")).unwrap();
-    assert!(refusal(&path).ends_with("store is damaged, opening: its files are gone"));
+    assert!(refusal(&path).ends_with("store is corrupt, opening: its files are gone"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::snapshot::{Chosen, Snapshot};
 pub(super) type Owners = SmallVec<[ServerIndex; 8]>;
 
 /// The preferences of one read, for all its keys.
-pub(super) struct Order {
+pub(super) struct OwnerOrder {
     /// The servers of this process. One of them sends the values, which then need no copy.
     pub(super) local: Owners,
     /// Whether one of them coordinates the puts of this client.
@@ -21,7 +21,7 @@ pub(super) struct Order {
     pub(super) overdue: Vec<SocketAddr>,
 }
 
-impl Order {
+impl OwnerOrder {
     /// A key's owners in the order in which they are asked, and how many must agree. `None` if too few can be asked.
     pub(super) fn readers(
         &self,

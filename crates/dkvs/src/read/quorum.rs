@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use super::options::{ReadOptions, ReadOutcome};
-use super::order::{Order, Owners};
+use super::order::{OwnerOrder, Owners};
 use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, QuorumReport, long_answer};
 use crate::got::Got;
@@ -33,7 +33,7 @@ use crate::snapshot::Snapshot;
 struct QuorumRules<'a> {
     snapshot: &'a Snapshot,
     options: ReadOptions,
-    order: &'a Order,
+    order: &'a OwnerOrder,
     is_batch: bool,
     names: Names,
 }
@@ -74,7 +74,7 @@ impl<S: Socket> Client<S> {
         options: ReadOptions,
         done: impl FnMut(usize, ReadOutcome),
     ) {
-        let order = Order {
+        let order = OwnerOrder {
             local: self.local_servers(snapshot),
             turn: self.reads().fetch_add(1, Ordering::Relaxed),
             puts_locally: self.puts_locally().load(Ordering::Relaxed),

@@ -50,9 +50,9 @@ impl FromStr for OperationId {
 }
 
 /// A change that waits for its outcome. Later changes acknowledge it once this is dropped.
-pub(super) struct Waiting(Arc<Mutex<Numbers>>, u64);
+pub(super) struct PendingChange(Arc<Mutex<Numbers>>, u64);
 
-impl Drop for Waiting {
+impl Drop for PendingChange {
     fn drop(&mut self) {
         lock(&self.0).waiting.remove(&self.1);
     }
@@ -73,7 +73,7 @@ impl<S: Socket> Client<S> {
     }
 
     /// The stamp of a change that begins now.
-    pub(super) fn stamp(&self, id: Option<OperationId>) -> (Stamp, Option<Waiting>) {
+    pub(super) fn stamp(&self, id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
         let ids = &self.registers().numbers;
         let mut numbers = lock(ids);
         if let Some(OperationId { op, sent_ms }) = id {
@@ -87,7 +87,7 @@ impl<S: Socket> Client<S> {
             (OpId { client: self.id(), sequence }, numbers.waiting.first().map_or(0, |first| *first));
         (
             Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false },
-            Some(Waiting(ids.clone(), sequence)),
+            Some(PendingChange(ids.clone(), sequence)),
         )
     }
 }

@@ -30,7 +30,7 @@ use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Outcome};
 use tokio::time::Instant;
 
-use super::id::Waiting;
+use super::id::PendingChange;
 use super::propose::Executed;
 use super::shared::Hint;
 use super::{Register, nonsense};
@@ -99,7 +99,7 @@ struct Reservation {
     reserved: Executed,
     /// The commit has the same id, and so skips the proposer's queue.
     stamp: Stamp,
-    _waiting: Option<Waiting>,
+    _waiting: Option<PendingChange>,
 }
 
 impl Forecast {

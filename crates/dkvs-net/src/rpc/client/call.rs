@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Body;
 use crate::link::local::Said;
 use crate::rpc::lease::{Lease, expires};
-use crate::seal::channels::Way;
+use crate::seal::channels::ChannelInfo;
 use crate::udp::outbox::{Outbox, Pushed};
 
 /// Tasks to wake once the port's lock is released.
@@ -91,11 +91,11 @@ pub(crate) struct Call {
     pub(super) sign_of_life: bool,
     /// Whether some transmission was answered with `Busy`.
     pub(super) is_busy: bool,
-    pub(super) state: State,
+    pub(super) state: CallState,
 }
 
 #[derive(Debug)]
-pub(super) enum State {
+pub(super) enum CallState {
     Waiting(Option<Waker>),
     Ended(End),
     /// The caller has taken the result.
@@ -104,7 +104,7 @@ pub(super) enum State {
 
 impl Call {
     pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.state, State::Waiting(_))
+        matches!(self.state, CallState::Waiting(_))
     }
 
     /// When the request's lease ends. After a sign of life, the caller waits until the deadline.
@@ -119,7 +119,7 @@ impl Call {
         &mut self,
         now: Instant,
         (to, id): (SocketAddr, u64),
-        way: Option<Way>,
+        way: Option<ChannelInfo>,
         has_link: bool,
         outbox: &mut Outbox,
     ) -> Option<Pushed> {
@@ -173,9 +173,9 @@ impl Call {
     }
 
     pub(super) fn end(&mut self, end: End, woken: &mut Woken) {
-        if let State::Waiting(waker) = &mut self.state {
+        if let CallState::Waiting(waker) = &mut self.state {
             woken.extend(waker.take());
-            self.state = State::Ended(end);
+            self.state = CallState::Ended(end);
         }
     }
 }

@@ -22,13 +22,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-use super::call::{Call, End, Ended, Heard, Lane, State, Woken};
+use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
 use super::link_state::LinkState;
 use super::{Body, CallOptions, Question};
 use crate::config::EndpointConfig;
 use crate::link::local::Said;
 use crate::rpc::lease::{KnownClock, expires};
-use crate::seal::channels::{Channels, Way};
+use crate::seal::channels::{ChannelInfo, Channels};
 use crate::udp::outbox::{Outbox, Pushed};
 
 /// Servers remembered: more than any ring has.
@@ -121,7 +121,7 @@ impl Peers {
         self.in_flight += 1;
         let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
         let (pause, repeat_at) = (self.pause_min, now + self.jittered(self.pause_min));
-        let (peer, way) = (self.peers.entry(to).or_default(), channels.way(to, now));
+        let (peer, way) = (self.peers.entry(to).or_default(), channels.info(to, now));
         let is_short = question.body.len() + EXPIRY_LEN <= outbox.answer_len_max(to);
         let lane = match question.wants_stream {
             false if peer.link.carries(&question.body, is_short, way) => Lane::Link,
@@ -150,7 +150,7 @@ impl Peers {
             has_lost_link: false,
             sign_of_life: false,
             is_busy: false,
-            state: State::Waiting(waker.cloned()),
+            state: CallState::Waiting(waker.cloned()),
         });
         if self.is_closed {
             call.end(End::Closed, &mut self.woken);
@@ -198,8 +198,8 @@ impl Peers {
             panic!("a call stays until its caller forgets it");
         };
         let call = place.get_mut();
-        match std::mem::replace(&mut call.state, State::Over) {
-            State::Ended(end) => {
+        match std::mem::replace(&mut call.state, CallState::Over) {
+            CallState::Ended(end) => {
                 let Call { lane, times_sent, is_busy, .. } = **call;
                 if let End::Heard(Heard::Answer(..)) = end {
                     place.remove();
@@ -208,18 +208,18 @@ impl Peers {
                 }
                 Poll::Ready(Ended { end, lane, times_sent, is_busy })
             }
-            State::Waiting(Some(waker)) if waker.will_wake(cx.waker()) => {
-                call.state = State::Waiting(Some(waker));
+            CallState::Waiting(Some(waker)) if waker.will_wake(cx.waker()) => {
+                call.state = CallState::Waiting(Some(waker));
                 Poll::Pending
             }
-            State::Waiting(before) => {
-                call.state = State::Waiting(Some(cx.waker().clone()));
+            CallState::Waiting(before) => {
+                call.state = CallState::Waiting(Some(cx.waker().clone()));
                 // Wake the old waker instead of dropping it. Dropping a task's last waker may drop the task, whose
                 // calls would then need the lock that is held here.
                 self.woken.extend(before);
                 Poll::Pending
             }
-            State::Over => panic!("a call was asked again after it had ended"),
+            CallState::Over => panic!("a call was asked again after it had ended"),
         }
     }
 
@@ -253,7 +253,7 @@ impl Peers {
         let is_due = peer.probed.is_none_or(|probed| now - probed >= interval);
         if let Some(call) = peer.calls.get_mut(&id).filter(|_| is_due) {
             call.lane = Lane::Announced;
-            call.send(now, (to, id), channels.way(to, now), false, outbox);
+            call.send(now, (to, id), channels.info(to, now), false, outbox);
             peer.probed = Some(now);
             peer.unheard.get_or_insert(now);
         }
@@ -278,7 +278,7 @@ impl Peers {
     }
 
     /// Handles a new channel to a server: sends the requests that waited for one, and detects a restart.
-    pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, way: Way, outbox: &mut Outbox) {
+    pub(crate) fn joined(&mut self, now: Instant, to: SocketAddr, way: ChannelInfo, outbox: &mut Outbox) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let is_another_process = peer.session != 0 && peer.session != way.session;
         (peer.session, peer.unheard, peer.silence) = (way.session, None, Duration::ZERO);
@@ -327,7 +327,7 @@ impl Peers {
                 peer.close_link(now, woken);
             }
             let before = repeated;
-            let (way, mut has_probed) = (channels.way(to, now), false);
+            let (way, mut has_probed) = (channels.info(to, now), false);
             // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
             // extend the lease.
             let delay = if peer.is_busy(now) { *pause_max / 2 } else { Duration::ZERO };

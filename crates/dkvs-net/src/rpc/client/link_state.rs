@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::Body;
 use super::call::Woken;
 use crate::link::queue::SendQueue;
-use crate::seal::channels::Way;
+use crate::seal::channels::ChannelInfo;
 
 /// The pause between a link's failure and the next attempt.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
@@ -62,7 +62,7 @@ impl LinkState {
     }
 
     /// Whether a request goes on the link. On TCP it needs the clock of the server's process for its lease.
-    pub(super) fn carries(&self, body: &Body, is_short: bool, way: Option<Way>) -> bool {
+    pub(super) fn carries(&self, body: &Body, is_short: bool, way: Option<ChannelInfo>) -> bool {
         self.link.as_ref().is_some_and(|link| match link.session {
             None => matches!(body, Body::Message { .. }),
             Some(session) => {

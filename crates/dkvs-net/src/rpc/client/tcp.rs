@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Answered, CallError, CallOptions, Copies, InFlight, Question, read_answer};
 use crate::event_loop::Shared;
-use crate::seal::channels::Way;
+use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
 use crate::socket::Socket;
 use crate::tcp::framing::{Head, malformed, read_answer_body, read_head, write_frame};
@@ -125,7 +125,7 @@ impl<S: Socket> Shared<S> {
         let mut has_new_one_broken = false;
         loop {
             // The server has just answered by UDP, so there should be a channel.
-            let way = self.with(|Datagrams { channels, .. }| channels.way(to, Instant::now()));
+            let way = self.with(|Datagrams { channels, .. }| channels.info(to, Instant::now()));
             let Some(way) = way else { return Ok(OnStream::Expired) };
             let kept = self.idle_streams.take(to);
             let is_new = kept.is_none();
@@ -206,7 +206,7 @@ impl<S: Socket> Shared<S> {
         &self,
         to: SocketAddr,
         stream: &mut SealedStream<S::Stream>,
-        way: Way,
+        way: ChannelInfo,
         frame: &Frame<'_>,
         copies: &mut Copies,
         was_sent: &AtomicBool,

@@ -15,7 +15,7 @@ use crate::commands::tasks::{all_written, check_keys, each, start, start_holding
 use crate::failure::Failure;
 use crate::keyspace::quorum::Edit;
 use crate::keyspace::quorum::shown;
-use crate::reply_budget::Gathered;
+use crate::reply_budget::ReplyValues;
 use crate::session::Caller;
 use dkvs_resp::Reply;
 
@@ -34,16 +34,16 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
 pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let (caller, Distinct { names, counts, places }) = (caller.clone(), Distinct::of(&arguments[1..]));
     start_holding(async move {
-        let (mut gathered, mut values) =
-            (Gathered::new(&caller.front_end.budget), Vec::with_capacity(names.len()));
+        let (mut reply_values, mut values) =
+            (ReplyValues::new(&caller.front_end.budget), Vec::with_capacity(names.len()));
         let mut reads =
             stream::iter(names).map(|name| caller.get(&name)).buffered(crate::commands::tasks::BESIDE_MAX);
         while let Some(got) = reads.next().await {
             let value = shown(&*got?).map(|(value, _)| value.clone());
-            gathered.add(value.as_ref().map_or(0, Bytes::len), counts[values.len()]).await?;
+            reply_values.add(value.as_ref().map_or(0, Bytes::len), counts[values.len()]).await?;
             values.push(value.map_or(Reply::Null, Reply::Bulk));
         }
-        Ok((Reply::Array(places.into_iter().map(|place| values[place].clone()).collect()), gathered))
+        Ok((Reply::Array(places.into_iter().map(|place| values[place].clone()).collect()), reply_values))
     })
 }
 

@@ -21,11 +21,11 @@ const DELAY_MAX: Duration = Duration::from_millis(1);
 /// It has at most one entry for each key with a transaction.
 pub(super) struct WorkQueue {
     workers: Arc<Workers>,
-    state: Mutex<State>,
+    state: Mutex<Backlog>,
 }
 
 #[derive(Default)]
-struct State {
+struct Backlog {
     waiting: VecDeque<Work>,
     done: Vec<Tell>,
     is_supervised: bool,
@@ -95,7 +95,7 @@ impl WorkQueue {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Backlog> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct Update {
 
 /// All that an update sees of a key: whether it has a value, and its expiry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum Presence {
     Missing,
     Ends(Option<i64>),
 }
@@ -61,14 +61,14 @@ pub(super) async fn run_some(
         Ok(got) => got,
         Err(failure) => return tell(updates.drain(..).map(|update| update.updater), Err(failure)),
     };
-    let read = if shown(&got).is_some() { State::Ends(expires(&got)) } else { State::Missing };
+    let read = if shown(&got).is_some() { Presence::Ends(expires(&got)) } else { Presence::Missing };
     let (steps, edit) = fold(read, updates);
     let acked = match change(key, &got, edit) {
         Some(change) => backpressure.put(change, choice).await.map(|written| Some(written.acked().len())),
         None => Ok(None),
     };
     let acked = acked.map_err(Failure::from);
-    let updated = |state, acked| Updated { found: (state != State::Missing).then(|| got.clone()), acked };
+    let updated = |state, acked| Updated { found: (state != Presence::Missing).then(|| got.clone()), acked };
     for (update, (state, edit)) in updates.drain(..steps.len()).zip(steps) {
         let has_edited = edit != Edit::Keep;
         let may_have_edited =
@@ -86,16 +86,16 @@ pub(super) async fn run_some(
 }
 
 /// Applies a prefix of `updates`. Returns the state that each saw with its edit, and the net edit.
-fn fold(mut state: State, updates: &VecDeque<Update>) -> (Vec<(State, Edit)>, Edit) {
+fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, Edit)>, Edit) {
     let (mut steps, mut last) = (Vec::with_capacity(updates.len()), Edit::Keep);
     for update in updates {
         let edit = state.edit(update);
         let next = match edit {
             Edit::Keep => state,
-            Edit::Expire(expiry) => State::Ends(expiry.map(Expiry::time)),
+            Edit::Expire(expiry) => Presence::Ends(expiry.map(Expiry::time)),
             // Values and deletions never share a write, because a full disk accepts only deletions.
             Edit::ExpireNow | Edit::Delete if last != Edit::Keep => break,
-            Edit::ExpireNow | Edit::Delete => State::Missing,
+            Edit::ExpireNow | Edit::Delete => Presence::Missing,
         };
         steps.push((std::mem::replace(&mut state, next), edit));
         if edit != Edit::Keep {
@@ -121,7 +121,7 @@ fn change(key: &Bytes, got: &Got, edit: Edit) -> Option<Change> {
     }
 }
 
-impl State {
+impl Presence {
     fn edit(self, update: &Update) -> Edit {
         match self {
             Self::Missing => Edit::Keep,

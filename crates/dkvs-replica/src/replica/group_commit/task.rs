@@ -71,7 +71,7 @@ impl<T: Store> Replica<T> {
         for Change { key, before, after } in changes {
             let (place, before, after) = (place_of(&key), Stored::trusted(before), Stored::trusted(after));
             under_way.totals.replace(Totals::of(&place, &before), Totals::of(&place, &after));
-            let is_fresh = state.damage.is_fresh(&place);
+            let is_fresh = state.corruption.is_fresh(&place);
             let change = (!is_fresh).then(|| before.fingerprint() ^ after.fingerprint());
             under_way.leaves.push(LeafChange { place: place.clone(), change });
             under_way.expiries.extend(expiry::stage(&mut batch, &place, &before, &after));
@@ -89,7 +89,7 @@ impl<T: Store> Replica<T> {
         }
         state.hints.stage(&mut batch);
         state.registers.stage(&mut batch);
-        state.damage.stage(&mut batch);
+        state.corruption.stage(&mut batch);
         batch.append(std::mem::take(&mut state.notes));
         if !batch.is_empty() {
             under_way.totals.stage(&mut batch);
@@ -104,7 +104,7 @@ impl<T: Store> Replica<T> {
     }
 
     fn end_commit(&self, result: &Result<(), StoreError>) {
-        let (released, has_damage, is_tree_known) = {
+        let (released, has_corruption, is_tree_known) = {
             let state = &mut *self.state.borrow_mut();
             let under_way = std::mem::take(&mut state.under_way);
             match result {
@@ -129,11 +129,15 @@ impl<T: Store> Replica<T> {
                     state.tree.committed(under_way.leaves.into_iter().map(unknown));
                 }
             }
-            let has_damage = !state.damage.committed().is_empty();
-            (state.commits.end(result), has_damage, state.tree.is_known() && state.registers.tree.is_known())
+            let has_corruption = !state.corruption.committed().is_empty();
+            (
+                state.commits.end(result),
+                has_corruption,
+                state.tree.is_known() && state.registers.tree.is_known(),
+            )
         };
         released.into_iter().for_each(|release| release(result.clone()));
-        if has_damage {
+        if has_corruption {
             self.damage_news.notify_one();
         }
         if !is_tree_known {

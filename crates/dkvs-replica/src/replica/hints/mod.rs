@@ -86,16 +86,16 @@ impl Hints {
                     None => tracing::error!(?place, "an entry in the list of hints is not a hint"),
                 }
             }
-            if let Some(damage) = &page.damage {
-                let reason = &damage.0;
+            if let Some(corruption) = &page.corruption {
+                let reason = &corruption.0;
                 tracing::error!(
                     reason,
-                    "some hints cannot be read: comparisons will copy their writes instead"
+                    "some hints cannot be read: anti-entropy will copy their writes instead"
                 );
                 counted.is_damaged = true;
             }
             match page.last() {
-                Some(last) if page.damage.is_none() => after = Some(last.clone()),
+                Some(last) if page.corruption.is_none() => after = Some(last.clone()),
                 Some(_) | None => return Ok(counted),
             }
         }
@@ -210,7 +210,7 @@ impl Hints {
     }
 
     /// Deletes a hint if it is corrupt. Anti-entropy delivers its writes instead.
-    pub(crate) fn drop_damaged(&mut self, target: Target, key: &[u8], commit: u64) {
+    pub(crate) fn drop_corrupt(&mut self, target: Target, key: &[u8], commit: u64) {
         let place = place_of(target, key);
         if Hint::decode(&self.cache.newest(&place)).is_err() {
             self.remove(target, &place, commit);

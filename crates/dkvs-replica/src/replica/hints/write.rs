@@ -15,7 +15,7 @@ use dkvs_storage::{Durability, Store};
 use super::Keeping;
 use crate::disk::hint::{Hint, Target};
 use crate::replica::write::{ClientWrite, Made, Merged, Terms, level, refusal, too_many_versions};
-use crate::replica::{Replica, ReplicaError, State};
+use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 impl<T: Store> Replica<T> {
     /// Coordinates a put as a stand-in for `target`, on top of all hints for the key. The local record is untouched.
@@ -60,7 +60,7 @@ impl<T: Store> Replica<T> {
 
     fn made_in_hint(
         &self,
-        state: &mut State,
+        state: &mut ReplicaState,
         target: Target,
         key: &Bytes,
         event: Event,
@@ -95,7 +95,7 @@ impl<T: Store> Replica<T> {
     /// Stores a hint that counts towards a quorum. It is always written, as the existing hint may be less durable.
     fn hold(
         &self,
-        state: &mut State,
+        state: &mut ReplicaState,
         target: Target,
         key: &Bytes,
         mut hint: Hint,
@@ -151,7 +151,7 @@ impl<T: Store> Replica<T> {
         let commit = state.commits.next();
         match fingerprint {
             Some(fingerprint) => state.hints.delivered(target, key, fingerprint, durability, commit),
-            None => state.hints.drop_damaged(target, key, commit),
+            None => state.hints.drop_corrupt(target, key, commit),
         }
         self.in_use.changed(key);
         self.changed();

@@ -13,14 +13,14 @@ use dkvs_storage::{Batch, Contents, Keyspace, Start, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::disk::pages::or_damaged;
+use crate::disk::pages::or_corrupt;
 
 const KEY: &[u8] = b"identity";
 const LAYOUT_VERSION: u8 = 3;
 
 /// The incarnation and the first unused epoch at the last clean shutdown; `None` if missing or corrupt.
 pub(crate) fn stored(contents: &dyn Contents) -> Result<Option<(u64, u32)>, StoreError> {
-    let bytes = or_damaged(contents.get(Keyspace::Meta, KEY))?.unwrap_or_default();
+    let bytes = or_corrupt(contents.get(Keyspace::Meta, KEY))?.unwrap_or_default();
     Ok(bytes.as_ref().and_then(decode))
 }
 
@@ -117,9 +117,9 @@ mod tests {
         let bytes = encode(7, 1_025);
         assert_eq!(decode(&bytes.clone().into()), Some((7, 1_025)));
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&damaged.into()), None, "bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&corrupt.into()), None, "bit {bit}");
         }
     }
 

@@ -18,7 +18,7 @@ use dkvs_storage::Store;
 use super::Registers;
 use crate::replica::metadata::totals::Totals;
 use crate::replica::write::Terms;
-use crate::replica::{Replica, ReplicaError, State};
+use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 /// Votes are synced at every durability.
 const SYNCED: Terms = Terms { durability: Durability::Fsync, ..Terms::BACKGROUND };
@@ -35,7 +35,7 @@ pub struct Promised {
 }
 
 impl Registers {
-    /// Decodes a cache entry. A damaged state is no answer, unless an operator has recovered the registers since.
+    /// Decodes a cache entry. A corrupt state is no answer, unless an operator has recovered the registers since.
     fn usable(&self, bytes: Bytes) -> Result<Option<Accepted>, Refusal> {
         let Some(accepted) = Accepted::trusted(bytes) else { return Ok(None) };
         match accepted.head() {
@@ -134,7 +134,11 @@ impl<T: Store> Replica<T> {
         state.registers.note_commit
     }
 
-    pub(super) fn change_promises<A>(&self, state: &mut State, change: impl FnOnce(&mut Promises) -> A) -> A {
+    pub(super) fn change_promises<A>(
+        &self,
+        state: &mut ReplicaState,
+        change: impl FnOnce(&mut Promises) -> A,
+    ) -> A {
         let before = state.registers.promises.highest();
         let result = change(&mut state.registers.promises);
         if state.registers.promises.highest() != before {
@@ -143,20 +147,20 @@ impl<T: Store> Replica<T> {
         result
     }
 
-    pub(super) fn stage_vote_note(&self, state: &mut State) {
+    pub(super) fn stage_vote_note(&self, state: &mut ReplicaState) {
         state.registers.is_note_staged = true;
         state.registers.note_commit = self.sync_next(state);
     }
 
     /// Stages a state, or its removal if `bytes` are empty.
-    pub(super) fn stage_register(&self, state: &mut State, name: &Bytes, bytes: Bytes) {
+    pub(super) fn stage_register(&self, state: &mut ReplicaState, name: &Bytes, bytes: Bytes) {
         state.change_bytes += name.len() + bytes.len();
         let commit = self.sync_next(state);
         state.registers.cache.stage(name, bytes, commit);
     }
 
     /// Has the next commit synced, and returns it.
-    pub(super) fn sync_next(&self, state: &mut State) -> u64 {
+    pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
         self.changed();
         self.needed(state, state.commits.next(), SYNCED)
     }

@@ -14,7 +14,7 @@ use dkvs_storage::{Keyspace, ScanLimit, Store};
 use futures::future::try_join_all;
 
 use crate::disk::key_at;
-use crate::disk::pages::{self, Damaged};
+use crate::disk::pages::{self, Corrupt};
 use crate::disk::register::{DUE_LEN, Due, indexed, place_of};
 use crate::replica::{Replica, ReplicaError};
 
@@ -26,16 +26,16 @@ const LOADS_AT_ONCE: usize = 32;
 impl<T: Store> Replica<T> {
     /// Replaces a corrupt state with a mark. This server is silent about the register until it accepts a proposal, and
     /// that must be of a new round: a late one of the old round could be older than the lost state.
-    pub(in crate::replica) fn lose_register(&self, name: &Bytes, Damaged(reason): &Damaged) {
+    pub(in crate::replica) fn lose_register(&self, name: &Bytes, Corrupt(reason): &Corrupt) {
         let (db, key) = (name.first(), String::from_utf8_lossy(name.get(1..).unwrap_or_default()));
-        tracing::error!(db, ?key, reason, "a stored register is damaged: the other owners will repair it");
+        tracing::error!(db, ?key, reason, "a stored register is corrupt: the other owners will repair it");
         let state = &mut *self.state.borrow_mut();
         self.change_promises(state, Promises::lose_state);
         // The salt makes its digest differ from any peer's. The step tells whether a recovery has come since.
         let [.., a, b, c, d, e, f, g, h] = *self.odd.as_bytes();
         let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
         let mark = Accepted::damaged(Ballot { round, step: state.registers.recoveries.unwrap_or(0).into() });
-        state.damage.found += 1;
+        state.corruption.found += 1;
         state.registers.cache.insert(name, mark.bytes().clone());
         state.registers.rewritten.insert(name.clone());
         self.stage_register(state, name, mark.bytes().clone());
@@ -47,7 +47,7 @@ impl<T: Store> Replica<T> {
         let (replica, Some(name)) = (self.clone(), key_at(place)) else { return };
         tokio::task::spawn_local(async move {
             if let Err(error) = replica.load_register(&name).await {
-                return tracing::debug!(%error, "a register that seems damaged cannot be read now");
+                return tracing::debug!(%error, "a register that seems corrupt cannot be read now");
             }
             let state = &mut *replica.state.borrow_mut();
             if state.commits.failure().is_none() {

@@ -23,12 +23,12 @@ use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::merkle::{self, LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
-use crate::disk::pages::{Damaged, or_damaged};
+use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::register::{Trust, VoteNote, digest, indexed, place_of};
 
 /// What an earlier run stored.
 pub(super) struct Left {
-    note: Result<Option<VoteNote>, Damaged>,
+    note: Result<Option<VoteNote>, Corrupt>,
     leaves: Option<Bytes>,
     has_states: bool,
 }
@@ -36,10 +36,10 @@ pub(super) struct Left {
 impl Left {
     pub(super) fn read(contents: &dyn Contents) -> Result<Self, StoreError> {
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
-        let first = or_damaged(contents.scan_heads(Keyspace::Registers, None, one))?;
+        let first = or_corrupt(contents.scan_heads(Keyspace::Registers, None, one))?;
         Ok(Self {
-            note: or_damaged(VoteNote::read(contents))?,
-            leaves: or_damaged(contents.get(Keyspace::Meta, &merkle::key(Keyspace::Registers)))?
+            note: or_corrupt(VoteNote::read(contents))?,
+            leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(Keyspace::Registers)))?
                 .ok()
                 .flatten(),
             has_states: first.map_or(true, |page| !page.is_empty()),

@@ -96,7 +96,7 @@ impl Run {
             let Ok(stored) = self.life.fetch(key).await else { continue };
             let (seed, entry) = (self.seed, stored.entry());
             if entry.is_incomplete {
-                assert!(expected.is_damaged, "seed {seed}: {key:?} reads as damaged, but was not");
+                assert!(expected.is_damaged, "seed {seed}: {key:?} reads as corrupt, but was not");
                 continue;
             }
             let found = entry.record.winner(0).and_then(|sibling| sibling.write.body.value().cloned());
@@ -174,7 +174,7 @@ impl Run {
 #[test]
 fn acknowledged_writes_are_read_back_or_reported_as_damaged() {
     play(async {
-        let mut damaged = 0;
+        let mut corrupt = 0;
         for seed in 0..SEEDS {
             let mut run = Run::start(seed).await;
             for _ in 0..STEPS {
@@ -183,9 +183,9 @@ fn acknowledged_writes_are_read_back_or_reported_as_damaged() {
             run.end().await;
             run.check().await;
             for key in run.expected.keys() {
-                damaged += u64::from(run.life.fetch(key).await.is_ok_and(|stored| stored.is_incomplete()));
+                corrupt += u64::from(run.life.fetch(key).await.is_ok_and(|stored| stored.is_incomplete()));
             }
         }
-        assert!(damaged > 100, "{damaged}");
+        assert!(corrupt > 100, "{corrupt}");
     });
 }

@@ -18,7 +18,7 @@ use crate::event_loop::{Shared, others_first};
 use crate::link::local::{Reply, Said};
 use crate::link::wire::{LINK_INDEX, Wire};
 use crate::rpc::lease::{KnownClock, expires};
-use crate::seal::channels::Way;
+use crate::seal::channels::ChannelInfo;
 use crate::seal::stream;
 use crate::socket::Socket;
 use crate::tcp::framing::malformed;
@@ -56,7 +56,7 @@ impl<S: Socket> Shared<S> {
         };
         let begun = self.with(|Datagrams { peers, channels, .. }| {
             let now = Instant::now();
-            let (way, state) = (channels.way(to, now)?, &mut peers.peers.get_mut(&to)?.link);
+            let (way, state) = (channels.info(to, now)?, &mut peers.peers.get_mut(&to)?.link);
             state.is_due(now).then(|| (state.begin(to, Some(way.session)), way))
         });
         let Some((id, way)) = begun else { return };
@@ -72,7 +72,7 @@ impl<S: Socket> Shared<S> {
         });
     }
 
-    async fn run_link(&self, id: LinkId, Way { session, clock, .. }: Way) -> io::Result<()> {
+    async fn run_link(&self, id: LinkId, ChannelInfo { session, clock, .. }: ChannelInfo) -> io::Result<()> {
         let opening = async {
             let connected = self.socket.connect(id.to).await?;
             let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream(LINK_INDEX));
@@ -126,7 +126,7 @@ impl<S: Socket> Task<'_, S> {
                 (
                     peers.next_record(self.id, is_flushed, cx),
                     peers.oldest(to),
-                    channels.way(to, Instant::now()),
+                    channels.info(to, Instant::now()),
                 )
             });
             let Some(leaving) = leaving? else { break };

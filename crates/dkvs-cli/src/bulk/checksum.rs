@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   gzip member   comment "dkvs backup"            the lines of the export
-//!   gzip member   comment "dkvs crc32 1a2b3c4d"    empty: the seal, with the CRC of all bytes before it
+//!   gzip member   comment "dkvs crc32 1a2b3c4d"    empty: the trailer, with the CRC of all bytes before it
 //! ```
 //!
-//! The checksum of gzip covers neither its header nor its padding bits. The seal covers those too, and every reader of
+//! The checksum of gzip covers neither its header nor its padding bits. The trailer covers those too, and every reader of
 //! gzip skips it. A file counts as a backup if it has either comment, so one changed byte cannot make it pass for a
-//! compressed export, which has no seal.
+//! compressed export, which has no trailer.
 
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
@@ -22,13 +22,13 @@ const MARK: &[u8] = b"dkvs backup";
 /// The bytes of a gzip header before its comment.
 const HEADER_LEN: usize = 10;
 
-/// The seal before its checksum: a header that announces a comment, and the start of that comment.
-const SEAL_START: &[u8] = b"\x1f\x8b\x08\x10\0\0\0\0\0\xffdkvs crc32 ";
+/// The trailer before its checksum: a header that announces a comment, and the start of that comment.
+const TRAILER_START: &[u8] = b"\x1f\x8b\x08\x10\0\0\0\0\0\xffdkvs crc32 ";
 
-/// The seal after its checksum: the end of the comment, an empty block, and the CRC and length of no data.
-const SEAL_END: &[u8] = b"\0\x03\0\0\0\0\0\0\0\0\0";
+/// The trailer after its checksum: the end of the comment, an empty block, and the CRC and length of no data.
+const TRAILER_END: &[u8] = b"\0\x03\0\0\0\0\0\0\0\0\0";
 
-const SEAL_LEN: usize = SEAL_START.len() + 8 + SEAL_END.len();
+const TRAILER_LEN: usize = TRAILER_START.len() + 8 + TRAILER_END.len();
 
 /// Lines are compressed in pieces of this size, because each call of the encoder has a fixed cost.
 const PIECE_LEN: usize = 64 << 10;
@@ -36,22 +36,22 @@ const PIECE_LEN: usize = 64 << 10;
 const IN_MEMORY: &str = "a Vec takes any bytes";
 
 /// Turns lines into the bytes of a backup.
-pub(super) struct Packer {
+pub(super) struct BackupWriter {
     encoder: BufWriter<GzEncoder<Vec<u8>>>,
     crc: Crc,
 }
 
-/// Passes a file's bytes on. At the end of a backup it fails unless the seal fits.
+/// Passes a file's bytes on. At the end of a backup it fails unless the trailer fits.
 pub(super) struct Checked<R> {
     reader: R,
     head: Vec<u8>,
-    /// The last bytes, which may be the seal. `crc` covers all before them.
+    /// The last bytes, which may be the trailer. `crc` covers all before them.
     tail: Vec<u8>,
     crc: Crc,
-    is_sealed: Arc<AtomicBool>,
+    has_checksum: Arc<AtomicBool>,
 }
 
-impl Packer {
+impl BackupWriter {
     pub(super) fn new() -> Self {
         let encoder = GzBuilder::new().comment(MARK).write(Vec::new(), Compression::fast());
         Self { encoder: BufWriter::with_capacity(PIECE_LEN, encoder), crc: Crc::new() }
@@ -70,21 +70,21 @@ impl Packer {
         let encoder = self.encoder.into_inner().map_err(io::Error::from);
         let mut packed = encoder.and_then(GzEncoder::finish).expect(IN_MEMORY);
         self.crc.update(&packed);
-        packed.extend(seal(&self.crc));
+        packed.extend(trailer(&self.crc));
         packed
     }
 }
 
 impl<R> Checked<R> {
-    /// Sets `is_sealed` once the file has ended with the right seal.
-    pub(super) fn new(reader: R, is_sealed: Arc<AtomicBool>) -> Self {
-        Self { reader, head: Vec::new(), tail: Vec::new(), crc: Crc::new(), is_sealed }
+    /// Sets `has_checksum` once the file has ended with the right trailer.
+    pub(super) fn new(reader: R, has_checksum: Arc<AtomicBool>) -> Self {
+        Self { reader, head: Vec::new(), tail: Vec::new(), crc: Crc::new(), has_checksum }
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.tail == seal(&self.crc) {
-            self.is_sealed.store(true, Ordering::Release);
-        } else if self.tail.starts_with(SEAL_START) {
+        if self.tail == trailer(&self.crc) {
+            self.has_checksum.store(true, Ordering::Release);
+        } else if self.tail.starts_with(TRAILER_START) {
             return Err(io::ErrorKind::InvalidInput.into());
         } else if self.head.get(HEADER_LEN..) == Some(MARK) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -103,15 +103,15 @@ impl<R: Read> Read for Checked<R> {
         let missing = HEADER_LEN + MARK.len() - self.head.len();
         self.head.extend(&into[..len.min(missing)]);
         self.tail.extend(&into[..len]);
-        let covered = self.tail.len().saturating_sub(SEAL_LEN);
+        let covered = self.tail.len().saturating_sub(TRAILER_LEN);
         self.crc.update(&self.tail[..covered]);
         self.tail.drain(..covered);
         Ok(len)
     }
 }
 
-fn seal(crc: &Crc) -> Vec<u8> {
-    [SEAL_START, format!("{:08x}", crc.sum()).as_bytes(), SEAL_END].concat()
+fn trailer(crc: &Crc) -> Vec<u8> {
+    [TRAILER_START, format!("{:08x}", crc.sum()).as_bytes(), TRAILER_END].concat()
 }
 
 #[cfg(test)]
@@ -123,14 +123,14 @@ mod tests {
     const TEXT: &[u8] = b"a line, a line, and the same line\n";
 
     fn backup() -> Vec<u8> {
-        let mut packer = Packer::new();
+        let mut packer = BackupWriter::new();
         [packer.pack(TEXT), packer.finish()].concat()
     }
 
     fn check(file: &[u8]) -> io::Result<bool> {
-        let is_sealed = Arc::new(AtomicBool::new(false));
-        io::copy(&mut Checked::new(file, is_sealed.clone()), &mut io::sink())?;
-        Ok(is_sealed.load(Ordering::Acquire))
+        let has_checksum = Arc::new(AtomicBool::new(false));
+        io::copy(&mut Checked::new(file, has_checksum.clone()), &mut io::sink())?;
+        Ok(has_checksum.load(Ordering::Acquire))
     }
 
     #[test]
@@ -139,7 +139,7 @@ mod tests {
         MultiGzDecoder::new(&backup()[..]).read_to_end(&mut text).unwrap();
         assert_eq!(text, TEXT);
         assert!(check(&backup()).unwrap());
-        assert!(!check(TEXT).unwrap(), "an export has no seal");
+        assert!(!check(TEXT).unwrap(), "an export has no trailer");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Settles registers: has their proposers write the newest state to all owners again, under a new ballot.
+//! Repairs registers: has their proposers write the newest state to all owners again, under a new ballot.
 //!
 //! A state that one owner holds may never have been decided. Copying it from owner to owner could put it on a majority
 //! without a promise, and a read would show what the next proposal misses. So every repair is a proposal.
@@ -21,22 +21,22 @@ use super::{CALL_MAX, Registers};
 /// Registers in one request, so that the outcomes fit a datagram.
 const BATCH_LEN: usize = 16;
 
-/// Registers that are settled at once. Each may have a megabyte.
+/// Registers that are proposed at once. Each may have a megabyte.
 const AT_ONCE: usize = 4 * BATCH_LEN;
 
 impl<S: Socket, T: Store> Registers<S, T> {
-    /// Settles each register. `None` if no proposer could.
-    pub(crate) async fn settle(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
+    /// Has each register's state proposed again. `None` if no proposer could.
+    pub(crate) async fn repropose(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let mut settled = Vec::with_capacity(names.len());
         for names in names.chunks(AT_ONCE) {
-            settled.extend(self.settle_some(names).await);
+            settled.extend(self.repropose_some(names).await);
         }
         settled
     }
 
     /// Asks each register's first owner that is up, and the next one if that cannot propose. One that is only slow is
     /// not passed over, because a rival would make it slower.
-    async fn settle_some(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
+    async fn repropose_some(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let peers = &self.owners.peers;
         let mut settled = vec![None; names.len()];
         let mut is_open = vec![true; names.len()];
@@ -54,10 +54,12 @@ impl<S: Socket, T: Store> Registers<S, T> {
             batches.retain(|owners, _| owners[rank] == peers.me || peers.is_up(owners[rank]));
             let asked = batches.iter().flat_map(|(owners, indices)| {
                 indices.chunks(BATCH_LEN).map(async |indices| {
-                    let order = |&index: &usize| Order { name: names[index].clone(), action: Action::Settle };
+                    let command =
+                        |&index: &usize| Order { name: names[index].clone(), action: Action::Settle };
                     (
                         indices,
-                        self.order(owners[rank], &owners[..rank], indices.iter().map(order).collect()).await,
+                        self.order(owners[rank], &owners[..rank], indices.iter().map(command).collect())
+                            .await,
                     )
                 })
             });
@@ -75,17 +77,17 @@ impl<S: Socket, T: Store> Registers<S, T> {
         settled
     }
 
-    /// Gives orders to a proposer, as a client would.
-    async fn order(
+    /// Gives commands to a proposer, as a client would.
+    async fn command(
         self: &Rc<Self>,
         owner: ServerIndex,
         before: &[ServerIndex],
-        orders: Vec<Order>,
+        commands: Vec<Order>,
     ) -> Vec<Outcome> {
         let peers = &self.owners.peers;
         let timeout_ms = u32::try_from(CALL_MAX.as_millis()).unwrap_or(u32::MAX);
         let propose =
-            Propose { ring: peers.ring.id(), owner, passed_over: before.to_vec(), timeout_ms, orders };
+            Propose { ring: peers.ring.id(), owner, passed_over: before.to_vec(), timeout_ms, commands };
         if owner == peers.me {
             let (answer, answered) = oneshot::channel();
             self.propose(propose, Lease::unlimited(), |outcomes| drop(answer.send(outcomes)));
