@@ -130,7 +130,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     /// Takes a request. It is answered when all its commands have ended, or at its deadline.
     pub(crate) fn propose(
         self: &Rc<Self>,
-        Propose { passed_over, timeout_ms, commands, .. }: Propose,
+        Propose { passed_over, timeout_ms, orders: commands, .. }: Propose,
         lease: Lease,
         answer: impl FnOnce(Vec<Outcome>) + 'static,
     ) {

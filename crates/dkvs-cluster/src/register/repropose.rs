@@ -58,7 +58,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
                         |&index: &usize| Order { name: names[index].clone(), action: Action::Settle };
                     (
                         indices,
-                        self.order(owners[rank], &owners[..rank], indices.iter().map(command).collect())
+                        self.submit_to(owners[rank], &owners[..rank], indices.iter().map(command).collect())
                             .await,
                     )
                 })
@@ -78,7 +78,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     }
 
     /// Gives commands to a proposer, as a client would.
-    async fn command(
+    async fn submit_to(
         self: &Rc<Self>,
         owner: ServerIndex,
         before: &[ServerIndex],
@@ -86,8 +86,13 @@ impl<S: Socket, T: Store> Registers<S, T> {
     ) -> Vec<Outcome> {
         let peers = &self.owners.peers;
         let timeout_ms = u32::try_from(CALL_MAX.as_millis()).unwrap_or(u32::MAX);
-        let propose =
-            Propose { ring: peers.ring.id(), owner, passed_over: before.to_vec(), timeout_ms, commands };
+        let propose = Propose {
+            ring: peers.ring.id(),
+            owner,
+            passed_over: before.to_vec(),
+            timeout_ms,
+            orders: commands,
+        };
         if owner == peers.me {
             let (answer, answered) = oneshot::channel();
             self.propose(propose, Lease::unlimited(), |outcomes| drop(answer.send(outcomes)));
