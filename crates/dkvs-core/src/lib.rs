@@ -43,13 +43,7 @@ pub mod limits;
 pub mod text;
 pub mod utc;
 
-// Aliases: programs also name the types in the signatures of `dkvs` by these paths.
 #[doc(hidden)]
-pub use self::{
-    causal::{entry, hlc, record, version},
-    membership::{failure_detector as liveness, paxos as vote, view},
-    merkle as hash_tree,
-    quorum::{read, route, slots, write},
-    ring::{placement, position, servers},
-    tombstone_gc as forgetting,
-};
+mod deprecated;
+#[doc(hidden)]
+pub use deprecated::*;

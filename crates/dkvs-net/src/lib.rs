@@ -74,9 +74,10 @@ pub use rpc::lease::Lease;
 pub use rpc::server::{Arrived, Reach, Responder, Server, Service};
 pub use socket::Socket;
 
-// Programs name the types in the signatures of `dkvs` and of the front ends by these paths too.
 #[doc(hidden)]
-pub use {dkvs_auth as credential, dkvs_metrics as metrics};
+mod deprecated;
+#[doc(hidden)]
+pub use deprecated::*;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -69,3 +69,8 @@ pub use replica::metadata::totals::Totals;
 pub use replica::write::{ClientWrite, Made, Merged, TOO_MANY_VERSIONS, Terms};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
+
+#[doc(hidden)]
+mod deprecated;
+#[doc(hidden)]
+pub use deprecated::*;

@@ -7,7 +7,7 @@
 //! ```text
 //!   a command that is listed                                        gets its answer again
 //!   its client has acknowledged it, or                              is unknown: it may have been applied
-//!     it is a repetition, and older than an entry that fell off
+//!     it is a repetition, and its entry may have left the full list
 //!   otherwise                                                       is applied, and listed if it changes the value
 //! ```
 //! A repetition is listed even if it changes nothing. Otherwise its client would hear "not set", and the first copy

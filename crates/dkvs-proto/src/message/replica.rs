@@ -171,6 +171,13 @@ pub enum Cause {
     Background,
 }
 
+#[doc(hidden)]
+impl Cause {
+    #[deprecated(note = "use `Background`")]
+    #[expect(non_upper_case_globals, reason = "it stands for a variant")]
+    pub const Upkeep: Self = Self::Background;
+}
+
 /// The answer of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaAnswer {

@@ -154,6 +154,15 @@ impl<S: Socket> Endpoint<S> {
         self.begin(to, self.question(to, Cow::Owned(request), options))
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "use `ask`")]
+    pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, options: CallOptions) -> Calling<S> {
+        let body = Body::Encoded(body);
+        let question =
+            Question { kind, body, options, wants_stream: false, is_idempotent: false, failover_after: None };
+        self.begin(to, question)
+    }
+
     fn question(&self, to: SocketAddr, request: Cow<'_, Request>, options: CallOptions) -> Question {
         let (kind, is_idempotent) = (request.kind(), request.is_idempotent());
         let is_local = self.shared.local.get().is_some_and(|local| local.contains(&to));

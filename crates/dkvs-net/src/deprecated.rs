@@ -1,0 +1,40 @@
+//! The paths and names of earlier releases.
+
+#![expect(deprecated, reason = "these items name one another")]
+
+pub use dkvs_metrics::{Gauge, Held};
+pub use {dkvs_auth as credential, dkvs_metrics as metrics};
+
+#[deprecated(note = "use `CallOptions`")]
+pub type Patience = crate::CallOptions;
+
+#[deprecated(note = "use `Lease`")]
+pub type Validity = crate::Lease;
+
+#[deprecated(note = "use `Responder`")]
+pub type Reply = crate::Responder;
+
+#[deprecated(note = "use `rpc::client`")]
+pub mod calling {
+    pub use crate::{Answered, CallError, Calling, Patience};
+}
+
+#[deprecated(note = "use `rpc::endpoint`")]
+pub mod endpoint {
+    pub use crate::Endpoint;
+}
+
+#[deprecated(note = "use the crate dkvs-metrics")]
+pub mod gauges {
+    pub use dkvs_metrics::{Gauge, Held, Level};
+}
+
+#[deprecated(note = "use `rpc::server`")]
+pub mod serving {
+    pub use crate::{Arrived, Reply, Server, Service};
+}
+
+#[deprecated(note = "use `rpc::lease`")]
+pub mod validity {
+    pub use crate::Validity;
+}

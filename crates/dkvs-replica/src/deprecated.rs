@@ -1,0 +1,37 @@
+//! The paths and names of earlier releases.
+
+use bytes::Bytes;
+use dkvs_core::causal::record::Record;
+use dkvs_storage::Store;
+
+pub use crate::{cleanup as tidy, client_view as shown, merkle_rebuild as read_tree, throttle as pace};
+use crate::{Replica, ReplicaError, Terms};
+
+#[deprecated(note = "use `anti_entropy`")]
+pub mod compared {
+    pub use crate::anti_entropy::{AntiEntropy as Comparisons, Pair};
+}
+
+#[deprecated(note = "use `membership`")]
+pub mod views {
+    pub use crate::membership::{Notes, Seat as Place, Views, view_in};
+}
+
+#[doc(hidden)]
+impl Terms {
+    #[deprecated(note = "use `BACKGROUND`")]
+    pub const UPKEEP: Self = Self::BACKGROUND;
+}
+
+#[doc(hidden)]
+impl<T: Store> Replica<T> {
+    #[deprecated(note = "use `repair`")]
+    pub fn mend(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
+        self.repair(key, theirs, again)
+    }
+
+    #[deprecated(note = "use `usable_bytes`")]
+    pub fn room(&self) -> Option<u64> {
+        self.usable_bytes()
+    }
+}
