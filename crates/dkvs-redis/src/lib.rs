@@ -1,12 +1,10 @@
 //! The Redis front end of DKVS: lets Redis clients read and write the keys of a cluster.
 //!
 //! ```text
-//!   client ──> connection ──> commands ─┬─> coalesce ──> store ──> quorum keys   database 0
-//!                 │                     ├─> registers ───────────> registers     databases 1 to 15
-//!                 │                     │       └─ scripts ─ lua                 on workers
-//!                 │                     └─> pubsub ──> peers ────> other front ends
-//!                 │  protocol: bytes <─> requests and replies
-//!                 └─ session: the state of the connection
+//!   listener ──> connection ──> commands ─┬─> keyspace::quorum ──> quorum keys   database 0
+//!                    │                    ├─> keyspace::atomic ──> registers     databases 1 to 15
+//!                 session                 │       └─ scripts, on workers
+//!                                         └─> pubsub ──> peers ──> other front ends
 //! ```
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
 //! *siblings*, of which Redis clients see the latest. Commands that need an atomic read-modify-write, such as `INCR`,

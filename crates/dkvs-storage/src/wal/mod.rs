@@ -1,4 +1,4 @@
-//! The write-ahead log (WAL): each commit is appended to it with one system call.
+//! The write-ahead log (WAL): each commit is appended to it as one frame.
 //!
 //! ```text
 //!   log/1.log  ── full ──>  log/4711.log  ── full ──>  ...     segments, named by the number of their first commit
