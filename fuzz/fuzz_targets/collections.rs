@@ -1,7 +1,7 @@
 //! Redis commands on one value, one after the other.
 //!
-//! Each line of the input is a command. One with a single key leaves that out. `! OFFSET BYTES` overwrites a part of the
-//! stored value, and `! OFFSET` cuts it there.
+//! Each line of the input is a command. One with a single key leaves that out. `! OFFSET BYTES` overwrites a part of
+//! the stored value, and `! OFFSET` cuts it there.
 
 #![no_main]
 

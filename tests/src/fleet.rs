@@ -7,7 +7,8 @@
 //!            /1/            its disk, which a test can fill or replace by a mount
 //!            /1/data/       its data directory
 //! ```
-//! Servers use free ports on loopback, unless they are given addresses. A dropped fleet kills its processes and keeps their files.
+//! Servers use free ports on loopback, unless they are given addresses. A dropped fleet kills its processes and keeps
+//! their files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};

@@ -1,7 +1,7 @@
 //! Finds this client's credential.
 //!
-//! It comes from the first of these that is set: `--credential-file`, `DKVS_CREDENTIAL`, `DKVS_CREDENTIAL_FILE`. No option
-//! takes the credential itself, because other users can see a process's arguments.
+//! It comes from the first of these that is set: `--credential-file`, `DKVS_CREDENTIAL`, `DKVS_CREDENTIAL_FILE`. No
+//! option takes the credential itself, because other users can see a process's arguments.
 
 use std::ffi::OsString;
 use std::path::Path;

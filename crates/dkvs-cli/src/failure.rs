@@ -169,7 +169,8 @@ fn no_ring(named_by: Option<&str>, report: &QuorumReport) -> String {
 }
 
 /// A server with a cluster key does not answer unauthenticated callers, not even with a refusal.
-const IS_SILENT: &str = "A cluster with a key answers only if DKVS_CREDENTIAL has a valid credential, of a secret that is not dropped";
+const IS_SILENT: &str = "A cluster with a key answers only if DKVS_CREDENTIAL has a valid credential, of a \
+    secret that is not dropped";
 
 fn wrong_ring(error: &dkvs::Error, from: &str) -> String {
     let hint =

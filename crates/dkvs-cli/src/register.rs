@@ -58,8 +58,8 @@ pub(crate) async fn run(
     })
 }
 
-/// A lone server on a new disk votes only after a wait that is longer than the default timeout. A command that is started
-/// together with it waits too. Any failure here is left to the command.
+/// A lone server on a new disk votes only after a wait that is longer than the default timeout. A command that is
+/// started together with it waits too. Any failure here is left to the command.
 async fn await_lone_server(client: &Client) {
     let ring = client.ring();
     let Some(server) = ring.servers().indices().next().filter(|_| ring.servers().len() == 1) else { return };

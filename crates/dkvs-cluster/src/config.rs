@@ -90,7 +90,8 @@ pub struct ServerConfig {
     pub certificate_expires: Arc<dyn Fn() -> Option<WallMs> + Send + Sync>,
     /// The wall clock.
     pub wall_clock: WallClock,
-    /// The monotonic clock against which wall clocks are compared. Only a test that lets time jump or stand replaces it.
+    /// The monotonic clock against which wall clocks are compared. Only a test that lets time jump or stand replaces
+    /// it.
     pub steady_clock: SteadyClock,
     /// The seed of all random numbers. It must be unpredictable, and new at every start.
     pub seed: u64,

@@ -71,8 +71,12 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     let deadline = Instant::now() + TIME_MAX;
     let ask = async |request| {
         let answer = endpoint.call(address, &Request::Admin(request), CallOptions::until(deadline)).await;
-        answer
-            .with_context(|| format!("{address} does not answer: it is not running yet, or has another key; --config names its settings"))
+        answer.with_context(|| {
+            format!(
+                "{address} does not answer: it is not running yet, or has another key; \
+                --config names its settings"
+            )
+        })
     };
     // A server answers this on any ring.
     let Answer::Admin(AdminAnswer::Health(health)) = ask(AdminRequest::health(RingId::from_bits(0))).await?

@@ -60,7 +60,8 @@ pub(crate) fn check_front_end(address: SocketAddr, config: &Config) -> anyhow::R
              this front end with --tls-cert FILE --tls-key FILE (or add --tls off, if a proxy or a private network \
              protects it)"
         );
-        tracing::warn!(%address, "anybody on the way can read credentials and values: this front end has no encryption");
+        tracing::warn!(%address, "anybody on the way can read credentials and values: this front end has no \
+            encryption");
     }
     Ok(())
 }

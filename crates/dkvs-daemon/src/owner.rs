@@ -1,6 +1,7 @@
 //! Lets root work on a service's data directory without locking the service out.
 //!
-//! New files are private. So after `sudo dkvs-server check`, or a start by hand, the service's user could not read them.
+//! New files are private. So after `sudo dkvs-server check`, or a start by hand, the service's user could not read
+//! them.
 
 use std::path::Path;
 

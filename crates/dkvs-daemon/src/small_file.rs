@@ -1,4 +1,5 @@
-//! Reads a file that a user names, and that must be small. A slip such as `/dev/zero` or a backup must not fill the memory.
+//! Reads a file that a user names, and that must be small. A slip such as `/dev/zero` or a backup must not fill the
+//! memory.
 
 use std::fs::File;
 use std::io::{self, Read};

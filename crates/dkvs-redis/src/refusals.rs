@@ -1,5 +1,5 @@
-//! Finds the errors where Redis would have done the command. Many libraries swallow errors, so these are counted, logged
-//! once, and named by `status`.
+//! Finds the errors where Redis would have done the command. Many libraries swallow errors, so these are counted,
+//! logged once, and named by `status`.
 //!
 //! An error is known by a phrase of its text, because only that passes through scripts and servers. The test
 //! `every_refusal_of_what_redis_does_is_counted` provokes each one.

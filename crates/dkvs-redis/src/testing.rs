@@ -28,7 +28,8 @@ use dkvs_resp::{Reply, Version};
 /// The stack that [`run_script`] needs.
 pub const STACK_LEN: usize = dkvs_lua::STACK_LEN;
 
-/// Like [`serve`](crate::serve), on a simulated machine. `connections` arrive at `local`, each with its client's address.
+/// Like [`serve`](crate::serve), on a simulated machine. `connections` arrive at `local`, each with its client's
+/// address.
 pub async fn serve<S: Socket>(
     machine: Arc<dyn Machine>,
     local: SocketAddr,

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_storage::Store;
 
-pub use crate::{cleanup as tidy, client_view as shown, merkle_rebuild as read_tree, throttle as pace};
 use crate::{Replica, ReplicaError, Terms};
+pub use crate::{cleanup as tidy, client_view as shown, merkle_rebuild as read_tree, throttle as pace};
 
 #[deprecated(note = "use `anti_entropy`")]
 pub mod compared {

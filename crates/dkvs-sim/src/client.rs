@@ -94,8 +94,8 @@ impl Recorded {
         &self.shared
     }
 
-    /// Whether the faults have ended, and all servers that the client knows have left. Its program then needs a new list
-    /// of servers.
+    /// Whether the faults have ended, and all servers that the client knows have left. Its program then needs a new
+    /// list of servers.
     pub(crate) fn is_stranded(&self) -> bool {
         let (known, ring) = (self.shared.known(), self.client.ring());
         let knows_member = ring.servers().iter().any(|entry| known.servers().position(&entry.name).is_some());

@@ -23,9 +23,9 @@
 //! lists the device, inode and ctime of `LOCK` and of every file in `store/`. Any difference, as after `cp -a`, rsync
 //! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
 //!
-//! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original). Here a
-//! false alarm stops the server's votes while any other server is down. So `RUN` leaves out what changes without a copy:
-//! the device number, which a new mount may change, and the ctime, which `chown -R` does.
+//! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original). Here
+//! a false alarm stops the server's votes while any other server is down. So `RUN` leaves out what changes without a
+//! copy: the device number, which a new mount may change, and the ctime, which `chown -R` does.
 //!
 //! **Format 2** lacks only the keyspaces of registers, so `open` just raises its number.
 //!

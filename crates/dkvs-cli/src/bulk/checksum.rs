@@ -5,8 +5,8 @@
 //!   gzip member   comment "dkvs crc32 1a2b3c4d"    empty: the trailer, with the CRC of all bytes before it
 //! ```
 //!
-//! The checksum of gzip covers neither its header nor its padding bits. The trailer covers those too, and every reader of
-//! gzip skips it. A file counts as a backup if it has either comment, so one changed byte cannot make it pass for a
+//! The checksum of gzip covers neither its header nor its padding bits. The trailer covers those too, and every reader
+//! of gzip skips it. A file counts as a backup if it has either comment, so one changed byte cannot make it pass for a
 //! compressed export, which has no trailer.
 
 use std::io::{self, BufWriter, Read, Write};

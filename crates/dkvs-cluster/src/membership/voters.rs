@@ -1,8 +1,8 @@
 //! Keeps a membership change from relying on a server whose disk has lost votes on registers.
 //!
 //! Such a server neither hands over registers nor takes any. A change may leave it out only if the servers that do vote
-//! are a quorum of every key's owners, in both layouts. Then one of them has each decided state, and a quorum of the new
-//! owners gets it. Otherwise the command is refused, and a change that is under way waits.
+//! are a quorum of every key's owners, in both layouts. Then one of them has each decided state, and a quorum of the
+//! new owners gets it. Otherwise the command is refused, and a change that is under way waits.
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;

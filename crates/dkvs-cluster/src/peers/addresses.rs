@@ -1,7 +1,8 @@
 //! Finds a peer whose host name has a stale address, as after a container has moved.
 //!
 //! A peer that is silent, but calls from elsewhere, is reached there. Its call has passed the checks of key, role and
-//! ring. The address of its name is preferred as soon as the peer answers there, since a call may have come through NAT.
+//! ring. The address of its name is preferred as soon as the peer answers there, since a call may have come through
+//! NAT.
 
 use std::net::SocketAddr;
 

@@ -251,7 +251,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
 
     // ----------------------------------------------------------------------------------------------- answers
 
-    /// Ends the commands of a decided run. Returns its reservation, and the commands that want the state proposed again.
+    /// Ends the commands of a decided run. Returns its reservation, and the commands that want the state proposed
+    /// again.
     fn answer(
         &self,
         name: &[u8],

@@ -1,10 +1,11 @@
 //! Admits commands, and lines them up by register.
 //!
-//! Each register with commands has one task. It takes up to 32 of them, first come, first served, and decides them in one
-//! proposal. So a hot key costs one sync for 32 commands.
+//! Each register with commands has one task. It takes up to 32 of them, first come, first served, and decides them in
+//! one proposal. So a hot key costs one sync for 32 commands.
 //!
-//! A transaction *reserves* its register: the commands behind it wait until it ends, or for its time limit. Its last step
-//! skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last step.
+//! A transaction *reserves* its register: the commands behind it wait until it ends, or for its time limit. Its last
+//! step skips the queue. Reservations only keep transactions from starving. Safety rests on the condition of that last
+//! step.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

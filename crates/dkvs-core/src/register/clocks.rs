@@ -50,7 +50,8 @@ impl Time {
     }
 }
 
-/// What one server knows about the clocks of its witnesses, whom `W` names. Durations are readings of its monotonic clock.
+/// What one server knows about the clocks of its witnesses, whom `W` names. Durations are readings of its monotonic
+/// clock.
 #[derive(Clone, Debug)]
 pub struct Clocks<W> {
     /// Oldest first.

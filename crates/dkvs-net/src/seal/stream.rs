@@ -4,8 +4,8 @@
 //!   caller: hello | chunk | chunk ...
 //!   server:       | answer | chunk ...        chunk: length u16 | text | tag
 //! ```
-//! Each connection has its own [handshake](super::handshake), and keeps those keys for life, which its caller limits. A chunk's nonce is its
-//! sequence number, so a dropped, replayed or reordered chunk fails authentication.
+//! Each connection has its own [handshake](super::handshake), and keeps those keys for life, which its caller limits. A
+//! chunk's nonce is its sequence number, so a dropped, replayed or reordered chunk fails authentication.
 
 use std::io;
 use std::ops::Range;

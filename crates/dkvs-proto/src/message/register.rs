@@ -99,7 +99,8 @@ pub enum Action {
         /// Makes it count once.
         stamp: Stamp,
     },
-    /// Begin a transaction on a contended register: read the value, and hold other orders back until the change or release with this id.
+    /// Begin a transaction on a contended register: read the value, and hold other orders back until the change or
+    /// release with this id.
     Reserve {
         /// The transaction.
         op: OpId,

@@ -1,8 +1,8 @@
 //! A connection's socket I/O and its memory accounting.
 //!
 //! Many clients send a whole pipeline before they read a reply, so blocking on a write could deadlock. A connection
-//! that cannot write therefore keeps reading into its [`Backlog`](crate::connection::buffers::Backlog), and runs those requests
-//! once the earlier replies are sent.
+//! that cannot write therefore keeps reading into its [`Backlog`](crate::connection::buffers::Backlog), and runs those
+//! requests once the earlier replies are sent.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -126,7 +126,8 @@ impl Outbox {
             self.note(reach);
             failures = if self.peer().is_up() { 0 } else { failures.saturating_add(1) };
             let has_turned_unfit = before.takes_clients() && reach == Reach::Unfit;
-            // After the second failure, the other outboxes know whether it is this server that is cut off, or was paused.
+            // After the second failure, the other outboxes know whether it is this server that is cut off, or was
+            // paused.
             if failures == 2 || has_turned_unfit {
                 before.address.into_iter().for_each(&went_down);
             }

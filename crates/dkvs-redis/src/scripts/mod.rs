@@ -1,7 +1,8 @@
 //! Scripts on one key: what lies between `EVAL` and the [sandbox](dkvs_lua).
 //!
-//! A script runs on a [worker](crate::machine::workers) as the body of a [transaction](crate::keyspace::atomic), so on a copy of its
-//! key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see Lua.
+//! A script runs on a [worker](crate::machine::workers) as the body of a [transaction](crate::keyspace::atomic), so on
+//! a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see
+//! Lua.
 //!
 //! A script that declares several keys, or a quorum key, first runs without any. If it then touches one, that run is
 //! thrown away, and the key is known.

@@ -1,7 +1,8 @@
 //! Bounds for the time that registers use: a server's own clock, or the median of several.
 //!
 //! Servers remember each other's clocks, so each error counts for the rest of the run. A clock that is far off is
-//! *wild*. As long as only one server has such a clock, it is outvoted: it may make values last longer, but not shorter.
+//! *wild*. As long as only one server has such a clock, it is outvoted: it may make values last longer, but not
+//! shorter.
 //!
 //! A clock that stands still has no error here, because its server gets no newer request.
 

@@ -1,8 +1,8 @@
 //! A lock has no second holder, and every call finds the first, until that frees it or its time to live has passed
 //! since it sent its request. A lock that was refused or freed is never found.
 //!
-//! Excused: as much of a lock's time as [`cluster_time::shortening_ms`] allows; and a register of which a majority of the
-//! owners has lost votes, from that moment on.
+//! Excused: as much of a lock's time as [`cluster_time::shortening_ms`] allows; and a register of which a majority of
+//! the owners has lost votes, from that moment on.
 //!
 //! Not checked: that a lock ends at all. `expired_registers_are_hidden` does that.
 

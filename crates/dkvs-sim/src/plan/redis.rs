@@ -55,8 +55,8 @@ pub struct RedisPlan {
     pub connections_per_host: u16,
     /// The forms of requests. Frequent ones are listed several times.
     pub forms: Vec<Form>,
-    /// Whether clients of the first front end neither append nor push. Its transactions then mostly change nothing, so no
-    /// write checks what they have read.
+    /// Whether clients of the first front end neither append nor push. Its transactions then mostly change nothing, so
+    /// no write checks what they have read.
     pub has_consumers: bool,
     /// The most requests in a pipeline.
     pub pipeline_max: usize,

@@ -5,8 +5,8 @@
 //!     ^                    └─ changed ────> commit, if the register still has that version ──> done
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! The result stays in the client until the commit is decided, so results of any length count once. The copy, called the
-//! [`Basis`], comes from one of three sources:
+//! The result stays in the client until the commit is decided, so results of any length count once. The copy, called
+//! the [`Basis`], comes from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
@@ -43,7 +43,8 @@ const HOLD_MS: u16 = 100;
 /// The timeout is for the cluster, so the time of this many runs does not count.
 const UNTIMED_RUNS: usize = 3;
 
-/// A transaction under way. Call [`read`](Self::read), run the code and call [`end`](Self::end), until that has a version.
+/// A transaction under way. Call [`read`](Self::read), run the code and call [`end`](Self::end), until that has a
+/// version.
 pub struct Transaction<S: Socket> {
     register: Register<S>,
     /// For the next run. Once the transaction is done, it is for the register's next one.

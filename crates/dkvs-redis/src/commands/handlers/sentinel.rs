@@ -2,7 +2,8 @@
 //!
 //! Such a client has a list of sentinels, asks the first that answers for the master, and asks again when its
 //! connection breaks. Every server takes writes, so each front end is a sentinel that names itself. There is no
-//! election. One that [drains](crate::peers::drain) does not get here: it closes the connection, so that clients ask the next.
+//! election. One that [drains](crate::peers::drain) does not get here: it closes the connection, so that clients ask
+//! the next.
 
 use bytes::Bytes;
 use sha1::{Digest, Sha1};

@@ -126,7 +126,8 @@ impl Batch {
 }
 
 impl Transaction {
-    /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its changes.
+    /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its
+    /// changes.
     fn run(&self, key: &Bytes, slot: &mut Slot, version: u64, uses_time: &mut bool) -> Outcome {
         if self.watched.is_some_and(|watched| watched != version || slot.is_changed) {
             return Ok((None, 0));
