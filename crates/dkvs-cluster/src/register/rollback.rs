@@ -150,30 +150,38 @@ impl<S: Socket, T: Store> Registers<S, T> {
 
     /// Asks a witness, unless it has confirmed already. Ends this server's vote if the witness knows of lost ones.
     async fn testimony_of(&self, server: ServerIndex) -> Testimony {
-        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
-        if self.has_confirmed(server) {
-            return Testimony::Confirms;
+        if !self.has_confirmed(server)
+            && let Err(testimony) = self.hear_witness(server).await
+        {
+            return testimony;
         }
+        if self.has_confirmed(server) { Testimony::Confirms } else { Testimony::Absent }
+    }
+
+    async fn hear_witness(&self, server: ServerIndex) -> Result<(), Testimony> {
+        let (peers, replica) = (&self.owners.peers, &self.owners.replica);
         let ask = async |ask| match peers.ask(server, ask, Instant::now() + ANSWER_MAX).await {
             Ok(answer) => Ok(answer),
             Err(OwnerAnswer::Refused(Refusal::Overloaded)) => Err(Testimony::Awaited),
             Err(_) => Err(Testimony::Absent),
         };
-        let heard = match ask(Ask::Register(RegisterAsk::CountOf(self.disk()))).await {
-            Ok(ReplicaAnswer::Count { count, .. }) => count,
-            Ok(_) => return Testimony::Absent,
-            Err(testimony) => return testimony,
+        let ask_counter = async || match ask(Ask::Register(RegisterAsk::CountOf(self.disk()))).await? {
+            ReplicaAnswer::Count { count, .. } => Ok(count),
+            _ => Err(Testimony::Absent),
         };
+        let heard = ask_counter().await?;
         if heard > replica.vote_counter_due() {
             replica.lose_vote();
-            return Testimony::Absent;
+            return Err(Testimony::Absent);
         }
         // Any server tells a counter, but an empty or wrong disk knows none. A ping needs this view and the right disk.
-        if let Err(testimony) = ask(Ask::Ping).await {
-            return testimony;
+        ask(Ask::Ping).await?;
+        // The server may have got that disk only since it told the counter.
+        if ask_counter().await? != heard {
+            return Err(Testimony::Awaited);
         }
         self.disk_check.disks[server.as_usize()].inspect(|&disk| replica.hear_witness(disk, heard));
-        if self.has_confirmed(server) { Testimony::Confirms } else { Testimony::Absent }
+        Ok(())
     }
 
     fn has_confirmed(&self, server: ServerIndex) -> bool {

@@ -117,6 +117,23 @@ fn a_server_on_an_empty_disk_is_no_witness() {
 }
 
 #[test]
+fn a_witness_whose_disk_is_swapped_while_it_is_asked_is_asked_again() {
+    for swapped_after in (4..10).map(|step| step * A_MOMENT * 3 / 2) {
+        play(layout(3, "ABC"), async |stage, client| {
+            let copy = snapshot_that_only_a_exposes(stage, &client).await;
+            let unmounted = stage.disk('A').copy().await;
+            stage.start('A', None).await;
+            stage.link('A', "C", Link::Slow(A_MOMENT));
+            start_on_copy(stage, 'C', copy).await;
+            sleep(swapped_after).await;
+            stage.start('A', Some(unmounted)).await;
+            sleep(LONG).await;
+            assert_eq!(stage.health('C'), "no_vote", "{swapped_after:?}");
+        });
+    }
+}
+
+#[test]
 fn a_server_that_waits_long_for_a_witness_says_so_and_a_plain_restart_does_not() {
     play(layout(3, "ABC"), async |stage, _| {
         stage.kill('A');
