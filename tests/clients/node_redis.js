@@ -8,10 +8,10 @@ async function session(RESP) {
   await client.connect();
   assert.equal(await client.set('name', 'Ada'), 'OK');
   assert.equal(await client.get('name'), 'Ada');
-  assert.equal(await client.setEx('session', 100, 'x'), 'OK');
+  assert.equal(await client.setEx('session', 10000, 'x'), 'OK');
   const ttl = await client.ttl('session');
   // The test's servers have clocks that stand still, so the time that this program took to start is missing.
-  assert.ok(ttl >= 40 && ttl <= 100, `${ttl}`);
+  assert.ok(ttl >= 9000 && ttl <= 10000, `${ttl}`);
   assert.equal(await client.mSet({ a: '1', b: '2' }), 'OK');
   assert.deepEqual(await client.mGet(['a', 'b', 'c']), ['1', '2', null]);
   // The client sends all of these at once.

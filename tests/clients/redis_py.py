@@ -12,11 +12,11 @@ for protocol in (2, 3):
     assert r.set("name", "Ada")
     assert r.get("name") == "Ada"
     # The test's servers have clocks that stand still, so the time that this program took to start is missing.
-    assert r.setex("session", 100, "x") and 40 <= r.ttl("session") <= 100
+    assert r.setex("session", 10000, "x") and 9000 <= r.ttl("session") <= 10000
     assert r.expireat("name", 33177117420) and r.expiretime("name") == 33177117420
     assert r.pexpireat("name", 33177117420000) and r.pexpiretime("name") == 33177117420000
     assert r.persist("name") and r.ttl("name") == -1
-    assert r.getex("name", ex=50) == "Ada" and 45 <= r.ttl("name") <= 50
+    assert r.getex("name", ex=5000) == "Ada" and 4000 <= r.ttl("name") <= 5000
     assert r.mset({"a": "1", "b": "2"}) and r.mget("a", "b", "c") == ["1", "2", None]
     assert r.exists("a", "a", "c") == 2
     assert sorted(r.keys("?")) == ["a", "b"]

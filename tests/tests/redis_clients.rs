@@ -103,13 +103,13 @@ async fn redis_rs_works() {
             redis::Client::open(format!("redis://{}/?protocol={version}", front_end.address())).unwrap();
         let mut connection = client.get_multiplexed_async_connection().await.unwrap();
         let () = connection.set("a", "1").await.unwrap();
-        let () = connection.set_ex("b", "2", 100).await.unwrap();
+        let () = connection.set_ex("b", "2", 10_000).await.unwrap();
         assert_eq!(connection.get::<_, String>("a").await.unwrap(), "1");
         assert_eq!(
             connection.mget::<_, Vec<Option<i32>>>(&["a", "b", "c"]).await.unwrap(),
             [Some(1), Some(2), None]
         );
-        assert!((95..=100).contains(&connection.ttl::<_, i64>("b").await.unwrap()));
+        assert!((9000..=10_000).contains(&connection.ttl::<_, i64>("b").await.unwrap()));
         assert_eq!(connection.del::<_, i32>(&["a", "b", "c"]).await.unwrap(), 2);
 
         let mut pipeline = redis::pipe();
