@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::callers;
 use crate::load::{Op, REDIS_CLIENTS, Sample, Value};
 use crate::rate_limit::Script;
 use crate::resp::command;
-use crate::signals;
+use crate::{callers, signals};
 
 const TRIM_INTERVAL: u32 = 50;
 

@@ -20,9 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::alone::alone;
 use crate::config::Config;
-use crate::listen;
 use crate::settings::Settings;
-use crate::stderr;
+use crate::{listen, stderr};
 
 /// The value of `redis` or `http` that disables the front end.
 const OFF: &str = "off";

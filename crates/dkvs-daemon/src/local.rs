@@ -25,12 +25,10 @@ use tokio::task::JoinSet;
 
 use crate::args::LocalPlan;
 use crate::banner::{Banner, Row};
-use crate::join;
-use crate::listen;
-use crate::remembered;
 use crate::running::{Data, Running, directory_name};
 use crate::settings::Settings;
 use crate::single::RING_FILE_DEFAULT;
+use crate::{join, listen, remembered};
 
 /// Virtual nodes per server. With 64, shares differ by a few tenths, and the ring is still short enough to read.
 const NODES: u32 = 64;

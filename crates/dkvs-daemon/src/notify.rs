@@ -3,11 +3,10 @@
 //! Without `NOTIFY_SOCKET` nothing is sent. A failed notification is logged, and never stops the server.
 
 use std::ffi::OsStr;
-use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 
 use dkvs_core::utc;
 
-use crate::environment;
-use crate::load_credential;
 use crate::settings::{Settings, accepted};
+use crate::{environment, load_credential};
 
 pub(crate) struct Reload {
     /// The configuration file, which names the revoked clients.

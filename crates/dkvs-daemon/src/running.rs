@@ -20,10 +20,9 @@ use crate::advice::{advice, store_advice};
 use crate::banner::Banner;
 use crate::config::millis;
 use crate::front_ends::{FrontEnds, OwnServer};
-use crate::migrate;
-use crate::notify;
 use crate::reload::Reload;
 use crate::signals::{Asked, Signals};
+use crate::{migrate, notify};
 
 /// The opened data of a server.
 pub(crate) enum Data {

@@ -17,11 +17,9 @@ use crate::alone::alone;
 use crate::args::{SinglePlan, excerpt};
 use crate::banner::{Banner, Row};
 use crate::config::Config;
-use crate::join;
-use crate::listen;
-use crate::remembered;
 use crate::running::{Data, Running, directory_name};
 use crate::settings::Settings;
+use crate::{join, listen, remembered};
 
 /// The default ring file, in the working directory.
 pub(crate) const RING_FILE_DEFAULT: &str = "servers.txt";

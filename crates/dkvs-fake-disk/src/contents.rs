@@ -1,11 +1,10 @@
 //! Reads of the entries on a disk.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
-
-use std::collections::BTreeMap;
 
 /// The entries of all keyspaces.
 pub type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use dkvs_commands::double_text;
+use dkvs_resp::{Reply, Version};
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use crate::meter::VALUE_STEPS;
 use crate::native::{Call, Outcome, until_nul};
 use crate::number;
-use dkvs_resp::{Reply, Version};
 
 /// Encoding and dropping a reply recurse too, on threads with ordinary stacks.
 const DEPTH_MAX: usize = 256;

@@ -3,9 +3,8 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use mlua::{Function, Lua};
-
 use dkvs_resp::Reply;
+use mlua::{Function, Lua};
 
 /// Executes a script's commands.
 pub trait Host {

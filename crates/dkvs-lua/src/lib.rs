@@ -36,13 +36,13 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_resp::{Reply, Version};
 
 pub use self::cache::{SHA_LEN, ScriptCache};
 pub use self::host::Host;
 use self::meter::{CPU_TIME_MAX, Meter};
 pub use self::script::Script;
 use self::vm::Vm;
-use dkvs_resp::{Reply, Version};
 
 /// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
 /// through 1,000 levels of JSON.

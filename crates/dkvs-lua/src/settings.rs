@@ -1,7 +1,8 @@
 //! What the libraries remember during one run of a script.
 
-use crate::rand48::Rand48;
 use dkvs_resp::Version;
+
+use crate::rand48::Rand48;
 
 /// The default of both depth settings of `cjson`. Higher ones have no effect, because the recursion must fit the stack.
 pub(crate) const JSON_DEPTH_MAX: i64 = 1000;

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use dkvs_resp::{Reply, Version};
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
 
 use crate::host::{Host, HostLink};
@@ -14,7 +15,6 @@ use crate::native::{Call, Failure, NativeState, Outcome, excerpt};
 use crate::register::native_function;
 use crate::settings::Settings;
 use crate::{Script, convert, environment, errors};
-use dkvs_resp::{Reply, Version};
 
 const COMPILED_MAX: usize = 1000;
 /// The heap that a VM may hold between runs. It counts against the next script's limit.

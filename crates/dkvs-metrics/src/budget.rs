@@ -5,7 +5,8 @@
 //! that is already allocated. ARCHITECTURE.md lists all limits.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::Notify;

@@ -11,9 +11,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use dkvs_metrics::Gauge;
+use tokio::time::Instant;
 
 /// Requests started per tick: about a millisecond of work.
 const TICK_LEN: usize = 128;

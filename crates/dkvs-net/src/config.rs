@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MIN};
-
 use dkvs_auth::Keys;
+use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MIN};
 
 /// An endpoint's settings. The defaults suit servers and clients in one data centre.
 #[derive(Clone, Debug)]

@@ -2,8 +2,9 @@
 
 #![expect(deprecated, reason = "these items name one another")]
 
+pub use dkvs_auth as credential;
+pub use dkvs_metrics as metrics;
 pub use dkvs_metrics::{Gauge, Held};
-pub use {dkvs_auth as credential, dkvs_metrics as metrics};
 
 #[deprecated(note = "use `CallOptions`")]
 pub type Patience = crate::CallOptions;

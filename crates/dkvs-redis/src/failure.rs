@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use dkvs::{Error, ErrorKind, QuorumKind, QuorumReport};
 use dkvs_commands::{CommandError, ParseError};
 use dkvs_metrics::Outcome;
-
 use dkvs_resp::Reply;
 
 /// The text of an error reply. Its first word is the error code.

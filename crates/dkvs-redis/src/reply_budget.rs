@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use dkvs_metrics::{Budget, Permit};
+use dkvs_resp::BULK_LEN_MAX;
 use tokio::time::timeout_at;
 
 use crate::failure::Failure;
-use dkvs_resp::BULK_LEN_MAX;
 
 /// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
 pub(crate) const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;

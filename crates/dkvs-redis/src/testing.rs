@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs::{Client, Socket};
 use dkvs_commands::Slot;
+use dkvs_lua::Script;
 use dkvs_metrics::Budget;
+use dkvs_resp::{Reply, Version};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
@@ -22,8 +24,6 @@ use crate::machine;
 pub use crate::machine::Machine;
 use crate::pubsub::Subscriptions;
 use crate::scripts::Invocation;
-use dkvs_lua::Script;
-use dkvs_resp::{Reply, Version};
 
 /// The stack that [`run_script`] needs.
 pub const STACK_LEN: usize = dkvs_lua::STACK_LEN;

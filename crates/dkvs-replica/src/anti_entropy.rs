@@ -199,6 +199,7 @@ impl AntiEntropy {
 mod tests {
     use dkvs_core::causal::record::Record;
     use dkvs_core::ring::servers;
+    use dkvs_fake_disk::Disk;
     use dkvs_net::Lease;
     use tokio::task::LocalSet;
     use tokio::time::sleep;
@@ -206,7 +207,6 @@ mod tests {
     use super::*;
     use crate::replica::tests::open;
     use crate::{Terms, place_of, start_of};
-    use dkvs_fake_disk::Disk;
 
     /// The first of three servers that own all keys.
     fn anti_entropy() -> AntiEntropy {

@@ -277,12 +277,12 @@ impl<T: Store> Views<T> {
 mod tests {
     use dkvs_core::membership::view::Layout;
     use dkvs_core::ring::servers;
+    use dkvs_fake_disk::{Disk, FakeStore};
     use futures::FutureExt;
     use rand::SeedableRng;
 
     use super::*;
     use crate::replica::tests::{Life, open, play};
-    use dkvs_fake_disk::{Disk, FakeStore};
 
     fn view(epoch: u64) -> View {
         let servers = servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap();

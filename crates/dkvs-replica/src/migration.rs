@@ -19,10 +19,9 @@ use tokio::time::Instant;
 use crate::disk::entry::Stored;
 use crate::disk::hint::Hint;
 use crate::disk::{expiry, key_at, legacy};
-use crate::replica::corruption;
-use crate::replica::merkle;
 use crate::replica::metadata::identity::Identity;
 use crate::replica::metadata::totals::Totals;
+use crate::replica::{corruption, merkle};
 
 const BATCH_LEN: usize = 1 << 20;
 

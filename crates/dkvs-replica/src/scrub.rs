@@ -141,12 +141,12 @@ async fn reclaim<T: Store>(replica: &Rc<Replica<T>>, key: &Bytes) {
 mod tests {
     use std::sync::Arc;
 
+    use dkvs_fake_disk::Disk;
     use tokio::task::spawn_local;
 
     use super::*;
     use crate::replica::ReplicaConfig;
     use crate::replica::tests::{KEY, open, open_with, play, read_record, value};
-    use dkvs_fake_disk::Disk;
 
     #[test]
     fn corruption_on_the_disk_is_repaired_from_memory_if_memory_has_the_record() {

@@ -9,8 +9,7 @@
 //!
 //! All per-request limits are here. After an error the framing is lost, and the connection must be closed.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use bytes::{Buf, Bytes, BytesMut};
 use dkvs_commands::integer;

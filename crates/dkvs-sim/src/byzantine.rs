@@ -29,6 +29,7 @@ use dkvs_core::membership::view::View;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, RingId};
+use dkvs_fake_disk::flip;
 use dkvs_net::scripted::Scripted;
 use dkvs_net::{CallOptions, Endpoint, EndpointConfig, Socket};
 use dkvs_proto::context::ContextKeys;
@@ -47,7 +48,6 @@ use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::now;
-use dkvs_fake_disk::flip;
 
 /// Longest pause between two messages.
 const PAUSE_MAX: Duration = Duration::from_millis(400);

@@ -38,17 +38,15 @@ use crate::faults::Strike;
 pub use crate::history::SETTLE;
 use crate::history::{Action, History, Outcome, Violation};
 use crate::host::PORT;
-use crate::invariants;
 use crate::nemesis::{self, Nemesis};
 use crate::network_faults::NetworkFaults;
 use crate::plan::{BACKGROUND_BYTES_PLENTY, COPIES, HINT_BYTES_PLENTY, NODES, Plan, Scarcity, Wishes};
 use crate::recorder::Recorder;
-use crate::seed;
 use crate::shared::{ServerParts, Shared};
 use crate::swaps::Swaps;
 use crate::trace::{Trace, micros};
 use crate::world::World;
-use crate::{server, workload};
+use crate::{invariants, seed, server, workload};
 
 /// Time for normal operations after the faults. Then clients must finish.
 const CALM: Duration = Duration::from_secs(2);

@@ -10,6 +10,7 @@ use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerList, ServersError};
+use dkvs_fake_disk::FakeStore;
 use futures::future::try_join;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -25,7 +26,6 @@ use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::now;
-use dkvs_fake_disk::FakeStore;
 
 /// Pause before a failed start is repeated, as a supervisor of a real server would.
 const RESTART_PAUSE: Duration = Duration::from_millis(200);

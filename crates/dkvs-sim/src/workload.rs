@@ -9,16 +9,13 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
-use crate::byzantine;
 use crate::client::{Machine, NewValue, Recorded, Worker};
 use crate::host::Host;
-use crate::operator;
 use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan};
-use crate::redis;
-use crate::registers;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
+use crate::{byzantine, operator, redis, registers};
 
 /// Mean pause of a worker once the faults have ended.
 const CALM_THINK: Duration = Duration::from_millis(400);

@@ -10,12 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_fake_disk::DiskConditions;
 use dkvs_storage::Durability;
 use turmoil::Sim;
 
 use crate::clock::SkewedClock;
-use dkvs_fake_disk::DiskConditions;
-
 use crate::disk::Copy;
 use crate::history::{Damage, Micros};
 use crate::host::Host;

@@ -1,7 +1,8 @@
 //! Either store behind one type. A server is generic over its store, and a program that names both compiles it twice.
 
-use crate::{Batch, Contents, DiskStore, Durability, MemoryStore, Store, StoreError, Usage};
 use std::sync::Arc;
+
+use crate::{Batch, Contents, DiskStore, Durability, MemoryStore, Store, StoreError, Usage};
 
 /// A store on disk or in memory, chosen at run time.
 #[derive(Debug)]

@@ -11,13 +11,9 @@
 //! | 3 | four times as long, so that it shrinks |
 //! | 4 or more | until a flush ends |
 
-use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU32, Ordering},
-    },
-    time::{Duration, Instant},
-};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 const BACKLOG_FREE: u32 = 1;
 const BACKLOG_MAX: u32 = 4;

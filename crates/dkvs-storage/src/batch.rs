@@ -2,8 +2,9 @@
 //!
 //! A batch is a list. If it writes a key twice, the later write counts.
 
-use crate::{Keyspace, StoreError};
 use bytes::Bytes;
+
+use crate::{Keyspace, StoreError};
 
 /// The longest key that a store takes. The engine keeps a key's length in 16 bits.
 pub const KEY_LEN_MAX: usize = 65_535;

@@ -1,13 +1,11 @@
 //! State that all threads of a store share: failure, shutdown and backlog.
 
-use crate::{StoreError, Usage, backpressure::Backpressure};
-use std::{
-    sync::{
-        Arc, Condvar, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU64},
-    },
-    time::Duration,
-};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use crate::backpressure::Backpressure;
+use crate::{StoreError, Usage};
 
 /// The pause before a retry after running out of space or descriptors.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);

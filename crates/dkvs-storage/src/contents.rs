@@ -8,14 +8,16 @@
 //! A key may occur in several layers, and the newest write wins. The engine needs no snapshot: a flush only adds what a
 //! memtable above it already shows.
 
-use crate::{
-    Contents, Head, Keyspace, ScanLimit, StoreError,
-    engine::{Engine, Reader, value::Value},
-    memtable::Memtable,
-    merge::{Layer, merge},
-};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
 use bytes::Bytes;
-use std::{collections::VecDeque, sync::Arc};
+
+use crate::engine::value::Value;
+use crate::engine::{Engine, Reader};
+use crate::memtable::Memtable;
+use crate::merge::{Layer, merge};
+use crate::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
 /// The contents of a [`DiskStore`](crate::DiskStore) at one moment.
 #[derive(Clone)]

@@ -35,17 +35,14 @@
 //! **Left out.** A file system or VM snapshot restores ctimes too. A snapshot of a running server has no `CLEAN` and is
 //! safe. A snapshot of a stopped server looks clean: delete `CLEAN` after restoring it.
 
-use crate::{
-    LegacyStore, StoreError, disk_store,
-    files::{self, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent},
-};
-use std::{
-    fs::{self, File, OpenOptions, Permissions, TryLockError},
-    io,
-    os::unix::fs::{MetadataExt, PermissionsExt},
-    path::{Path, PathBuf},
-    time::UNIX_EPOCH,
-};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use crate::files::{self, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
+use crate::{LegacyStore, StoreError, disk_store};
 
 /// The version of the layout this program reads and writes.
 pub const FORMAT_VERSION: u32 = 3;

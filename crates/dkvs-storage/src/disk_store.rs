@@ -16,39 +16,32 @@
 //! The engine may wait for the disk in any call, so callers never touch it. If it lags behind, commits are slowed by
 //! [backpressure](crate::backpressure).
 
-use crate::{
-    Batch, Contents, Durability, Store, StoreError, Usage,
-    condition::Condition,
-    contents::DiskContents,
-    engine::{
-        Engine,
-        blob_gc::BlobGc,
-        budget::Planner,
-        compaction,
-        manifest::{self, Manifest},
-    },
-    files,
-    flush::Flusher,
-    reader::{self, Reading, Step},
-    throttle::Throttle,
-    wal::{
-        self,
-        mark::SyncMark,
-        recovery::{Recovered, Wal, recover},
-        sync::Syncer,
-    },
-    watchdog::{Watchdog, measure},
-    writer::{SharedWriter, Writer},
-};
-use std::{
-    fs::{File, TryLockError},
-    io,
-    path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering, mpsc},
-    thread::{self, JoinHandle},
-    time::Duration,
-};
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
 use tokio::sync::{oneshot, watch};
+
+use crate::condition::Condition;
+use crate::contents::DiskContents;
+use crate::engine::blob_gc::BlobGc;
+use crate::engine::budget::Planner;
+use crate::engine::manifest::{self, Manifest};
+use crate::engine::{Engine, compaction};
+use crate::flush::Flusher;
+use crate::reader::{self, Reading, Step};
+use crate::throttle::Throttle;
+use crate::wal::mark::SyncMark;
+use crate::wal::recovery::{Recovered, Wal, recover};
+use crate::wal::sync::Syncer;
+use crate::wal::{self};
+use crate::watchdog::{Watchdog, measure};
+use crate::writer::{SharedWriter, Writer};
+use crate::{Batch, Contents, Durability, Store, StoreError, Usage, files};
 
 const FIRST_COMMIT: u64 = 1;
 
@@ -367,12 +360,12 @@ impl Drop for DiskStore {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{
-        Keyspace,
-        wal::{Segment, sync::Sync},
-    };
     use std::time::Instant;
+
+    use super::*;
+    use crate::Keyspace;
+    use crate::wal::Segment;
+    use crate::wal::sync::Sync;
 
     const PATIENCE: Duration = Duration::from_secs(20);
 

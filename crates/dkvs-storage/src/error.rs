@@ -2,12 +2,11 @@
 //!
 //! Errors are cheap to clone, because the store keeps some of them: every `close` returns the same result.
 
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
 use rustix::io::Errno;
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
 
 /// Why a [`Store`](crate::Store) failed or refused.
 #[derive(Clone, Debug, thiserror::Error)]

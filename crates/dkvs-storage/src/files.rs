@@ -1,12 +1,12 @@
 //! Small steps on files and directories, done so that they survive a power cut.
 
-use crate::StoreError;
-use std::{
-    fs::{self, File},
-    io::{self, ErrorKind, Write},
-    path::{Path, PathBuf},
-};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::StoreError;
 
 /// A file is written under its name with this ending, and then renamed.
 pub(crate) const TEMPORARY: &str = ".tmp";

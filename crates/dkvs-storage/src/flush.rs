@@ -3,30 +3,24 @@
 //! Each flush pays for the garbage that it makes before the next one begins. So garbage cannot outgrow its budget:
 //! on a slow disk flushes fall behind instead, and [backpressure](crate::backpressure) slows the writers.
 
-use crate::{
-    StoreError,
-    condition::{Condition, RETRY_PAUSE},
-    engine::{
-        Engine,
-        blob_gc::{BlobGc, STEP_BYTES},
-        budget::{GarbageBudget, Planner},
-        compaction::edit_delay,
-        manifest::Manifest,
-    },
-    memtable::Memtable,
-    reader::{Full, Step},
-    wal::{Segment, mark::SyncMark},
-};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
 use rustix::io::Errno;
-use std::{
-    fs,
-    sync::{
-        atomic::Ordering,
-        mpsc::{self, RecvTimeoutError},
-    },
-    thread,
-    time::{Duration, Instant},
-};
+
+use crate::StoreError;
+use crate::condition::{Condition, RETRY_PAUSE};
+use crate::engine::Engine;
+use crate::engine::blob_gc::{BlobGc, STEP_BYTES};
+use crate::engine::budget::{GarbageBudget, Planner};
+use crate::engine::compaction::edit_delay;
+use crate::engine::manifest::Manifest;
+use crate::memtable::Memtable;
+use crate::reader::{Full, Step};
+use crate::wal::Segment;
+use crate::wal::mark::SyncMark;
 
 /// Steps of garbage collection for each [`STEP_BYTES`] that are flushed, at most. Beyond the budget of a busy store,
 /// a step frees at least half as much as it copies.

@@ -4,16 +4,14 @@
 //!
 //! It ignores durability levels. A simulation of crashes that lose unsynced writes needs a store of its own.
 
-use crate::{Batch, Contents, Durability, Keyspace, ScanLimit, Store, StoreError};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
 use bytes::Bytes;
-use std::{
-    collections::BTreeMap,
-    ops::Bound,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+
+use crate::{Batch, Contents, Durability, Keyspace, ScanLimit, Store, StoreError};
 
 type Trees = [BTreeMap<Bytes, Bytes>; Keyspace::ALL.len()];
 

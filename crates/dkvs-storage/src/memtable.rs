@@ -1,8 +1,11 @@
 //! The writes of one WAL segment in memory, in the order of their keys.
 
-use crate::{Batch, Keyspace};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use bytes::Bytes;
-use std::{collections::BTreeMap, ops::Bound};
+
+use crate::{Batch, Keyspace};
 
 /// The last write to each key. `None` stands for a removal.
 #[derive(Clone, Default)]

@@ -1,8 +1,10 @@
 //! Merges sorted layers of writes, of which the newest counts.
 
-use crate::StoreError;
-use bytes::Bytes;
 use std::iter::Peekable;
+
+use bytes::Bytes;
+
+use crate::StoreError;
 
 /// Writes in the order of their keys. `None` removes the key.
 pub(crate) type Layer<'a, V> = Box<dyn Iterator<Item = Result<(Bytes, Option<V>), StoreError>> + 'a>;

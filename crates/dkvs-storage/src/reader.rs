@@ -3,15 +3,15 @@
 //! When a segment is full, it hands its memtable to the [flush](crate::flush) thread. Readers find these writes in
 //! memory until the engine has them.
 
-use crate::{
-    Batch, StoreError,
-    condition::Condition,
-    contents::DiskContents,
-    memtable::Memtable,
-    wal::{EMPTY_LEN, Segment},
-};
-use dkvs_metrics::Permit;
 use std::sync::{Arc, mpsc};
+
+use dkvs_metrics::Permit;
+
+use crate::condition::Condition;
+use crate::contents::DiskContents;
+use crate::memtable::Memtable;
+use crate::wal::{EMPTY_LEN, Segment};
+use crate::{Batch, StoreError};
 
 /// A closure for the read thread.
 pub(crate) type Reading = Box<dyn FnOnce(&DiskContents) + Send>;

@@ -2,16 +2,15 @@
 //!
 //! The sync thread cannot do that. On a slow disk one sync takes seconds, and commits that need none would wait for it.
 
-use crate::{StoreError, condition::Condition};
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-        mpsc::{self, RecvTimeoutError},
-    },
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
 use tokio::sync::oneshot;
+
+use crate::StoreError;
+use crate::condition::Condition;
 
 /// How often the delay is computed anew. It changes as flushes go on.
 const POLL: Duration = Duration::from_millis(1);

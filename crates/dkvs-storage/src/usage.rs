@@ -1,9 +1,7 @@
 //! A store's metrics. Its threads update them, and any thread may read them.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// A store's disk usage and write stalls.
 #[derive(Debug, Default)]

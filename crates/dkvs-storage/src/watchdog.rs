@@ -6,21 +6,19 @@
 //! - It ends a WAL segment that fills too slowly. Deletions free space only when they are flushed.
 //! - It measures the [`Usage`](crate::Usage).
 
-use crate::{
-    StoreError,
-    condition::Condition,
-    engine::{Engine, manifest},
-    wal::mark::SyncMark,
-    writer::SharedWriter,
-};
-use std::{
-    fs::{self, File},
-    io::ErrorKind,
-    os::unix::fs::MetadataExt,
-    path::Path,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::StoreError;
+use crate::condition::Condition;
+use crate::engine::{Engine, manifest};
+use crate::wal::mark::SyncMark;
+use crate::writer::SharedWriter;
 
 const TICK: Duration = Duration::from_secs(1);
 

@@ -1,20 +1,20 @@
 //! The callers' side of the store on disk: appends commits to the WAL, and tells the threads of them.
 
-use crate::{
-    Batch, Durability, StoreError,
-    condition::Condition,
-    reader::Step,
-    throttle::{CommitNotice, Throttle},
-    wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame, sync::Sync},
-};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
 use dkvs_metrics::Budget;
-use std::{
-    collections::VecDeque,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering, mpsc},
-    time::{Duration, Instant},
-};
 use tokio::sync::oneshot;
+
+use crate::condition::Condition;
+use crate::reader::Step;
+use crate::throttle::{CommitNotice, Throttle};
+use crate::wal::sync::Sync;
+use crate::wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame};
+use crate::{Batch, Durability, StoreError};
 
 /// The read thread follows the WAL in portions of this size. Each portion wakes it, and takes about a millisecond.
 const PORTION_BYTES: u64 = 256 * 1024;

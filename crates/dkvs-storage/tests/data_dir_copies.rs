@@ -6,13 +6,12 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests, too")]
 
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+use std::process::Command;
+
 use dkvs_storage::{DataDir, Start};
-use std::{
-    fs,
-    os::unix::fs::{MetadataExt, chown},
-    path::Path,
-    process::Command,
-};
 
 const OWNER: &str = "127.0.0.1 1234";
 

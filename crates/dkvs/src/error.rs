@@ -1,9 +1,8 @@
 //! Errors. Each variant tells the caller what to do.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use dkvs_core::quorum::QuorumError;

@@ -15,8 +15,7 @@ use dkvs_proto::message::client::Token;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::client::Client;
-use crate::client::check_key;
+use crate::client::{Client, check_key};
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::snapshot::Snapshot;

@@ -1,12 +1,11 @@
 //! The settings of a run, and its outcome.
 
-use std::fmt;
-use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::time::Duration;
+use std::{fmt, fs};
 
 use dkvs_tests::processes::binary;
 use dkvs_tests::sandbox::Sandbox;

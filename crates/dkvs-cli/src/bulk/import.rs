@@ -11,17 +11,15 @@ use tokio::sync::mpsc;
 
 use super::add::{Restored, restore, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
-use super::has_db0;
 use super::line::{Holds, Line};
 use super::window::Window;
-use super::{REFUSED_SHOWN, now_ms};
+use super::{REFUSED_SHOWN, has_db0, now_ms};
 use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
-use crate::output::note;
-use crate::output::{Format, Output};
+use crate::output::{Format, Output, note};
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
 

@@ -25,12 +25,11 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+pub(crate) use self::status::uptime;
 use crate::args::{Common, InspectOp};
 use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;
 use crate::output::Output;
-
-pub(crate) use self::status::uptime;
 
 /// Longest wait for a newer list of servers.
 const REFRESH_TIME_MAX: Duration = Duration::from_secs(1);

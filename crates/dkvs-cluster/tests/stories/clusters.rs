@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use dkvs::cluster::MemberState;
-use dkvs_proto::message::Answer;
-use dkvs_proto::message::Request;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::replica::Ask;
+use dkvs_proto::message::{Answer, Request};
 use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
 

@@ -1,6 +1,7 @@
 //! The library `redis`.
 
 use bytes::Bytes;
+use dkvs_resp::{Reply, Version};
 use mlua::{Table, Value};
 
 use crate::convert::{coded_error_table, error_table, single_field, to_bytes, to_value};
@@ -8,7 +9,6 @@ use crate::host::Request;
 use crate::native::{Call, Failure, Native, Outcome, until_nul};
 use crate::number;
 use crate::script::sha1_hex;
-use dkvs_resp::{Reply, Version};
 
 /// The cost of a command, without its arguments and its reply.
 const COMMAND_STEPS: usize = 40;

@@ -5,9 +5,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dkvs_resp::{Reply, Version};
 
 use super::{Host, STACK_LEN, Sandbox, Script};
-use dkvs_resp::{Reply, Version};
 
 /// Knows a few commands, and one for each type of reply.
 #[derive(Default)]

@@ -3,11 +3,10 @@
 //! It is the resolver's latest answer, unless the server has shown that to be stale: DNS caches keep the address of a
 //! container for half a minute after it has moved.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use dkvs_core::ring::servers::ServerName;
 use tokio::sync::oneshot;

@@ -20,11 +20,10 @@
 mod host_name;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
+use std::{fmt, io};
 
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
 use tokio::sync::oneshot;

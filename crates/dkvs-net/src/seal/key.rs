@@ -2,10 +2,9 @@
 
 use std::fmt;
 
+use dkvs_auth::KEY_LEN;
 use dkvs_proto::datagram::TAG_LEN;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-
-use dkvs_auth::KEY_LEN;
 
 /// A key for one direction of one channel. AES-256-GCM, with a counter as nonce as in Noise.
 ///

@@ -4,9 +4,8 @@
 //! from the seed, so there is nothing to hide. A simulated and a real port derive different keys, and can never open a
 //! channel.
 
-use snow::types::{Dh, Random};
-
 use dkvs_auth::KEY_LEN;
+use snow::types::{Dh, Random};
 
 /// The public key is the private one, and the shared secret is the XOR of both sides' keys.
 #[derive(Default)]

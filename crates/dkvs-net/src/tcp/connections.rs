@@ -11,10 +11,9 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use dkvs_metrics::Gauge;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-
-use dkvs_metrics::Gauge;
 
 /// A connection that stalls this long within a request or an answer is closed if others need its memory.
 const PAUSE_MAX: Duration = Duration::from_secs(5);

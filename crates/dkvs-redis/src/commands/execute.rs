@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs::register::Value;
 use dkvs_commands::{Command, Reply as StepReply, Slot};
+use dkvs_resp::Reply;
 use futures::future::Either;
 use futures::{StreamExt, stream};
 
@@ -14,15 +15,12 @@ use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::Returned;
-use crate::keyspace::atomic::{Charged, Done, Job};
+use crate::keyspace::atomic::{Charged, Done, Job, Returned};
 use crate::keyspace::databases::Keyspace;
-use crate::keyspace::quorum::Fetched;
-use crate::keyspace::quorum::shown;
+use crate::keyspace::quorum::{Fetched, shown};
 use crate::machine::time;
 use crate::reply_budget::ReplyValues;
 use crate::session::Caller;
-use dkvs_resp::Reply;
 
 /// Starts a command, whether or not the result is polled.
 pub(crate) fn begin(

@@ -8,10 +8,10 @@ use std::iter;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command, Item, Items, Reply as StepReply, Shape, double_text};
+use dkvs_resp::Reply;
 use smallvec::{SmallVec, smallvec};
 
 use crate::failure::Failure;
-use dkvs_resp::Reply;
 
 pub(crate) struct Plan {
     /// No two have the same key.

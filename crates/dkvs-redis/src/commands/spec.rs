@@ -5,6 +5,7 @@ use dkvs::Operation;
 use dkvs_auth::Role;
 use dkvs_commands::Support;
 use dkvs_proto::message::front_end::TopicKind;
+use dkvs_resp::Reply;
 use futures::future::BoxFuture;
 
 use crate::commands::plan::Plan;
@@ -13,7 +14,6 @@ use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, Session};
-use dkvs_resp::Reply;
 
 pub(crate) type Answer = Result<Reply, Failure>;
 

@@ -1,12 +1,11 @@
 //! What handlers share: a task for a command, and many keys side by side.
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream;
+use dkvs_resp::Reply;
+use futures::{StreamExt, stream};
 
 use crate::commands::spec::{Answer, Running};
 use crate::failure::Failure;
-use dkvs_resp::Reply;
 
 /// Limit on the keys of one command that are in flight at once.
 pub(crate) const BESIDE_MAX: usize = 64;

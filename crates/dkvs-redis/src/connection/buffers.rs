@@ -7,9 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use dkvs_metrics::{Budget, Permit};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-
 use dkvs_resp::{Reply, Version};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::reply_budget::COPY_LEN_MAX;
 

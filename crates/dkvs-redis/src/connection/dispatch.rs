@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason;
+use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
@@ -19,7 +20,6 @@ use crate::peers::drain::WhileDraining;
 use crate::refusals;
 use crate::scripts::eval::{eval, parse_eval};
 use crate::session::Replies;
-use dkvs_resp::Reply;
 
 impl Connection {
     /// Starts a command, which may still be in flight when this returns.

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use bytes::BytesMut;
+use dkvs_resp::ProtocolError;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,6 @@ use super::{Connection, End};
 use crate::clients::Activity;
 use crate::reply_budget::STALL_MAX;
 use crate::session::Session;
-use dkvs_resp::ProtocolError;
 
 /// Bytes to read at once.
 const READ_LEN: usize = 16 * 1024;

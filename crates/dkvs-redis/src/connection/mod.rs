@@ -30,6 +30,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use dkvs_metrics::Permit;
 use dkvs_proto::message::refused::RefusalReason;
+use dkvs_resp::{Decoder, ProtocolError};
 use dkvs_tls::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::Decoder as _;
@@ -44,7 +45,6 @@ use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
 use crate::session::{Session, Watch};
-use dkvs_resp::{Decoder, ProtocolError};
 
 /// Initial estimate of a reply's length.
 const VALUE_LEN_FIRST: usize = 256 * 1024;

@@ -1,10 +1,10 @@
 //! The commands between `MULTI` and `EXEC`.
 
 use bytes::Bytes;
+use dkvs_resp::{ProtocolError, REQUEST_LEN_MAX};
 
 use crate::commands::spec::Spec;
 use crate::keyspace::databases;
-use dkvs_resp::{ProtocolError, REQUEST_LEN_MAX};
 
 pub(crate) struct Queue {
     pub(crate) commands: Vec<Queued>,

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use dkvs_metrics::Outcome;
+use dkvs_resp::{Reply, Version};
 use tokio::time::{Instant, timeout};
 
 use super::io::WRITE_LEN;
 use super::{Connection, End};
 use crate::commands::spec::{Answer, Running, Spec};
 use crate::connection::footprint::Footprint;
-use dkvs_resp::{Reply, Version};
 
 /// Limit on a connection's commands in flight.
 const COMMANDS_MAX: usize = 256;

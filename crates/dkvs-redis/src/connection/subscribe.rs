@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use dkvs_proto::message::front_end::TopicKind;
+use dkvs_resp::Reply;
 
 use super::io::WRITE_LEN;
 use super::{Connection, End};
 use crate::commands::spec::Spec;
 use crate::pubsub::Subscriber;
-use dkvs_resp::Reply;
 
 impl Connection {
     /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`

@@ -9,6 +9,7 @@ use std::iter;
 
 use bytes::Bytes;
 use dkvs_commands::Command;
+use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::pipeline::outcome;
@@ -24,7 +25,6 @@ use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
-use dkvs_resp::Reply;
 
 const SEVERAL_KEYS: Failure =
     Failure::fixed("ERR WATCH takes one key here: DKVS cannot check several keys in one step");

@@ -5,12 +5,12 @@
 
 use std::sync::OnceLock;
 
+use dkvs_lua::STACK_LEN;
 use futures::FutureExt;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::failure::Failure;
 use crate::machine;
-use dkvs_lua::STACK_LEN;
 
 /// Each may take the memory of one script.
 pub(crate) const THREADS_MAX: usize = 16;

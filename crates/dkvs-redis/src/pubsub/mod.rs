@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use dkvs_commands::glob;
 use dkvs_metrics::Budget;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
@@ -20,7 +21,6 @@ use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
 use crate::address::Address;
-use dkvs_commands::glob;
 
 /// Longest message, with its channel.
 pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
+use dkvs_resp::Reply;
 use tokio::sync::Notify;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
 use crate::failure::Failure;
 use crate::metrics::Metrics;
-use dkvs_resp::Reply;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
 const WAITING_LEN_MAX: usize = 32 << 20;

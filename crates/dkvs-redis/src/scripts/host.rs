@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::Slot;
 use dkvs_proto::message::front_end::Published;
+use dkvs_resp::Reply;
 
 use super::Invocation;
 use crate::commands::handlers::{pubsub, server};
@@ -15,7 +16,6 @@ use crate::failure::Failure;
 use crate::keyspace::databases;
 use crate::machine;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
-use dkvs_resp::Reply;
 
 pub(super) struct Host<'a> {
     invocation: &'a Invocation,

@@ -15,14 +15,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::Slot;
+use dkvs_lua::{Sandbox, Script};
+use dkvs_resp::Version;
 
 use self::host::Host;
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Returned, ScriptRun};
 use crate::machine::time;
 use crate::pubsub::Subscriptions;
-use dkvs_lua::{Sandbox, Script};
-use dkvs_resp::Version;
 
 /// One `EVAL`, with what it needs of its caller.
 pub(crate) struct Invocation {

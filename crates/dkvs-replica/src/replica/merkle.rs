@@ -242,13 +242,13 @@ fn decode(bytes: &Bytes) -> Option<Leaves> {
 
 #[cfg(test)]
 mod tests {
-    use crate::disk::entry::Stored;
     use std::collections::BTreeMap;
 
     use dkvs_core::causal::entry::Entry;
     use dkvs_core::causal::record::Record;
 
     use super::*;
+    use crate::disk::entry::Stored;
     use crate::disk::pages::Corrupt;
     use crate::disk::{key_at, place_of};
 

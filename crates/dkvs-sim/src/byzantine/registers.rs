@@ -12,6 +12,7 @@ use dkvs_core::membership::view::DiskId;
 use dkvs_core::register::state::{Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Kind, Round, Value, name_of};
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_fake_disk::flip;
 use dkvs_proto::message::Request;
 use dkvs_proto::message::admin::AdminRequest;
 use dkvs_proto::message::client::ClientRequest;
@@ -24,7 +25,6 @@ use rand::{Rng, RngExt};
 
 use super::Byzantine;
 use crate::seed::pick;
-use dkvs_fake_disk::flip;
 
 impl Byzantine {
     /// Draws a request that a server might send about registers.

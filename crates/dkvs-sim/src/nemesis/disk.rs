@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dkvs_fake_disk::DiskConditions;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -11,7 +12,6 @@ use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
 use crate::registers::losses;
 use crate::seed::pick;
 use crate::world::World;
-use dkvs_fake_disk::DiskConditions;
 
 /// Draws a fault that damages data. It needs `World::may_damage`.
 pub(super) fn damage(plan: &Plan, random: &mut StdRng) -> Option<Fault> {

@@ -37,6 +37,7 @@
 
 use std::time::Duration;
 
+use dkvs_fake_disk::DiskConditions;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -47,7 +48,6 @@ use crate::invariants::acknowledged_writes_reach_all_owners::HINTED;
 use crate::plan::{Plan, Rests};
 use crate::seed::{self, pick};
 use crate::world::{World, owner};
-use dkvs_fake_disk::DiskConditions;
 
 /// Part of a dying disk's commits that fail.
 const FAILING: f64 = 0.2;

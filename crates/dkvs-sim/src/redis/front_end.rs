@@ -8,6 +8,7 @@ use std::time::Duration;
 use dkvs_cluster::Server;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_fake_disk::FakeStore;
 use dkvs_redis::Config;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_replica::WallClock;
@@ -26,7 +27,6 @@ use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::now;
-use dkvs_fake_disk::FakeStore;
 
 /// Pause between two looks at whether the front end must stop.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);

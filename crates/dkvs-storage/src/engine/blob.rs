@@ -7,18 +7,19 @@
 //! A file is written once. A value's checksum is in its [`Pointer`]. Only [garbage collection](super::blob_gc) reads
 //! the directory, which names the key to look up to see whether a value is live.
 
-use super::{manifest::BlobFile, value::Pointer};
-use crate::{StoreError, files};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::{Buf, BufMut, Bytes};
-use std::{
-    collections::BTreeMap,
-    fs::{self, File},
-    io::{self, BufWriter, Write},
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering},
-};
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::manifest::BlobFile;
+use super::value::Pointer;
+use crate::{StoreError, files};
 
 /// A file takes no more values beyond this length. Garbage collection works on whole files, so this bounds its steps.
 const FILE_LEN_MAX: u64 = 32 << 20;

@@ -3,16 +3,15 @@
 //! A step is small, so it works on a nearly full disk and interleaves with flushes. A value is live if its tree points
 //! to it. Nothing else changes the trees' entries meanwhile, because flushes run on the same thread.
 
-use super::{
-    Engine,
-    blob::Listed,
-    budget::{COPIES_MAX, GarbageBudget},
-    edit::Edit,
-    manifest::{BlobFile, Manifest},
-    value::Value,
-};
-use crate::StoreError;
 use std::collections::{BTreeMap, BTreeSet};
+
+use super::Engine;
+use super::blob::Listed;
+use super::budget::{COPIES_MAX, GarbageBudget};
+use super::edit::Edit;
+use super::manifest::{BlobFile, Manifest};
+use super::value::Value;
+use crate::StoreError;
 
 /// The live bytes that a step copies, unless its first file has more.
 pub(crate) const STEP_BYTES: u64 = 16 << 20;

@@ -9,12 +9,11 @@
 //! | is quiet | a fifth of them |
 //! | nears the end of its disk | half of the space that is left for new data |
 
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
 use crate::files;
-use std::{
-    path::PathBuf,
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
 
 const BUSY_SHARE: u64 = 2;
 const QUIET_SHARE: u64 = 5;

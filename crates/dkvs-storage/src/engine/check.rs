@@ -14,14 +14,15 @@
 //! It leaves out the blocks of tables, and whole files that were replaced by older ones.
 //! [`DataDir`](crate::DataDir) notices the latter.
 
-use crate::{StoreError, files::unreadable};
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
+use std::path::Path;
+
 use bytes::Buf;
-use std::{
-    fs::{self, File},
-    io::{ErrorKind, Read, Seek, SeekFrom},
-    path::Path,
-};
 use xxhash_rust::xxh3::xxh3_128;
+
+use crate::StoreError;
+use crate::files::unreadable;
 
 /// The end of a table or version has a magic number, a version and a kind of checksum, then checksum,
 /// position and length of its list of parts.

@@ -7,16 +7,14 @@
 //!
 //! Both threads look at all trees after each flush, and once a second. So no tree waits for a request that was lost.
 
-use super::{
-    Engine,
-    budget::{COPIES_MAX, GarbageBudget, Planner},
-    tree::{TREES, Tree},
-};
-use crate::{
-    StoreError,
-    condition::{Condition, RETRY_PAUSE},
-};
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Engine;
+use super::budget::{COPIES_MAX, GarbageBudget, Planner};
+use super::tree::{TREES, Tree};
+use crate::StoreError;
+use crate::condition::{Condition, RETRY_PAUSE};
 
 /// This much garbage in a tree is never worth a major compaction.
 const SLACK: u64 = 1 << 20;

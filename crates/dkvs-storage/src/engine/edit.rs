@@ -10,20 +10,20 @@
 //!
 //! So a crash can only overstate garbage. An edit that has failed may be made again.
 
-use super::{
-    Engine,
-    blob::{self, BlobWriter},
-    manifest::{BlobFile, Manifest},
-    tree::{self, TREES, tree_of},
-    value::{BLOB_LEN_MIN, Value},
-};
-use crate::{HEAD_LEN, Keyspace, StoreError, memtable::Memtable};
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
-use std::{
-    collections::BTreeMap,
-    sync::{PoisonError, atomic::Ordering},
-};
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::Engine;
+use super::blob::{self, BlobWriter};
+use super::manifest::{BlobFile, Manifest};
+use super::tree::{self, TREES, tree_of};
+use super::value::{BLOB_LEN_MIN, Value};
+use crate::memtable::Memtable;
+use crate::{HEAD_LEN, Keyspace, StoreError};
 
 pub(crate) struct Edit<'a> {
     engine: &'a Engine,

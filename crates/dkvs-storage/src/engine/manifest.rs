@@ -9,10 +9,14 @@
 //! Live bytes only steer garbage collection. After a crash they may be too low, which causes a collection that
 //! counts them anew. They never cause data to be removed.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use bytes::{Buf, BufMut};
+
 use super::tree::{TREES, TREES_BEFORE_REGISTERS};
 use crate::{StoreError, files};
-use bytes::{Buf, BufMut};
-use std::{collections::BTreeMap, fs, path::Path};
 
 pub(crate) const NAME: &str = "MANIFEST";
 

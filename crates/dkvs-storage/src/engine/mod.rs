@@ -30,22 +30,18 @@ pub(crate) mod compaction;
 
 pub(crate) mod check;
 
-use self::{
-    blob::Blobs,
-    manifest::Manifest,
-    tree::{Caches, Tree, tree_of, trees_of},
-    value::Value,
-};
-use crate::{Keyspace, StoreError, files};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
 use bytes::Bytes;
 use lsm_tree::{Cache, DescriptorTable};
-use std::{
-    path::{Path, PathBuf},
-    sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+
+use self::blob::Blobs;
+use self::manifest::Manifest;
+use self::tree::{Caches, Tree, tree_of, trees_of};
+use self::value::Value;
+use crate::{Keyspace, StoreError, files};
 
 const TREES_DIR: &str = "trees";
 const BLOBS_DIR: &str = "blobs";

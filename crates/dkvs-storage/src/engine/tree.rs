@@ -6,22 +6,20 @@
 //! Nobody reads an older state of a tree. So the library may drop replaced entries and the inputs of a compaction at
 //! once, and their space comes back.
 
-use super::{check::check_tree, value::Value};
-use crate::{Keyspace, StoreError, files};
+use std::fs;
+use std::ops::{Bound, Range};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+
 use bytes::Bytes;
-use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
-    compaction::Leveled, config::PinningPolicy,
-};
-use std::{
-    fs,
-    ops::{Bound, Range},
-    path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
+
+use super::check::check_tree;
+use super::value::Value;
+use crate::{Keyspace, StoreError, files};
 
 const SHARDS: usize = 8;
 

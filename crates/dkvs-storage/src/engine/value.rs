@@ -5,8 +5,9 @@
 //!   u8 1 | u64 blob file | u64 offset | u32 length | u64 checksum | the value's first HEAD_LEN bytes
 //! ```
 
-use crate::{HEAD_LEN, Head};
 use bytes::{Buf, BufMut, Bytes};
+
+use crate::{HEAD_LEN, Head};
 
 /// Values of this length and more go to blob files. Of a shorter one, head and pointer would be a third.
 pub(crate) const BLOB_LEN_MIN: usize = 4 * HEAD_LEN;

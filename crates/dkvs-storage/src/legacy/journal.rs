@@ -7,17 +7,15 @@
 //!            u32 stored length | key | stored value
 //! ```
 
-use super::{MAGIC, hole};
-use crate::{
-    StoreError,
-    files::{self, unreadable},
-};
+use std::fs::{self, File};
+use std::path::Path;
+
 use bytes::Buf;
-use std::{
-    fs::{self, File},
-    path::Path,
-};
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::{MAGIC, hole};
+use crate::StoreError;
+use crate::files::{self, unreadable};
 
 pub(super) const ENDING: &str = ".jnl";
 

@@ -14,19 +14,18 @@ mod journal;
 
 mod wal;
 
-use crate::{
-    Keyspace, StoreError,
-    engine::{check::check_tree, tree::read_error},
-    files::{self, unreadable},
-    memtable::Memtable,
-    merge::{Layer, merge},
-};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
 use bytes::Bytes;
 use fjall::{Database, KeyspaceCreateOptions};
-use std::{
-    fs::{self, File},
-    path::{Path, PathBuf},
-};
+
+use crate::engine::check::check_tree;
+use crate::engine::tree::read_error;
+use crate::files::{self, unreadable};
+use crate::memtable::Memtable;
+use crate::merge::{Layer, merge};
+use crate::{Keyspace, StoreError};
 
 /// The names in a database of fjall, beside its journals.
 const DATABASE: [&str; 3] = ["keyspaces", "lock", "version"];

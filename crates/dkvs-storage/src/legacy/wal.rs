@@ -2,15 +2,16 @@
 //!
 //! So only the very end of it may be torn, as a kill leaves it. Anything else might be corruption, and is refused.
 
-use super::hole;
-use crate::{
-    StoreError,
-    files::unreadable,
-    memtable::Memtable,
-    wal::{frame, segments},
-};
+use std::fs;
+use std::path::Path;
+
 use bytes::Bytes;
-use std::{fs, path::Path};
+
+use super::hole;
+use crate::StoreError;
+use crate::files::unreadable;
+use crate::memtable::Memtable;
+use crate::wal::{frame, segments};
 
 /// Written over zeros when all earlier segments are synced.
 const HEADER: &[u8; 8] = b"DKVSLOG\x01";

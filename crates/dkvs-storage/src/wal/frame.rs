@@ -7,10 +7,12 @@
 //! ```
 //! Integers are little-endian, and checksums are XXH3.
 
-use crate::{Batch, Keyspace};
-use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};
+
+use bytes::{Buf, Bytes};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+use crate::{Batch, Keyspace};
 
 const BEGIN: u8 = 0xd5;
 const END: u8 = 0xe5;

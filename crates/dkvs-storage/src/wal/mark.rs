@@ -9,17 +9,14 @@
 //! Commits do not wait for a sync of the mark itself, which would double their latency. It is synced once a
 //! second. So after a power cut it may be that much behind, but it is never ahead.
 
-use crate::{
-    StoreError,
-    files::{self, unreadable},
-};
-use std::{
-    fs::{File, OpenOptions},
-    io::{self, Read},
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::StoreError;
+use crate::files::{self, unreadable};
 
 const NAME: &str = "SYNCED";
 

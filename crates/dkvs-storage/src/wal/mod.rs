@@ -21,18 +21,16 @@ pub(crate) mod mark;
 
 pub(crate) mod recovery;
 
-use crate::{Batch, StoreError};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, IoSlice, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
-use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, IoSlice, Seek, SeekFrom, Write},
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+
+use crate::{Batch, StoreError};
 
 /// The WAL's directory within the store's.
 pub(crate) const DIR: &str = "log";

@@ -11,19 +11,18 @@
 //! clean: they read well until they leave the page cache, and another sync succeeds without writing them. So a
 //! segment with such commits is written again, to a new file.
 
-use super::{HEADER, Segment, frame, mark::SyncMark, segments};
-use crate::{
-    StoreError,
-    files::{self, sync_dir, unreadable},
-    memtable::Memtable,
-};
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
 use bytes::Bytes;
-use std::{
-    fs::{self, OpenOptions},
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+
+use super::mark::SyncMark;
+use super::{HEADER, Segment, frame, segments};
+use crate::StoreError;
+use crate::files::{self, sync_dir, unreadable};
+use crate::memtable::Memtable;
 
 /// A segment that an earlier run has left.
 pub(crate) struct Recovered {

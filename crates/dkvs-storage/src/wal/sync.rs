@@ -1,20 +1,16 @@
 //! The thread that waits for the disk: it syncs the WAL, once for all commits that wait (group commit).
 
-use super::{Segment, mark::SyncMark};
-use crate::{
-    StoreError,
-    condition::Condition,
-    throttle::{CommitNotice, Throttle},
-};
-use std::{
-    fs::File,
-    sync::{
-        Arc,
-        atomic::Ordering,
-        mpsc::{self, RecvTimeoutError},
-    },
-    time::{Duration, Instant},
-};
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use super::Segment;
+use super::mark::SyncMark;
+use crate::StoreError;
+use crate::condition::Condition;
+use crate::throttle::{CommitNotice, Throttle};
 
 /// A message for the sync thread.
 pub(crate) enum Sync {

@@ -1,11 +1,14 @@
 //! A flipped bit in any file of the store, or the loss of one, leads to an error or does no harm. It never leads to a
 //! wrong answer.
 
-use crate::kit::{Content, NO_LIMIT, copy, files, temporary, try_open};
+use std::fs;
+use std::path::Path;
+
 use bytes::Bytes;
 use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
-use std::{fs, path::Path};
 use tempfile::TempDir;
+
+use crate::kit::{Content, NO_LIMIT, copy, files, temporary, try_open};
 
 /// The other keyspaces are stored like these. Each one more would lengthen the tests.
 const KEYSPACES: [Keyspace; 5] =

@@ -1,11 +1,10 @@
 //! A data directory knows its owner, its format, and how it was left.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
 use dkvs_storage::{Batch, DataDir, DataDirError, DiskConfig, DiskStore, Durability, Keyspace, Start, Store};
-use std::{
-    fs,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-};
 use tempfile::TempDir;
 
 const OWNER: &str = "127.0.0.1 1234";

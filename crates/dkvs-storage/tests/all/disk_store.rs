@@ -1,21 +1,20 @@
 //! Tests of the store on disk: its threads, reopening, crashes, and logs that fill up.
 
-use crate::kit::{NO_LIMIT, copy, eventually, temporary};
-use bytes::Bytes;
-use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
-use std::{
-    fs,
-    io::{BufRead, BufReader},
-    path::Path,
-    pin::pin,
-    process::{Command, Stdio},
-    sync::{Arc, mpsc},
-    task::{Context, Waker},
-    time::Duration,
-};
-use tokio::time::timeout;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::pin::pin;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Waker};
+use std::time::Duration;
 
 use Keyspace::{Meta, Records};
+use bytes::Bytes;
+use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
+use tokio::time::timeout;
+
+use crate::kit::{NO_LIMIT, copy, eventually, temporary};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const CHILD_DIR: &str = "DKVS_STORAGE_TEST_DIR";

@@ -1,13 +1,12 @@
 //! What the tests of the store on disk share.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use dkvs_storage::{Contents, DiskConfig, DiskStore, Keyspace, ScanLimit, StoreError};
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    time::{Duration, Instant},
-};
 use tempfile::TempDir;
 
 pub(crate) const NO_LIMIT: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };

@@ -1,11 +1,16 @@
 //! The store gives space back by itself, and writes long values once.
 
-use crate::kit::{Content, NO_LIMIT, content, eventually, files, temporary};
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use bytes::Bytes;
 use dkvs_storage::{
     Batch, Contents, DiskConfig, DiskStore, Durability, HEAD_LEN, Keyspace, Store, StoreError,
 };
-use std::{fs, path::Path, sync::atomic::Ordering, time::Duration};
+
+use crate::kit::{Content, NO_LIMIT, content, eventually, files, temporary};
 
 const MIB: usize = 1 << 20;
 

@@ -1,21 +1,19 @@
 //! The promises of the `Store` trait. Every store runs this suite.
 
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use Keyspace::{Meta, Records};
 use bytes::Bytes;
 use dkvs_storage::{
     Batch, DiskConfig, DiskStore, Durability, Keyspace, MemoryStore, ScanLimit, Store, StoreError,
 };
 use proptest::prelude::*;
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    pin::{Pin, pin},
-    sync::{Arc, mpsc},
-    task::{Context, Poll, Wake, Waker},
-    time::Duration,
-};
 use tempfile::TempDir;
-
-use Keyspace::{Meta, Records};
 
 const NO_LIMIT: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,11 +1,15 @@
 //! What was synced is there after a start, or the store does not open. What was not synced may be torn in any way, and
 //! the store opens with the whole batches before the tear.
 
-use crate::kit::{Content, content, copy, temporary, try_open};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use bytes::Bytes;
 use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
 use tempfile::TempDir;
+
+use crate::kit::{Content, content, copy, temporary, try_open};
 
 const LOG: &str = "log/1.log";
 const MARK: &str = "log/SYNCED";

@@ -42,10 +42,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-pub use dkvs_commands::{Collection, CommandError};
 // For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use dkvs_commands::{Class, Command, Reply, Slot};
+pub use dkvs_commands::{Collection, CommandError};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::KEY_LEN_MAX;
 pub use dkvs_core::membership::view::{Db0, Features};

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_auth::Credential;
-use dkvs_commands::is;
+use dkvs_commands::{integer, is};
+use dkvs_resp::{Reply, Version};
 
 use crate::clients::{Client, DEFAULT_USER};
 use crate::cluster::QuorumChoice;
@@ -13,8 +14,6 @@ use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases;
 use crate::session::{Replies, Session};
-use dkvs_commands::integer;
-use dkvs_resp::{Reply, Version};
 
 /// The Redis version that this front end emulates.
 pub(crate) const REDIS_VERSION: &str = "7.2.0";

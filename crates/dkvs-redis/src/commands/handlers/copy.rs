@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply as StepReply, is};
+use dkvs_resp::Reply;
 
 use crate::cluster::RegisterName;
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-
 use crate::keyspace::databases::{self, Keyspace};
 use crate::session::Caller;
-use dkvs_resp::Reply;
 
 /// `COPY source destination [DB number] [REPLACE]`
 pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Running, Failure> {

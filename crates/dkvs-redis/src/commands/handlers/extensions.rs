@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use dkvs::{Context, KeyReport, Partition, ServerName};
-use dkvs_commands::{CommandError, ParseError};
-
+use dkvs_commands::{CommandError, ParseError, integer};
+use dkvs_resp::Reply;
 use futures::FutureExt;
 use futures::future::join_all;
 
@@ -15,8 +15,6 @@ use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::session::{Caller, Session};
-use dkvs_commands::integer;
-use dkvs_resp::Reply;
 
 /// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
 pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {

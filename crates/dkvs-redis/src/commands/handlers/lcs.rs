@@ -5,10 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{Command, Reply as StepReply, integer, is};
+use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 use crate::commands::plan::Plan;
 use crate::failure::Failure;
-use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 /// Limit on the table's cells. It is that of Redis, whose cells have four bytes.
 const CELLS_MAX: usize = BULK_LEN_MAX / 4;

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use dkvs::register::{DATABASES, Db0};
 use dkvs::{KeyPage, Partition};
-use dkvs_commands::{Command, KeyCommand, Reply as StepReply, cursor, is};
+use dkvs_commands::{Command, KeyCommand, Reply as StepReply, cursor, glob, integer, is};
+use dkvs_resp::Reply;
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -21,9 +22,6 @@ use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine;
 use crate::session::Caller;
-use dkvs_commands::glob;
-use dkvs_commands::integer;
-use dkvs_resp::Reply;
 
 /// The default `COUNT` of `SCAN`, as in Redis.
 const COUNT_DEFAULT: usize = 10;

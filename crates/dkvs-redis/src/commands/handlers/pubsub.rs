@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
+use dkvs_resp::Reply;
 
 use super::server::too_many;
 use crate::commands::spec::Running;
@@ -14,7 +15,6 @@ use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::pubsub::MESSAGE_LEN_MAX;
 use crate::session::Caller;
-use dkvs_resp::Reply;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
 pub(crate) fn publish(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {

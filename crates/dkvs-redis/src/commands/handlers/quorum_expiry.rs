@@ -8,15 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::EXPIRES_MAX;
 use dkvs_commands::{Command, CommandError, KeyCommand, Lifetime, StringCommand, Time, Unit};
+use dkvs_resp::Reply;
 
 use crate::cluster::Expiry;
 use crate::commands::spec::Running;
 use crate::failure::Failure;
-use crate::keyspace::quorum::Edit;
-use crate::keyspace::quorum::shown;
+use crate::keyspace::quorum::{Edit, shown};
 use crate::machine::time;
 use crate::session::Caller;
-use dkvs_resp::Reply;
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`, each with `key time [NX | XX | GT | LT]`
 pub(crate) fn expire(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {

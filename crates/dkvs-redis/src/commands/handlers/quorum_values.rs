@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Lifetime, ParseError, Presence, StringCommand};
+use dkvs_resp::Reply;
 use futures::{StreamExt, stream};
 
 use super::quorum_expiry::expiry;
@@ -13,11 +14,9 @@ use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
 use crate::failure::Failure;
-use crate::keyspace::quorum::Edit;
-use crate::keyspace::quorum::shown;
+use crate::keyspace::quorum::{Edit, shown};
 use crate::reply_budget::ReplyValues;
 use crate::session::Caller;
-use dkvs_resp::Reply;
 
 /// The forms of `SET` that have to read the key first, as the metrics name them.
 pub(crate) const READING_SETS: [&str; 4] = ["SET NX", "SET XX", "SET GET", "SET KEEPTTL"];

@@ -6,15 +6,14 @@
 use bytes::Bytes;
 use dkvs::register::RegisterError;
 use dkvs_commands::{Command, Reply as StepReply};
+use dkvs_resp::Reply;
 
 use crate::cluster::RegisterName;
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-
 use crate::session::Caller;
-use dkvs_resp::Reply;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");
 

@@ -6,6 +6,7 @@
 //! the next.
 
 use bytes::Bytes;
+use dkvs_resp::Reply;
 use sha1::{Digest, Sha1};
 
 use crate::address::Address;
@@ -13,7 +14,6 @@ use crate::commands::spec::Answer;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::session::Session;
-use dkvs_resp::Reply;
 
 /// `SENTINEL GET-MASTER-ADDR-BY-NAME name`
 pub(crate) fn master_address(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {

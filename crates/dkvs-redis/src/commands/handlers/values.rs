@@ -7,11 +7,11 @@ use dkvs::register::Kind;
 use dkvs_commands::{
     Command, CommandError, KeyCommand, Reply as StepReply, SeveralKeys, StringCommand, integer, is,
 };
+use dkvs_resp::Reply;
 
 use crate::commands::plan::{Distinct, Plan, Step, answer};
 use crate::failure::Failure;
 use crate::machine;
-use dkvs_resp::Reply;
 
 const EXISTS: Command = Command::Key(KeyCommand::Exists);
 const YES: StepReply = StepReply::Integer(1);

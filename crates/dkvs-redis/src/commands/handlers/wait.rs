@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_commands::integer;
+use dkvs_resp::Reply;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::QuorumChoice;
@@ -14,8 +16,6 @@ use crate::commands::spec::Running;
 use crate::commands::tasks::each;
 use crate::failure::Failure;
 use crate::session::{Caller, RecentWrites};
-use dkvs_commands::integer;
-use dkvs_resp::Reply;
 
 /// Pause before retrying a read that missed its quorum.
 const PAUSE: Duration = Duration::from_millis(20);

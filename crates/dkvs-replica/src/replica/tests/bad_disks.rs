@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use dkvs_core::merkle::Leaves;
-
-use crate::disk::partition_at;
+use dkvs_fake_disk::DiskConditions;
 
 use super::*;
-use dkvs_fake_disk::DiskConditions;
+use crate::disk::partition_at;
 
 const SEEDS: u64 = 100;
 const STEPS: u64 = 120;

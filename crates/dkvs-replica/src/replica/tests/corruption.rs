@@ -2,9 +2,8 @@
 
 use dkvs_core::merkle::Leaves;
 
-use crate::disk::partition_at;
-
 use super::*;
+use crate::disk::partition_at;
 
 /// Shrinks the cache to the last entry read.
 fn no_memory(config: &mut ReplicaConfig) {

@@ -17,8 +17,10 @@ use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{Body, OpId, Record, Write};
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::ring::servers::ServerName;
+use dkvs_fake_disk::{Disk, FakeStore};
 use dkvs_net::Lease;
-use dkvs_proto::message::{self, replica::Cause};
+use dkvs_proto::message::replica::Cause;
+use dkvs_proto::message::{self};
 use rand::SeedableRng;
 use tokio::runtime::Builder;
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
@@ -28,7 +30,6 @@ use super::write::{ClientWrite, Made, Merged, Terms};
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint};
-use dkvs_fake_disk::{Disk, FakeStore};
 
 pub(crate) const KEY: Bytes = Bytes::from_static(b"k");
 
