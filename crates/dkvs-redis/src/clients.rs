@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
+use crate::lock;
 
 /// The user name of a client without a credential.
 pub(crate) const DEFAULT_USER: &str = "default";
@@ -103,7 +104,7 @@ impl Clients {
         let closed = CancellationToken::new();
         let client = Client { id, address, local, announced, since: now, closed, about: Mutex::new(about) };
         let client = Arc::new(client);
-        let mut open = self.lock();
+        let mut open = lock(&self.open);
         if open.len() >= max {
             return None;
         }
@@ -112,15 +113,15 @@ impl Clients {
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        self.lock().remove(&id);
+        lock(&self.open).remove(&id);
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        self.lock().values().cloned().collect()
+        lock(&self.open).values().cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.lock().len()
+        lock(&self.open).len()
     }
 
     /// The number of connections since the start.
@@ -130,7 +131,7 @@ impl Clients {
 
     /// Closes the connections whose credentials are no longer accepted.
     pub(crate) fn close_refused(&self, credentials: &Keys) {
-        for client in self.lock().values() {
+        for client in lock(&self.open).values() {
             if client.about().credential.as_ref().is_some_and(|credential| !credentials.accepts(credential)) {
                 client.closed.cancel();
             }
@@ -140,7 +141,7 @@ impl Clients {
     /// Closes connections that have timed out, and records which secrets the clients use.
     pub(crate) fn check(&self, idle_max: Option<Duration>, credentials: &Keys) {
         let open = Credential::open();
-        for client in self.lock().values() {
+        for client in lock(&self.open).values() {
             let about = client.about();
             let About { state, changed, ref credential, .. } = *about;
             credentials.shown(credential.as_ref().unwrap_or(&open));
@@ -154,10 +155,6 @@ impl Clients {
                 client.closed.cancel();
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -174,7 +171,7 @@ impl About {
 
 impl Client {
     pub(crate) fn about(&self) -> MutexGuard<'_, About> {
-        self.about.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.about)
     }
 
     pub(crate) fn enter(&self, state: Activity) {

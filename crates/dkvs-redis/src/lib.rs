@@ -35,6 +35,8 @@ mod session;
 #[doc(hidden)]
 pub mod testing;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use address::Address;
 pub use config::Config;
 pub use listener::serve;
@@ -45,4 +47,9 @@ pub use peers::inbox::Inbox;
 #[deprecated(note = "use the crate dkvs-resp")]
 pub mod protocol {
     pub use dkvs_resp::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX, Reply, Version};
+}
+
+/// Ignores poisoning. The data must be valid at every point where a holder could panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::Operation;
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
 use dkvs_proto::message::refused::RefusalReason;
+
+use crate::lock;
 
 /// The value of the metric label `door`.
 const FRONT_END: &str = "redis";
@@ -54,7 +56,7 @@ impl Metrics {
     }
 
     fn refusals_for(&self, is_wanted: impl Fn(RefusalReason) -> bool) -> Vec<(String, u64)> {
-        let refused = self.refused();
+        let refused = lock(&self.refused);
         let wanted = refused.iter().filter(|((reason, _), count)| **count > 0 && is_wanted(*reason));
         wanted.map(|((reason, command), count)| (reason.label(command), *count)).collect()
     }
@@ -62,15 +64,14 @@ impl Metrics {
     /// Adds `count` refusals of a command, and returns their number. Adding none makes the series appear, so that a
     /// monitor sees the first refusal as an increase.
     pub(crate) fn count_refusals(&self, reason: RefusalReason, command: &str, count: u64) -> u64 {
-        *self.refused().entry((reason, command.to_owned())).and_modify(|sum| *sum += count).or_insert(count)
+        *lock(&self.refused)
+            .entry((reason, command.to_owned()))
+            .and_modify(|sum| *sum += count)
+            .or_insert(count)
     }
 
     pub(crate) fn set_draining(&self, is_draining: bool) {
         self.is_draining.store(is_draining, Ordering::Relaxed);
-    }
-
-    fn refused(&self) -> MutexGuard<'_, BTreeMap<(RefusalReason, String), u64>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a connection until the result is dropped.
@@ -109,7 +110,7 @@ impl Source for Metrics {
         metrics.push(Metric::new("redis_draining", help, is_draining));
         let help =
             "Refused commands that Redis would have done. Without a reason, database 0 has quorum keys.";
-        metrics.extend(self.refused().iter().map(|((reason, command), count)| {
+        metrics.extend(lock(&self.refused).iter().map(|((reason, command), count)| {
             let metric = Metric::new("redis_refused_commands", help, Value::Counter(to_f64(*count)));
             let metric = metric.label("command", command);
             if *reason == RefusalReason::QuorumKeys { metric } else { metric.label("reason", reason.name()) }

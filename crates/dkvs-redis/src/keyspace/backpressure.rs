@@ -8,7 +8,7 @@
 //! only](dkvs::Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long ones.
 //! Long reads also wait while [`crate::reply_budget`] is overdrawn.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Call, Change, Cluster, QuorumChoice};
 use crate::failure::Failure;
+use crate::lock;
 use crate::reply_budget;
 
 /// Budget for reads in flight. Batches of reads have another of the same size, and so have writes.
@@ -171,16 +172,12 @@ impl Backpressure {
         let len = got.map_or(0, len);
         self.recent_len.saw(len);
         if Self::is_long(len) {
-            *self.long_at() = Some(Instant::now());
+            *lock(&self.long_at) = Some(Instant::now());
         }
     }
 
     fn has_long_since(&self, time: Instant) -> bool {
-        self.long_at().is_some_and(|long_at| long_at + self.timeout >= time)
-    }
-
-    fn long_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.long_at.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.long_at).is_some_and(|long_at| long_at + self.timeout >= time)
     }
 }
 

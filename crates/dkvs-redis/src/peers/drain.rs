@@ -10,8 +10,8 @@
 //! ports refuse connections.
 
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs::HealthState;
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::outbox::{Peer, Reach};
 use crate::failure::Failure;
+use crate::lock;
 
 /// How often the front end looks for a reason.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -114,24 +115,20 @@ impl Drain {
         if !self.is_on.load(Ordering::Relaxed) {
             return None;
         }
-        if let DrainState::Draining { reason, .. } = *self.lock() { Some(reason) } else { None }
+        if let DrainState::Draining { reason, .. } = *lock(&self.state) { Some(reason) } else { None }
     }
 
     /// Takes the latest finding. Returns whether all connections must close now.
     pub(crate) fn follow(&self, found: Option<Reason>, now: Instant) -> bool {
         let before = self.reason();
-        let must_close = self.lock().advance(found, now);
-        self.is_on.store(matches!(*self.lock(), DrainState::Draining { .. }), Ordering::Relaxed);
+        let must_close = lock(&self.state).advance(found, now);
+        self.is_on.store(matches!(*lock(&self.state), DrainState::Draining { .. }), Ordering::Relaxed);
         match self.reason() {
             after if after == before => {}
             Some(reason) => tracing::warn!("sending Redis clients to other servers: this one {reason}"),
             None => tracing::warn!("taking Redis clients again"),
         }
         must_close
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DrainState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

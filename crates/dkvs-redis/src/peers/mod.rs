@@ -9,7 +9,7 @@ pub(crate) mod inbox;
 pub(crate) mod drain;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use dkvs::ServerName;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
@@ -22,6 +22,7 @@ pub(crate) use self::outbox::Peer;
 use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
+use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
 
@@ -58,13 +59,13 @@ impl Peers {
     pub(crate) fn follow_ring(self: &Arc<Self>) -> Vec<Arc<Outbox>> {
         let remote = if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
         let mut left = Vec::new();
-        self.lock().retain(|name, (outbox, _)| {
+        lock(&self.outboxes).retain(|name, (outbox, _)| {
             let stays = remote.contains(name);
             left.extend((!stays).then(|| outbox.peer()).filter(Peer::takes_clients));
             stays
         });
         left.iter().filter_map(|peer| peer.address.as_ref()).for_each(|address| self.went_down(address));
-        let mut outboxes = self.lock();
+        let mut outboxes = lock(&self.outboxes);
         let open = |name: &ServerName| {
             let (outbox, closed) = (Arc::new(Outbox::new(name.clone())), CancellationToken::new());
             let peers = Arc::downgrade(self);
@@ -113,9 +114,5 @@ impl Peers {
         if self.drain_reason().is_none() && !is_unfit(self.inbox.health()) {
             self.subscriptions.tell_failover(address);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>> {
-        self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

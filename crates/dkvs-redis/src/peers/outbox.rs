@@ -5,7 +5,7 @@
 //! it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::ServerName;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::address::Address;
 use crate::cluster::Cluster;
+use crate::lock;
 use crate::pubsub::message_len;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -86,16 +87,16 @@ impl Outbox {
     }
 
     pub(super) fn peer(&self) -> Peer {
-        self.lock().peer.clone()
+        lock(&self.state).peer.clone()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.lock().waiting_len >= WAITING_LEN_MAX
+        lock(&self.state).waiting_len >= WAITING_LEN_MAX
     }
 
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, message: Published) -> Option<oneshot::Receiver<u32>> {
-        let mut state = Some(self.lock()).filter(|state| state.waiting_len < WAITING_LEN_MAX)?;
+        let mut state = Some(lock(&self.state)).filter(|state| state.waiting_len < WAITING_LEN_MAX)?;
         let (publisher, count) = state.peer.is_up().then(oneshot::channel).unzip();
         state.waiting_len += message_len(&message);
         state.waiting.push_back((message, publisher));
@@ -152,7 +153,7 @@ impl Outbox {
                 (None, false) => return Reach::Silent,
             };
         let host = if host.is_empty() { self.server.host().to_string() } else { host };
-        self.lock().peer.address = Some(Address { host, port });
+        lock(&self.state).peer.address = Some(Address { host, port });
         Reach::Fit
     }
 
@@ -169,7 +170,7 @@ impl Outbox {
     }
 
     fn take(&self) -> Option<Vec<QueuedMessage>> {
-        let (mut state, mut batch, mut len) = (self.lock(), Vec::new(), 0);
+        let (mut state, mut batch, mut len) = (lock(&self.state), Vec::new(), 0);
         while len < REQUEST_LEN
             && let Some(waiting) = state.waiting.pop_front()
         {
@@ -182,14 +183,10 @@ impl Outbox {
 
     /// Records how a request has ended.
     fn note(&self, reach: Reach) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.peer.reach = reach;
         if !state.peer.is_up() {
             (state.waiting, state.waiting_len) = (VecDeque::new(), 0);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OutboxState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,7 +10,7 @@
 mod subscriber;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_commands::glob;
@@ -21,6 +21,7 @@ use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
 use crate::address::Address;
+use crate::lock;
 
 /// Longest message, with its channel.
 pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
@@ -96,17 +97,17 @@ impl Subscriptions {
 
     /// The number of clients here that have subscribed to exactly this topic.
     pub(crate) fn subscribers(&self, topic: &Topic) -> usize {
-        self.lock()[topic.kind as usize].get(&topic.name).map_or(0, BTreeMap::len)
+        lock(&self.tables)[topic.kind as usize].get(&topic.name).map_or(0, BTreeMap::len)
     }
 
     /// The number of topics of a kind that have a subscriber here.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
-        self.lock()[kind as usize].len()
+        lock(&self.tables)[kind as usize].len()
     }
 
     /// The topics of the pattern's kind that match it, as many as fit an answer.
     pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
-        let (tables, mut len) = (self.lock(), 0);
+        let (tables, mut len) = (lock(&self.tables), 0);
         let names = tables[pattern.kind as usize].keys().filter(|name| is_match(&pattern.name, name));
         let fits = |name: &&Bytes| {
             len += name.len();
@@ -117,7 +118,7 @@ impl Subscriptions {
     }
 
     fn receivers(&self, channel: &Topic) -> Vec<Receiver> {
-        let tables = self.lock();
+        let tables = lock(&self.tables);
         let direct = tables[channel.kind as usize].get(&channel.name).map(|mailboxes| (None, mailboxes));
         let matches =
             |pattern: &Bytes| channel.kind == TopicKind::Channel && is_match(pattern, &channel.name);
@@ -132,23 +133,19 @@ impl Subscriptions {
     }
 
     fn add(&self, topic: Topic, mailbox: &Arc<Mailbox>) {
-        self.lock()[topic.kind as usize]
+        lock(&self.tables)[topic.kind as usize]
             .entry(topic.name)
             .or_default()
             .insert(mailbox.client.id, mailbox.clone());
     }
 
     fn remove(&self, kind: TopicKind, name: &Bytes, client: u64) {
-        let table = &mut self.lock()[kind as usize];
+        let table = &mut lock(&self.tables)[kind as usize];
         if let Some(mailboxes) = table.get_mut(name) {
             mailboxes.remove(&client);
             if mailboxes.is_empty() {
                 table.remove(name);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [Table; 3]> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

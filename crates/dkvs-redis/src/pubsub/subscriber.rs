@@ -1,7 +1,7 @@
 //! One connection's subscriptions, and the messages that wait for it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_metrics::{Budget, Permit};
@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
 use crate::failure::Failure;
+use crate::lock;
 use crate::metrics::Metrics;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
@@ -94,7 +95,7 @@ impl Subscriber {
 
     /// The number of messages that wait.
     pub(crate) fn waiting(&self) -> usize {
-        self.mailbox.lock().messages.len()
+        lock(&self.mailbox.waiting).messages.len()
     }
 
     /// Completes when a message waits.
@@ -106,7 +107,7 @@ impl Subscriber {
 
     /// Takes the oldest message.
     pub(crate) fn pop(&self) -> Option<Reply> {
-        let mut waiting = self.mailbox.lock();
+        let mut waiting = lock(&self.mailbox.waiting);
         let (delivery, pattern) = waiting.messages.pop_front()?;
         let message @ Published { topic, payload } = &delivery.message;
         waiting.len -= message_len(message);
@@ -133,7 +134,7 @@ impl Drop for Subscriber {
 
 impl Mailbox {
     pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         if waiting.len < WAITING_LEN_MAX {
             waiting.len += message_len(&delivery.message);
             waiting.messages.push_back((delivery, pattern));
@@ -146,9 +147,5 @@ impl Mailbox {
             );
             self.client.closed.cancel();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Undelivered> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

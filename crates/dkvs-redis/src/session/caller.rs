@@ -1,6 +1,6 @@
 //! What a command in flight keeps of its connection.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dkvs::Context;
@@ -11,6 +11,7 @@ use crate::cluster::{Change, QuorumChoice};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::quorum::{Edit, Fetched, Updated};
+use crate::lock;
 
 /// Reaches quorum keys with the connection's N, R and W, and notes its writes for `WAIT`.
 #[derive(Clone)]
@@ -73,8 +74,4 @@ impl Caller {
     pub(crate) fn recent_writes(&self) -> MutexGuard<'_, RecentWrites> {
         lock(&self.recent_writes)
     }
-}
-
-fn lock(writes: &Mutex<RecentWrites>) -> MutexGuard<'_, RecentWrites> {
-    writes.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,7 +8,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use dkvs::register::Basis;
 use dkvs_commands::Reply;
@@ -19,6 +19,7 @@ use super::{Charged, FETCH_SHORT, Registers};
 use crate::cluster::RegisterName;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Turn;
+use crate::lock;
 use crate::reply_budget;
 
 /// Transactions run on the front end's own thread if they have no script, and touch at most this many bytes.
@@ -155,8 +156,4 @@ impl Registers {
             has_used_time: false,
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

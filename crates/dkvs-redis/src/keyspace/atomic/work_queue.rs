@@ -5,7 +5,7 @@
 //! slow script delays the others only for a moment.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::lock;
 use crate::machine::workers::{THREADS_MAX, Workers};
 
 const DELAY_MAX: Duration = Duration::from_millis(1);
@@ -52,7 +53,7 @@ impl WorkQueue {
             Box::new(move || drop(caller.send(result)))
         };
         {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.waiting.push_back(Box::new(work));
             if !std::mem::replace(&mut state.is_supervised, true) {
                 tokio::spawn(self.clone().supervise());
@@ -68,7 +69,7 @@ impl WorkQueue {
         let mut running = FuturesUnordered::new();
         loop {
             let (done, has_waiting) = {
-                let mut state = self.state();
+                let mut state = lock(&self.state);
                 state.is_supervised = !state.waiting.is_empty() || !running.is_empty();
                 (std::mem::take(&mut state.done), !state.waiting.is_empty())
             };
@@ -82,21 +83,17 @@ impl WorkQueue {
             }
             if let Ok(Some(Err(failure))) = timeout(DELAY_MAX, running.next()).await {
                 tracing::warn!(error = %failure.into_text(), "a worker of the Redis front end has failed");
-                self.state().waiting.clear();
+                lock(&self.state).waiting.clear();
             }
         }
     }
 
     fn drain(&self) {
         loop {
-            let Some(work) = self.state().waiting.pop_front() else { return };
+            let Some(work) = lock(&self.state).waiting.pop_front() else { return };
             let tell = work();
-            self.state().done.push(tell);
+            lock(&self.state).done.push(tell);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, Backlog> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs::{Error, Written};
@@ -21,6 +21,7 @@ use super::waiting::{Outcome, answered, tell};
 use crate::cluster::{Change, QuorumChoice};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
+use crate::lock;
 
 /// Sends writes to the cluster.
 pub(crate) struct Writes {
@@ -80,7 +81,7 @@ impl Writes {
     }
 
     fn add(self: &Arc<Self>, key: Bytes, choice: QuorumChoice, add: impl FnOnce(&mut Round)) {
-        match self.under_way().entry((key.clone(), choice)) {
+        match lock(&self.under_way).entry((key.clone(), choice)) {
             Entry::Vacant(place) => {
                 place.insert(None);
                 let mut round = Round::default();
@@ -108,7 +109,7 @@ impl Writes {
                 ))
                 .await;
             }
-            let mut under_way = self.under_way();
+            let mut under_way = lock(&self.under_way);
             let Entry::Occupied(mut place) = under_way.entry((key.clone(), choice)) else { return };
             match place.get_mut().take() {
                 Some(next) => round = *next,
@@ -128,9 +129,5 @@ impl Writes {
         let is_refused = matches!(written, Err(Error::Usage(_) | Error::Refused { .. }));
         let replaced = writes.drain(..if is_refused { 0 } else { alike - 1 });
         tell(replaced.map(|write| write.writer).chain([writer]), written);
-    }
-
-    fn under_way(&self) -> MutexGuard<'_, UnderWay> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
