@@ -70,7 +70,7 @@ impl Accepted {
             tracing::debug!(client = %address, %error, "a Redis client has left at once");
             ErrorKind::ConnectionAborted
         })?;
-        Ok(Self { stream: Transport::Tcp(stream), address, local })
+        Ok(Self { stream: Transport::Left(stream), address, local })
     }
 }
 
@@ -138,6 +138,6 @@ fn open(front_end: &Arc<FrontEnd>, address: SocketAddr, local: SocketAddr) -> Op
 
 /// Sends the error and closes synchronously, because a refused connection counts against no limit.
 fn refuse(stream: Transport) {
-    let Transport::Tcp(stream) = stream else { return };
+    let Transport::Left(stream) = stream else { return };
     let _ = stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n"));
 }

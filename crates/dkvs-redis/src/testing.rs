@@ -40,7 +40,7 @@ pub async fn serve<S: Socket>(
 ) {
     machine::simulate(machine);
     let accepted = connections.map(move |accepted| {
-        accepted.map(|(stream, address)| Accepted { stream: Transport::Simulated(stream), address, local })
+        accepted.map(|(stream, address)| Accepted { stream: Transport::Right(stream), address, local })
     });
     serve_all(accepted.boxed(), Some(local), FrontEnd::new(client, config), stop).await;
 }

@@ -10,6 +10,7 @@ use dkvs_resp::{Reply, Version};
 use tokio::time::{Instant, timeout};
 
 use super::io::WRITE_LEN;
+use super::transport::is_read_closed;
 use super::{Connection, End};
 use crate::commands::spec::{Answer, Running, Spec};
 use crate::connection::footprint::Footprint;
@@ -96,7 +97,7 @@ impl Connection {
             if let Ok(answer) = timeout(GONE_CHECK_INTERVAL, &mut running).await {
                 return Ok(answer);
             }
-            if self.stream.get_ref().is_read_closed()? {
+            if is_read_closed(self.stream.get_ref())? {
                 return Err(std::io::ErrorKind::ConnectionReset.into());
             }
         }
