@@ -10,7 +10,6 @@ use futures::future::BoxFuture;
 
 use crate::commands::plan::Plan;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, Session};
@@ -70,7 +69,7 @@ pub(crate) enum Run {
     /// Reads or writes keys. The access is that to quorum keys.
     Keys(Access, Handler),
     /// Needs no keys.
-    Session(fn(&mut Session, &FrontEnd, &[Bytes]) -> Answer),
+    Session(fn(&mut Session, &[Bytes]) -> Answer),
     /// Describes commands.
     Commands(fn(&'static [Spec], &[Bytes]) -> Answer),
     Multi,

@@ -144,8 +144,7 @@ impl Connection {
             Run::Unsubscribe(kind) => Box::pin(self.unsubscribe(spec, kind, &arguments[1..])).await,
             Run::Session(run) => {
                 self.flush_pipeline().await?;
-                let front_end = self.session.caller.front_end.clone();
-                let answer = run(&mut self.session, &front_end, &arguments);
+                let answer = run(&mut self.session, &arguments);
                 self.answer_to(spec.name, answer).await
             }
             Run::Commands(run) => self.answer(run(&COMMANDS, &arguments)).await,

@@ -31,24 +31,24 @@ fn parameters(front_end: &FrontEnd) -> Vec<(&'static str, String)> {
 }
 
 /// `CONFIG GET pattern [pattern …]`: as in Redis, a name without wildcards is echoed in the client's case.
-pub(crate) fn get(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let shown = |name: &'static str| {
         let patterns = &arguments[2..];
         let typed = patterns.iter().find(|pattern| is(pattern, name)).cloned().map(Reply::Bulk);
         let matches = |pattern: &Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
         typed.or_else(|| patterns.iter().any(matches).then(|| Reply::text(name)))
     };
-    let found = parameters(front_end).into_iter();
+    let found = parameters(session.front_end()).into_iter();
     Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))
 }
 
 /// `CONFIG SET parameter value [parameter value …]`: succeeds only if it changes nothing, because settings come from
 /// the server's configuration file.
-pub(crate) fn set(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
-    let (known, pairs) = (parameters(front_end), arguments[2..].chunks_exact(2));
+    let (known, pairs) = (parameters(session.front_end()), arguments[2..].chunks_exact(2));
     let failed = |name: &[u8], reason| {
         let name = String::from_utf8_lossy(name);
         let text = format_args!("CONFIG SET failed (possibly related to argument '{name}') - {reason}");
@@ -72,11 +72,11 @@ pub(crate) fn set(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) ->
 }
 
 /// `CONFIG RESETSTAT`: the counters go on, because monitors compute rates from them.
-pub(crate) fn resetstat(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn resetstat(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
 /// `CONFIG REWRITE`
-pub(crate) fn rewrite(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn rewrite(_: &mut Session, _: &[Bytes]) -> Answer {
     Err(Failure::fixed("ERR The server is running without a config file"))
 }

@@ -11,7 +11,6 @@ use crate::clients::{Client, DEFAULT_USER};
 use crate::cluster::QuorumChoice;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::keyspace::databases;
 use crate::session::{Replies, Session};
 
@@ -19,7 +18,7 @@ use crate::session::{Replies, Session};
 pub(crate) const REDIS_VERSION: &str = "7.2.0";
 
 /// `PING [message]`
-pub(crate) fn ping(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn ping(session: &mut Session, arguments: &[Bytes]) -> Answer {
     match arguments {
         [_] | [_, _] if session.is_listening() => Ok(Reply::Array(vec![
             Reply::text("pong"),
@@ -32,18 +31,18 @@ pub(crate) fn ping(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> 
 }
 
 /// `ECHO message`
-pub(crate) fn echo(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn echo(_: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::Bulk(arguments[1].clone()))
 }
 
 /// `QUIT`
-pub(crate) fn quit(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
     session.is_ending = true;
     Ok(Reply::OK)
 }
 
 /// `RESET`: the state of a new connection. The names of the client library stay.
-pub(crate) fn reset(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     (session.version, session.replies, session.role) = (Version::Two, Replies::On, None);
     (session.caller.quorum_choice, session.db, session.watch) = (QuorumChoice::default(), 0, None);
     session.subscriber = None;
@@ -54,7 +53,7 @@ pub(crate) fn reset(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer 
 }
 
 /// `SELECT database`
-pub(crate) fn select(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn select(session: &mut Session, arguments: &[Bytes]) -> Answer {
     // Some clients ignore an error here and go on in database 0. So it succeeds even without registers.
     session.db = databases::parse(&arguments[1])?;
     session.client.about().db = session.db;
@@ -62,29 +61,23 @@ pub(crate) fn select(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -
 }
 
 /// `AUTH [user] password`: the password is a credential, and the user its name, or `default`.
-pub(crate) fn auth(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn auth(session: &mut Session, arguments: &[Bytes]) -> Answer {
     match arguments {
-        [_, _] if !front_end.config.credentials.has_secrets() => Err(Failure::fixed(
+        [_, _] if !session.front_end().config.credentials.has_secrets() => Err(Failure::fixed(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         )),
-        [_, password] => {
-            authenticate(session, front_end, DEFAULT_USER.as_bytes(), password).map(|()| Reply::OK)
-        }
-        [_, user, password] => authenticate(session, front_end, user, password).map(|()| Reply::OK),
+        [_, password] => authenticate(session, DEFAULT_USER.as_bytes(), password).map(|()| Reply::OK),
+        [_, user, password] => authenticate(session, user, password).map(|()| Reply::OK),
         _ => Err(Failure::SYNTAX),
     }
 }
 
 /// Verifies a credential and adopts its role. Without a cluster key, the default user may give any password, as in a
 /// fresh Redis.
-fn authenticate(
-    session: &mut Session,
-    front_end: &FrontEnd,
-    user: &[u8],
-    password: &[u8],
-) -> Result<(), Failure> {
-    let (credentials, is_default) = (&front_end.config.credentials, user == DEFAULT_USER.as_bytes());
+fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(), Failure> {
+    let (credentials, is_default) =
+        (&session.front_end().config.credentials, user == DEFAULT_USER.as_bytes());
     if !credentials.has_secrets() {
         return if is_default { Ok(()) } else { Err(Failure::WRONG_CREDENTIAL) };
     }
@@ -99,12 +92,12 @@ fn authenticate(
 }
 
 /// `ACL WHOAMI`
-pub(crate) fn whoami(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn whoami(session: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::text(session.client.about().user()))
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`
-pub(crate) fn hello(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn hello(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let version = match arguments.get(1).map(|version| integer(version)) {
         None => session.version,
         Some(Some(2)) => Version::Two,
@@ -117,7 +110,7 @@ pub(crate) fn hello(session: &mut Session, front_end: &FrontEnd, arguments: &[By
     while let [option, after @ ..] = rest {
         rest = match after {
             [user, password, after @ ..] if is(option, "AUTH") => {
-                authenticate(session, front_end, user, password)?;
+                authenticate(session, user, password)?;
                 after
             }
             [given, after @ ..] if is(option, "SETNAME") => {
@@ -168,25 +161,25 @@ fn check_name(name: &[u8]) -> Result<(), Failure> {
 }
 
 /// `CLIENT ID`
-pub(crate) fn id(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn id(session: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(i64::try_from(session.client.id).unwrap_or(i64::MAX)))
 }
 
 /// `CLIENT GETNAME`
-pub(crate) fn getname(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn getname(session: &mut Session, _: &[Bytes]) -> Answer {
     let name = session.client.about().name.clone();
     Ok(if name.is_empty() { Reply::Null } else { Reply::Bulk(name) })
 }
 
 /// `CLIENT SETNAME name`
-pub(crate) fn setname(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn setname(session: &mut Session, arguments: &[Bytes]) -> Answer {
     check_name(&arguments[2])?;
     session.client.about().name = Bytes::copy_from_slice(&arguments[2]);
     Ok(Reply::OK)
 }
 
 /// `CLIENT SETINFO (LIB-NAME | LIB-VER) value`
-pub(crate) fn setinfo(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn setinfo(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let (option, value) = (&arguments[2], &arguments[3]);
     let shown = String::from_utf8_lossy(option);
     let mut about = session.client.about();
@@ -212,15 +205,15 @@ fn request_len(arguments: &[Bytes]) -> usize {
 }
 
 /// `CLIENT INFO`
-pub(crate) fn info(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn info(session: &mut Session, arguments: &[Bytes]) -> Answer {
     session.client.about().request_len = request_len(arguments);
     Ok(Reply::Verbatim(session.client.describe() + "\n"))
 }
 
 /// `CLIENT LIST [TYPE type] [ID id [id …]]`
-pub(crate) fn list(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
     session.client.about().request_len = request_len(arguments);
-    let mut clients = front_end.clients.all();
+    let mut clients = session.front_end().clients.all();
     match &arguments[2..] {
         [] => {}
         [option, kind] if is(option, "TYPE") => {
@@ -247,16 +240,16 @@ fn keep_type(clients: &mut Vec<Arc<Client>>, kind: &[u8]) -> Result<(), Failure>
 }
 
 /// `CLIENT KILL address`, or `CLIENT KILL` with `ID`, `ADDR`, `LADDR`, `TYPE`, `USER` and `SKIPME`
-pub(crate) fn kill(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn kill(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let address_is = |address: std::net::SocketAddr, text: &[u8]| address.to_string().as_bytes() == text;
     if let [address] = &arguments[2..] {
-        let all = front_end.clients.all();
+        let all = session.front_end().clients.all();
         let found = all.iter().find(|client| address_is(client.address, address));
         let found = found.ok_or(Failure::fixed("ERR No such client"))?;
         close(session, found);
         return Ok(Reply::OK);
     }
-    let (mut chosen, mut skips_me) = (front_end.clients.all(), true);
+    let (mut chosen, mut skips_me) = (session.front_end().clients.all(), true);
     for option in arguments[2..].chunks(2) {
         let [name, value] = option else { return Err(Failure::SYNTAX) };
         match () {
@@ -270,7 +263,7 @@ pub(crate) fn kill(session: &mut Session, front_end: &FrontEnd, arguments: &[Byt
             () if is(name, "TYPE") => keep_type(&mut chosen, value)?,
             () if is(name, "USER") => {
                 // With a key, any name may belong to a client.
-                if !front_end.config.credentials.has_secrets() && value != DEFAULT_USER {
+                if !session.front_end().config.credentials.has_secrets() && value != DEFAULT_USER {
                     let user = String::from_utf8_lossy(value);
                     return Err(Failure::other(format_args!("No such user '{user}'")));
                 }
@@ -296,7 +289,7 @@ fn close(session: &mut Session, client: &Client) {
 }
 
 /// `CLIENT REPLY (ON | OFF | SKIP)`
-pub(crate) fn reply(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn reply(session: &mut Session, arguments: &[Bytes]) -> Answer {
     session.replies = match &arguments[2] {
         mode if is(mode, "ON") => Replies::On,
         mode if is(mode, "OFF") => Replies::Off,
@@ -308,12 +301,12 @@ pub(crate) fn reply(session: &mut Session, _: &FrontEnd, arguments: &[Bytes]) ->
 }
 
 /// `CLIENT NO-EVICT (ON | OFF)` and `CLIENT NO-TOUCH (ON | OFF)`: nothing is evicted here.
-pub(crate) fn switch(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn switch(_: &mut Session, arguments: &[Bytes]) -> Answer {
     if is(&arguments[2], "ON") || is(&arguments[2], "OFF") { Ok(Reply::OK) } else { Err(Failure::SYNTAX) }
 }
 
 /// `CLIENT TRACKING (ON | OFF)`
-pub(crate) fn tracking(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn tracking(_: &mut Session, arguments: &[Bytes]) -> Answer {
     match &arguments[2] {
         mode if is(mode, "OFF") => Ok(Reply::OK),
         mode if is(mode, "ON") => Err(Failure::fixed("ERR DKVS does not tell clients about changed keys")),
@@ -322,7 +315,7 @@ pub(crate) fn tracking(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> An
 }
 
 /// `CLIENT TRACKINGINFO`: tracking is off.
-pub(crate) fn trackinginfo(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn trackinginfo(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Map(vec![
         (Reply::text("flags"), Reply::Set(vec![Reply::text("off")])),
         (Reply::text("redirect"), Reply::Integer(-1)),
@@ -331,12 +324,12 @@ pub(crate) fn trackinginfo(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer
 }
 
 /// `CLIENT GETREDIR`: tracking is off.
-pub(crate) fn getredir(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn getredir(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(-1))
 }
 
 /// `UNWATCH`
-pub(crate) fn unwatch(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn unwatch(session: &mut Session, _: &[Bytes]) -> Answer {
     session.watch = None;
     Ok(Reply::OK)
 }

@@ -13,7 +13,6 @@ use crate::cluster::{Change, QuorumChoice};
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::session::{Caller, Session};
 
 /// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
@@ -57,7 +56,7 @@ fn replace(caller: &Caller, change: Change, context: &[u8]) -> Result<Running, F
 
 /// `DKVS.QUORUM [n r w]`: sets N, R and W for this connection, where 0 means the cluster's default. Returns the quorum
 /// in force.
-pub(crate) fn quorum(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
     match &arguments[1..] {
         [] => {}
         [n, r, w] => {
@@ -66,12 +65,12 @@ pub(crate) fn quorum(session: &mut Session, front_end: &FrontEnd, arguments: &[B
                 number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
             };
             let choice = QuorumChoice { n: number(n)?, r: number(r)?, w: number(w)? };
-            front_end.cluster.quorum(choice)?;
+            session.front_end().cluster.quorum(choice)?;
             session.caller.quorum_choice = choice;
         }
         _ => return Err(Failure::arity("dkvs.quorum")),
     }
-    let quorum = front_end.cluster.quorum(session.caller.quorum_choice)?;
+    let quorum = session.front_end().cluster.quorum(session.caller.quorum_choice)?;
     let pairs = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())];
     Ok(Reply::Map(pairs.map(|(name, number)| (Reply::text(name), Reply::count(number))).to_vec()))
 }

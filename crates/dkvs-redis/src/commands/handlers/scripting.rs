@@ -47,23 +47,23 @@ pub(crate) fn load(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
 }
 
 /// `SCRIPT EXISTS sha [sha …]`
-pub(crate) fn exists(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    let exists = |sha: &Bytes| Reply::Integer(front_end.scripts.get(sha).is_some().into());
+pub(crate) fn exists(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    let exists = |sha: &Bytes| Reply::Integer(session.front_end().scripts.get(sha).is_some().into());
     Ok(Reply::Array(arguments[2..].iter().map(exists).collect()))
 }
 
 /// `SCRIPT FLUSH [ASYNC | SYNC]`
-pub(crate) fn flush(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn flush(session: &mut Session, arguments: &[Bytes]) -> Answer {
     match &arguments[2..] {
         [] => {}
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => return Err(Failure::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
-    front_end.scripts.clear();
+    session.front_end().scripts.clear();
     Ok(Reply::OK)
 }
 
 /// `SCRIPT KILL`: a script ends by itself at its limit, and keeps no client waiting that could kill it.
-pub(crate) fn kill(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn kill(_: &mut Session, _: &[Bytes]) -> Answer {
     Err(Failure::fixed("NOTBUSY No scripts in execution right now."))
 }

@@ -12,12 +12,11 @@ use sha1::{Digest, Sha1};
 use crate::address::Address;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::session::Session;
 
 /// `SENTINEL GET-MASTER-ADDR-BY-NAME name`
-pub(crate) fn master_address(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    if check_name(front_end, arguments).is_err() {
+pub(crate) fn master_address(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    if check_name(session, arguments).is_err() {
         return Ok(Reply::NullArray);
     }
     let Address { host, port } = &session.client.announced;
@@ -25,19 +24,19 @@ pub(crate) fn master_address(session: &mut Session, front_end: &FrontEnd, argume
 }
 
 /// `SENTINEL MASTER name`
-pub(crate) fn master(session: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    check_name(front_end, arguments).map(|()| describe_master(session, front_end))
+pub(crate) fn master(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    check_name(session, arguments).map(|()| describe_master(session))
 }
 
 /// `SENTINEL MASTERS`
-pub(crate) fn masters(session: &mut Session, front_end: &FrontEnd, _: &[Bytes]) -> Answer {
-    Ok(Reply::Array(vec![describe_master(session, front_end)]))
+pub(crate) fn masters(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::Array(vec![describe_master(session)]))
 }
 
 /// `SENTINEL SENTINELS name`: the other front ends that have ever answered.
-pub(crate) fn sentinels(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    check_name(front_end, arguments)?;
-    let described = front_end.peers.all().into_iter().filter_map(|peer| {
+pub(crate) fn sentinels(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    check_name(session, arguments)?;
+    let described = session.front_end().peers.all().into_iter().filter_map(|peer| {
         let flags = if peer.takes_clients() { "sentinel" } else { "s_down,sentinel,disconnected" };
         peer.address.map(|address| describe(&id(&address), &address, flags, &[]))
     });
@@ -45,21 +44,22 @@ pub(crate) fn sentinels(_: &mut Session, front_end: &FrontEnd, arguments: &[Byte
 }
 
 /// `SENTINEL REPLICAS name` and `SENTINEL SLAVES name`: there are only masters.
-pub(crate) fn replicas(_: &mut Session, front_end: &FrontEnd, arguments: &[Bytes]) -> Answer {
-    check_name(front_end, arguments).map(|()| Reply::Array(Vec::new()))
+pub(crate) fn replicas(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    check_name(session, arguments).map(|()| Reply::Array(Vec::new()))
 }
 
 /// `SENTINEL MYID`
-pub(crate) fn myid(session: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn myid(session: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::text(id(&session.client.announced)))
 }
 
-fn check_name(front_end: &FrontEnd, arguments: &[Bytes]) -> Result<(), Failure> {
-    let is_known = arguments[2] == front_end.config.master_name;
+fn check_name(session: &Session, arguments: &[Bytes]) -> Result<(), Failure> {
+    let is_known = arguments[2] == session.front_end().config.master_name;
     if is_known { Ok(()) } else { Err(Failure::fixed("ERR No such master with that name")) }
 }
 
-fn describe_master(session: &Session, front_end: &FrontEnd) -> Reply {
+fn describe_master(session: &Session) -> Reply {
+    let front_end = session.front_end();
     let others = front_end.peers.all().iter().filter(|peer| peer.address.is_some()).count();
     let more = [
         ("role-reported", "master"),

@@ -8,12 +8,11 @@ use dkvs_resp::Reply;
 
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
-use crate::front_end::FrontEnd;
 use crate::machine::time;
 use crate::session::Session;
 
 /// `TIME`
-pub(crate) fn now(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn now(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(time_reply(time::since_1970()))
 }
 
@@ -23,12 +22,12 @@ pub(crate) fn time_reply(now: Duration) -> Reply {
 }
 
 /// `ROLE`: a primary without replicas, because each server takes writes.
-pub(crate) fn role(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn role(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
 }
 
 /// `FUNCTION FLUSH [ASYNC | SYNC]`: no functions can be loaded, so there are none to delete.
-pub(crate) fn function_flush(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn function_flush(_: &mut Session, arguments: &[Bytes]) -> Answer {
     match &arguments[2..] {
         [] => Ok(Reply::OK),
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => Ok(Reply::OK),
@@ -46,7 +45,7 @@ pub(crate) fn too_many(command: &str, subcommand: &[u8]) -> Failure {
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
-pub(crate) fn function_list(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn function_list(_: &mut Session, arguments: &[Bytes]) -> Answer {
     let (mut has_pattern, mut has_code) = (false, false);
     let mut rest = &arguments[2..];
     while let [option, after @ ..] = rest {
@@ -73,17 +72,17 @@ pub(crate) fn function_list(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) 
 
 /// `MODULE LIST`, `LATENCY LATEST` and `LATENCY HISTORY event`: there are no modules, and the parameter
 /// `latency-monitor-threshold` says that times are not recorded.
-pub(crate) fn nothing(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn nothing(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(Vec::new()))
 }
 
 /// `LATENCY RESET [event …]`
-pub(crate) fn latency_reset(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn latency_reset(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(0))
 }
 
 /// `SLOWLOG GET [count]`: the parameter `slowlog-log-slower-than` says that there is no such log.
-pub(crate) fn slowlog_get(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) -> Answer {
+pub(crate) fn slowlog_get(_: &mut Session, arguments: &[Bytes]) -> Answer {
     match &arguments[2..] {
         [] => Ok(Reply::Array(Vec::new())),
         [count] if integer(count).is_some_and(|count| count >= -1) => Ok(Reply::Array(Vec::new())),
@@ -93,16 +92,16 @@ pub(crate) fn slowlog_get(_: &mut Session, _: &FrontEnd, arguments: &[Bytes]) ->
 }
 
 /// `SLOWLOG LEN`
-pub(crate) fn slowlog_len(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn slowlog_len(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(0))
 }
 
 /// `SLOWLOG RESET`
-pub(crate) fn slowlog_reset(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn slowlog_reset(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
 /// `CLUSTER …`
-pub(crate) fn cluster(_: &mut Session, _: &FrontEnd, _: &[Bytes]) -> Answer {
+pub(crate) fn cluster(_: &mut Session, _: &[Bytes]) -> Answer {
     Err(Failure::fixed("ERR This instance has cluster support disabled"))
 }
