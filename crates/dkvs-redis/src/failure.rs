@@ -113,13 +113,7 @@ impl From<ParseError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::from(&error)
-    }
-}
-
-impl From<&Error> for Failure {
-    fn from(error: &Error) -> Self {
-        let text = match error {
+        let text = match &error {
             Error::Unknown(report) => format!("{UNKNOWN} {report}: it may take effect"),
             Error::Unavailable(report) => unavailable(report),
             Error::Connect { .. } => format!("TRYAGAIN {error}"),

@@ -88,7 +88,7 @@ impl Backpressure {
         let get = |timeout| self.cluster.get(key.clone(), choice, timeout);
         let first = match self.reads.try_take(UNKNOWN_LEN) {
             Some(_permit) if !self.replies.is_overdrawn() => {
-                get(None).await.map(Some).inspect(|got| self.saw(got.as_ref()))
+                get(None).await.inspect(|got| self.saw(got)).map(Some)
             }
             Some(_) | None => self.cluster.get_if_short(key.clone(), choice).await,
         };
@@ -109,7 +109,7 @@ impl Backpressure {
                 }
                 permit
             };
-            get(Some(self.timeout)).await.inspect(|got| self.saw(Some(got))).map(Ok)
+            get(Some(self.timeout)).await.inspect(|got| self.saw(got)).map(Ok)
         };
         // Boxed, to keep the future of a short read small.
         Box::pin(persist(send)).await?
@@ -168,8 +168,8 @@ impl Backpressure {
         len > SHORT_LEN
     }
 
-    fn saw(&self, got: Option<&Got>) {
-        let len = got.map_or(0, len);
+    fn saw(&self, got: &Got) {
+        let len = len(got);
         self.recent_len.saw(len);
         if Self::is_long(len) {
             *lock(&self.long_at) = Some(Instant::now());
