@@ -176,7 +176,9 @@ impl Client {
 
     pub(crate) fn enter(&self, state: Activity) {
         let mut about = self.about();
-        (about.state, about.changed, about.request_len) = (state, Instant::now(), 0);
+        about.state = state;
+        about.changed = Instant::now();
+        about.request_len = 0;
     }
 
     /// The `CLIENT LIST` line. It has all of Redis's fields; those without a meaning here are zero.
@@ -187,7 +189,8 @@ impl Client {
         } = &*about;
         let Self { id, address, local, since, .. } = self;
         let (age, idle) = (since.elapsed().as_secs(), changed.elapsed().as_secs());
-        let (flags, [sub, psub, ssub]) = (if about.is_subscriber() { "P" } else { "N" }, about.subscriptions);
+        let [sub, psub, ssub] = about.subscriptions;
+        let flags = if about.is_subscriber() { "P" } else { "N" };
         let (flags, multi) = queued.map_or((flags, "-1".into()), |queued| ("x", queued.to_string()));
         let mut line =
             format!("id={id} addr={address} laddr={local} fd=0 name={} ", String::from_utf8_lossy(name));

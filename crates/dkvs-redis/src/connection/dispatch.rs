@@ -131,7 +131,8 @@ impl Connection {
 
     /// Forgets the watched key, and returns the commands since `MULTI`.
     pub(super) fn end_multi(&mut self) -> Option<Queue> {
-        (self.session.watch, self.session.client.about().queued) = (None, None);
+        self.session.watch = None;
+        self.session.client.about().queued = None;
         self.queue.take()
     }
 
@@ -206,7 +207,8 @@ impl Connection {
     }
 
     async fn start_script(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Result<(), End> {
-        let (begun, db) = (Instant::now(), self.session.db);
+        let begun = Instant::now();
+        let db = self.session.db;
         // A `SCRIPT LOAD` may be under way.
         self.make_way(&mut Footprint::of(Access::Read, None)).await?;
         let invocation = match parse_eval(&self.session, db, spec, arguments).await {

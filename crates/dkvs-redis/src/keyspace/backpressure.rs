@@ -123,7 +123,8 @@ impl Backpressure {
         choice: QuorumChoice,
         mut found: impl FnMut(usize, Got) + Send,
     ) {
-        let (count, mut total_len) = (keys.len(), 0);
+        let count = keys.len();
+        let mut total_len = 0;
         let expected = self.batched_len.get().saturating_mul(count).clamp(BATCH_LEN_MIN, BYTES_MAX);
         let Some(_permit) = self.batches.try_take(expected).filter(|_| !self.replies.is_overdrawn()) else {
             return;

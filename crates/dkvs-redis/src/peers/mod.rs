@@ -67,7 +67,8 @@ impl Peers {
         left.iter().filter_map(|peer| peer.address.as_ref()).for_each(|address| self.went_down(address));
         let mut outboxes = lock(&self.outboxes);
         let open = |name: &ServerName| {
-            let (outbox, closed) = (Arc::new(Outbox::new(name.clone())), CancellationToken::new());
+            let outbox = Arc::new(Outbox::new(name.clone()));
+            let closed = CancellationToken::new();
             let peers = Arc::downgrade(self);
             let went_down =
                 move |address| peers.upgrade().into_iter().for_each(|peers| peers.went_down(&address));

@@ -107,7 +107,8 @@ impl Outbox {
     /// Sends messages and probes. It never returns. `went_down` gets the address of a front end that has failed, or
     /// sends its clients away.
     pub(super) async fn run(self: Arc<Self>, cluster: Arc<dyn Cluster>, went_down: impl Fn(Address)) {
-        let (mut next_probe, mut failures) = (Instant::now(), 0_u32);
+        let mut next_probe = Instant::now();
+        let mut failures = 0_u32;
         loop {
             let before = self.peer();
             let reach = if Instant::now() >= next_probe {
@@ -170,7 +171,9 @@ impl Outbox {
     }
 
     fn take(&self) -> Option<Vec<QueuedMessage>> {
-        let (mut state, mut batch, mut len) = (lock(&self.state), Vec::new(), 0);
+        let mut state = lock(&self.state);
+        let mut batch = Vec::new();
+        let mut len = 0;
         while len < REQUEST_LEN
             && let Some(waiting) = state.waiting.pop_front()
         {

@@ -107,7 +107,8 @@ impl Subscriptions {
 
     /// The topics of the pattern's kind that match it, as many as fit an answer.
     pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
-        let (tables, mut len) = (lock(&self.tables), 0);
+        let tables = lock(&self.tables);
+        let mut len = 0;
         let names = tables[pattern.kind as usize].keys().filter(|name| is_match(&pattern.name, name));
         let fits = |name: &&Bytes| {
             len += name.len();

@@ -48,7 +48,8 @@ pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
-    let (known, pairs) = (parameters(session.front_end()), arguments[2..].chunks_exact(2));
+    let known = parameters(session.front_end());
+    let pairs = arguments[2..].chunks_exact(2);
     let failed = |name: &[u8], reason| {
         let name = String::from_utf8_lossy(name);
         let text = format_args!("CONFIG SET failed (possibly related to argument '{name}') - {reason}");

@@ -43,12 +43,19 @@ pub(crate) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
 
 /// `RESET`: the state of a new connection. The names of the client library stay.
 pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
-    (session.version, session.replies, session.role) = (Version::Two, Replies::On, None);
-    (session.caller.quorum_choice, session.db, session.watch) = (QuorumChoice::default(), 0, None);
+    session.version = Version::Two;
+    session.replies = Replies::On;
+    session.role = None;
+    session.caller.quorum_choice = QuorumChoice::default();
+    session.db = 0;
+    session.watch = None;
     session.subscriber = None;
     let mut about = session.client.about();
     about.db = 0;
-    (about.name, about.version, about.queued, about.credential) = (Bytes::new(), 2, None, None);
+    about.name = Bytes::new();
+    about.version = 2;
+    about.queued = None;
+    about.credential = None;
     Ok(Reply::Status("RESET".into()))
 }
 
@@ -76,8 +83,8 @@ pub(crate) fn auth(session: &mut Session, arguments: &[Bytes]) -> Answer {
 /// Verifies a credential and adopts its role. Without a cluster key, the default user may give any password, as in a
 /// fresh Redis.
 fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(), Failure> {
-    let (credentials, is_default) =
-        (&session.front_end().config.credentials, user == DEFAULT_USER.as_bytes());
+    let credentials = &session.front_end().config.credentials;
+    let is_default = user == DEFAULT_USER.as_bytes();
     if !credentials.has_secrets() {
         return if is_default { Ok(()) } else { Err(Failure::WRONG_CREDENTIAL) };
     }
@@ -249,7 +256,8 @@ pub(crate) fn kill(session: &mut Session, arguments: &[Bytes]) -> Answer {
         close(session, found);
         return Ok(Reply::OK);
     }
-    let (mut chosen, mut skips_me) = (session.front_end().clients.all(), true);
+    let mut chosen = session.front_end().clients.all();
+    let mut skips_me = true;
     for option in arguments[2..].chunks(2) {
         let [name, value] = option else { return Err(Failure::SYNTAX) };
         match () {

@@ -77,7 +77,8 @@ pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
 
 /// `DKVS.EXPLAIN key`: the key's partition, and the copy of each owner.
 pub(crate) fn explain(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (caller, key) = (caller.clone(), arguments[1].clone());
+    let caller = caller.clone();
+    let key = arguments[1].clone();
     start(async move {
         dkvs::check_key(&key)?;
         let n = caller.front_end.cluster.quorum(caller.quorum_choice)?.n();

@@ -42,7 +42,8 @@ pub(crate) fn split_eval(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Fa
 
 /// `SCRIPT LOAD script`
 pub(crate) fn load(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let (front_end, source) = (caller.front_end.clone(), arguments[2].clone());
+    let front_end = caller.front_end.clone();
+    let source = arguments[2].clone();
     start(async move { Ok(Reply::text(load_script(&front_end, &source).await?.sha())) })
 }
 

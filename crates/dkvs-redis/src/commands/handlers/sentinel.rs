@@ -72,7 +72,8 @@ fn describe_master(session: &Session) -> Reply {
 }
 
 fn describe(name: &str, address: &Address, flags: &str, more: &[(&str, &str)]) -> Reply {
-    let (port, id) = (address.port.to_string(), id(address));
+    let port = address.port.to_string();
+    let id = id(address);
     let fields = [("name", name), ("ip", &address.host), ("port", &port), ("runid", &id), ("flags", flags)];
     Reply::Map(
         fields.iter().chain(more).map(|(name, value)| (Reply::text(*name), Reply::text(*value))).collect(),
