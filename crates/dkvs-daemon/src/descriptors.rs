@@ -3,6 +3,8 @@
 //! A store that cannot open a file stops taking writes. Each store and the process itself therefore have a reserve, and
 //! the connection limits are scaled to fit the rest.
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 use crate::config::Config;
 
 /// Descriptors of one store: tables, WAL, and the files of flushes and compactions.
@@ -108,7 +110,8 @@ impl Process {
         let capped = |cap: usize| wanted.map(|limit| limit.min(cap));
         let cap = (FLOOR..=BASIC).rev().find(|&cap| self.needs(capped(cap)) <= allowed).unwrap_or(FLOOR);
         let basic = self.needs(capped(cap));
-        let (spare, missing) = (allowed.saturating_sub(basic) as u64, (needed - basic).max(1) as u64);
+        let spare = allowed.saturating_sub(basic) as u64;
+        let missing = (needed - basic).max(1) as u64;
         wanted.map(|limit| {
             let more = limit.saturating_sub(cap) as u64 * spare / missing;
             limit.min(cap) + usize::try_from(more).unwrap_or_default()
@@ -117,9 +120,7 @@ impl Process {
 }
 
 /// Raises the soft limit, which many systems set to 1,024, up to the hard one. Returns the limit in force.
-#[cfg(unix)]
 fn raise_limit(needed: usize) -> usize {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return usize::MAX };
     let mut asked = (needed as u64).min(maximum.unwrap_or(u64::MAX));
     // macOS enforces a lower cap than the hard limit that it reports.
@@ -127,11 +128,6 @@ fn raise_limit(needed: usize) -> usize {
         asked -= asked.div_ceil(8);
     }
     usize::try_from(asked.max(current)).unwrap_or(usize::MAX)
-}
-
-#[cfg(not(unix))]
-fn raise_limit(_: usize) -> usize {
-    usize::MAX
 }
 
 #[cfg(test)]

@@ -2,10 +2,13 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use dkvs_auth::Secrets;
+use rustix::fs::{FileType, Mode, fchmod, fstat, stat};
 
 use crate::args::Keygen;
 use crate::config::check_path;
@@ -87,15 +90,8 @@ fn write_credential(path: &Path, line: &str, key: &Path) -> anyhow::Result<()> {
     written.with_context(|| format!("cannot write {shown}"))
 }
 
-#[cfg(unix)]
 fn is_closed_to_others(path: &Path) -> bool {
-    use rustix::fs::Mode;
-    rustix::fs::stat(path).is_ok_and(|file| !Mode::from_raw_mode(file.st_mode).intersects(Mode::RWXO))
-}
-
-#[cfg(not(unix))]
-fn is_closed_to_others(_: &Path) -> bool {
-    false
+    stat(path).is_ok_and(|file| !Mode::from_raw_mode(file.st_mode).intersects(Mode::RWXO))
 }
 
 /// Creates a key file. It never overwrites one, because all of a cluster's credentials depend on it.
@@ -115,15 +111,9 @@ fn create(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
 }
 
 /// Whether stdout is redirected to this empty file, as in `keygen FILE > FILE`.
-#[cfg(unix)]
 fn is_stdout(path: &Path) -> bool {
-    let (Ok(file), Ok(out)) = (rustix::fs::stat(path), rustix::fs::fstat(io::stdout())) else { return false };
+    let (Ok(file), Ok(out)) = (stat(path), fstat(io::stdout())) else { return false };
     (file.st_dev, file.st_ino, file.st_size) == (out.st_dev, out.st_ino, 0)
-}
-
-#[cfg(not(unix))]
-fn is_stdout(_: &Path) -> bool {
-    false
 }
 
 /// Replaces a key file atomically.
@@ -142,21 +132,13 @@ fn replace(path: &Path, secrets: &Secrets) -> anyhow::Result<()> {
 }
 
 /// Gives `new` the owner, group and mode of `old`. Root may change a key that a server reads as another user.
-#[cfg(unix)]
 fn keep_access(new: &File, old: &Path) -> io::Result<()> {
-    use std::os::unix::fs::{MetadataExt, fchown};
-
     let old = fs::metadata(old)?;
     // Only root can give a file away.
     if rustix::process::geteuid().is_root() {
         fchown(new, Some(old.uid()), Some(old.gid()))?;
         new.set_permissions(old.permissions())?;
     }
-    Ok(())
-}
-
-#[cfg(not(unix))]
-fn keep_access(_: &File, _: &Path) -> io::Result<()> {
     Ok(())
 }
 
@@ -169,9 +151,7 @@ fn create_private(path: &Path) -> io::Result<File> {
 
 fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.write(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).mode(0o600);
     options
 }
 
@@ -183,17 +163,9 @@ fn print(text: &str) -> anyhow::Result<()> {
     Ok(out.flush()?)
 }
 
-#[cfg(unix)]
-fn make_private(file: &impl std::os::fd::AsFd) -> io::Result<()> {
-    use rustix::fs::{FileType, Mode, fchmod, fstat};
-
+fn make_private(file: &impl AsFd) -> io::Result<()> {
     if FileType::from_raw_mode(fstat(file)?.st_mode) == FileType::RegularFile {
         fchmod(file, Mode::RUSR | Mode::WUSR)?;
     }
-    Ok(())
-}
-
-#[cfg(not(unix))]
-fn make_private<T>(_: &T) -> io::Result<()> {
     Ok(())
 }

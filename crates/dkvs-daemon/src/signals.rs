@@ -3,7 +3,6 @@
 
 use std::io;
 
-#[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The conventional status after an interrupt: 128 + SIGINT.
@@ -12,19 +11,16 @@ const STATUS_INTERRUPTED: i32 = 130;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     Stop,
-    #[cfg_attr(not(unix), expect(dead_code, reason = "only Unix has such a signal"))]
     Reload,
 }
 
 /// Handlers for SIGINT (Ctrl-C), SIGTERM and SIGHUP. Once installed, these signals no longer kill the process.
-#[cfg(unix)]
 pub(crate) struct Signals {
     hangup: Signal,
     interrupt: Signal,
     terminate: Signal,
 }
 
-#[cfg(unix)]
 impl Signals {
     pub(crate) fn install() -> io::Result<Self> {
         Ok(Self {
@@ -41,23 +37,15 @@ impl Signals {
             _ = self.terminate.recv() => Asked::Stop,
         }
     }
-}
 
-/// Ctrl-C. It no longer kills the process.
-#[cfg(not(unix))]
-pub(crate) struct Signals;
-
-#[cfg(not(unix))]
-impl Signals {
-    pub(crate) fn install() -> io::Result<Self> {
-        Ok(Self)
-    }
-
-    pub(crate) async fn next(&mut self) -> Asked {
-        if tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-        Asked::Stop
+    /// Exits at the next stop signal, even in the middle of a clean stop.
+    pub(crate) fn exit_at_next(mut self) {
+        tokio::spawn(async move {
+            while self.next().await != Asked::Stop {}
+            tracing::warn!("stopped at once by a second signal; the next start will recover the data");
+            crate::stderr::flush();
+            std::process::exit(STATUS_INTERRUPTED);
+        });
     }
 }
 
@@ -76,16 +64,4 @@ pub(crate) async fn interruptible<T>(start: impl Future<Output = anyhow::Result<
     let started = start.await;
     watch.abort();
     started
-}
-
-impl Signals {
-    /// Exits at the next stop signal, even in the middle of a clean stop.
-    pub(crate) fn exit_at_next(mut self) {
-        tokio::spawn(async move {
-            while self.next().await != Asked::Stop {}
-            tracing::warn!("stopped at once by a second signal; the next start will recover the data");
-            crate::stderr::flush();
-            std::process::exit(STATUS_INTERRUPTED);
-        });
-    }
 }
