@@ -114,8 +114,8 @@ pub(crate) struct Args {
 }
 
 /// Commands that do not run a server.
-#[derive(Subcommand, Debug)]
-enum Command {
+#[derive(Subcommand, Debug, PartialEq)]
+pub(crate) enum Command {
     /// Look for corruption in the data of a stopped server. Changes no record, but removes writes that a crash has left
     /// incomplete, as the next start would
     Check {
@@ -351,15 +351,7 @@ pub(crate) enum Plan {
     /// Run a cluster in this process.
     Local(LocalPlan),
     Single(SinglePlan),
-    /// Check the data in this directory.
-    Check(PathBuf),
-    Keygen(Keygen),
-    /// Write the files of a cluster's machines.
-    Machines(PlanOptions),
-    Health(HealthCheck),
-    Settings,
-    Completions(Shell),
-    Man,
+    Command(Command),
 }
 
 #[derive(Debug, PartialEq)]
@@ -382,15 +374,8 @@ pub(crate) struct SinglePlan {
 impl Args {
     /// Validates what clap cannot.
     pub(crate) fn into_plan(mut self) -> Result<(Flags, Plan), clap::Error> {
-        match self.command {
-            Some(Command::Check { data_dir }) => return Ok((self.flags, Plan::Check(data_dir))),
-            Some(Command::Keygen(keygen)) => return Ok((self.flags, Plan::Keygen(keygen))),
-            Some(Command::Plan(options)) => return Ok((self.flags, Plan::Machines(options))),
-            Some(Command::Completions { shell }) => return Ok((self.flags, Plan::Completions(shell))),
-            Some(Command::Health(check)) => return Ok((self.flags, Plan::Health(check))),
-            Some(Command::Settings) => return Ok((self.flags, Plan::Settings)),
-            Some(Command::Man) => return Ok((self.flags, Plan::Man)),
-            None => {}
+        if let Some(command) = self.command {
+            return Ok((self.flags, Plan::Command(command)));
         }
         let pairs = pairs(self.pairs)?;
         let name = match (&self.ip, &self.port) {

@@ -84,7 +84,7 @@ use anyhow::Context;
 use clap::Parser;
 use dkvs_core::limits::KEY_LEN_MAX;
 
-use crate::args::{Args, Flags, LocalPlan, Plan, SinglePlan};
+use crate::args::{Args, Command, Flags, LocalPlan, Plan, SinglePlan};
 use crate::descriptors::Process;
 use crate::front_ends::{Ports, Protocol};
 use crate::reload::Reload;
@@ -102,13 +102,13 @@ pub fn main() -> ExitCode {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let (flags, plan) = Args::parse().into_plan().unwrap_or_else(|error| error.exit());
     let ended = match plan {
-        Plan::Check(data_dir) => return check::run(&data_dir),
-        Plan::Keygen(keygen) => keygen::run(&keygen),
-        Plan::Machines(options) => plan::run(&options),
-        Plan::Completions(shell) => manual::completions(shell).map_err(anyhow::Error::from),
-        Plan::Health(check) => health::run(&check),
-        Plan::Settings => manual::settings().map_err(anyhow::Error::from),
-        Plan::Man => manual::man().map_err(anyhow::Error::from),
+        Plan::Command(Command::Check { data_dir }) => return check::run(&data_dir),
+        Plan::Command(Command::Keygen(keygen)) => keygen::run(&keygen),
+        Plan::Command(Command::Plan(options)) => plan::run(&options),
+        Plan::Command(Command::Completions { shell }) => manual::completions(shell),
+        Plan::Command(Command::Health(check)) => health::run(&check),
+        Plan::Command(Command::Settings) => manual::settings(),
+        Plan::Command(Command::Man) => manual::man(),
         Plan::Local(local) => run(&flags, Servers::Local(local)),
         Plan::Single(single) => run(&flags, Servers::Single(single)),
     };
