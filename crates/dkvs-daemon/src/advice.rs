@@ -1,10 +1,11 @@
 //! Remedies for storage errors, appended to their messages.
 
+use anyhow::anyhow;
 use dkvs_storage::{DataDirError, StoreError};
 
-/// Suggests a solution if the error's own message has none.
-pub(crate) fn advice(error: &DataDirError) -> &'static str {
-    match error {
+/// Appends a solution if the error's own message has none. That message already includes its cause.
+pub(crate) fn with_advice(error: DataDirError) -> anyhow::Error {
+    let advice = match &error {
         DataDirError::Io { .. } => "; check the path and its permissions, or choose another with --data-dir",
         DataDirError::InUse { .. } => "; stop it, or choose another directory with --data-dir",
         DataDirError::Garbage { .. } => "; restore the file, or start with an empty directory",
@@ -14,7 +15,12 @@ pub(crate) fn advice(error: &DataDirError) -> &'static str {
         | DataDirError::NewerFormat { .. }
         | DataDirError::OlderFormat { .. }
         | DataDirError::NoDataDir { .. } => "",
-    }
+    };
+    anyhow!("{error}{advice}")
+}
+
+pub(crate) fn with_store_advice(error: StoreError) -> anyhow::Error {
+    anyhow!("{error}{}", store_advice(&error))
 }
 
 pub(crate) fn store_advice(error: &StoreError) -> &'static str {

@@ -5,11 +5,10 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::anyhow;
 use dkvs_replica::check::{Finding, Summary, check};
 use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
 
-use crate::advice::{advice, store_advice};
+use crate::advice::{with_advice, with_store_advice};
 use crate::migrate;
 
 /// Further findings are counted but not listed.
@@ -31,12 +30,11 @@ pub(crate) fn run(data_dir: &Path) -> ExitCode {
 
 fn look(path: &Path) -> anyhow::Result<Summary> {
     let began = Instant::now();
-    let (dir, start, owner) =
-        DataDir::open_existing(path).map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+    let (dir, start, owner) = DataDir::open_existing(path).map_err(with_advice)?;
     // An older format is checked in a migrated copy, so that its release can still open the directory.
     let copy = migrate::open(&dir)?.map(|old| migrate::stage(&dir, old)).transpose()?;
     let store = DiskStore::open(copy.as_ref().unwrap_or(&dir.store_path()), &DiskConfig::default());
-    let store = store.map_err(|error| anyhow!("{error}{}", store_advice(&error)))?;
+    let store = store.map_err(with_store_advice)?;
     let mut out = io::stdout().lock();
     let stop = match start {
         Start::Clean => "stopped cleanly",

@@ -9,29 +9,30 @@ use dkvs_storage::{DataDir, DiskConfig, DiskStore, FORMAT_VERSION, LegacyStore, 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::advice::{advice, store_advice};
+use crate::advice::{store_advice, with_advice};
 use crate::config::millis;
 
 /// Migrates the directory if it has format 1, and returns the kind of start to assume afterwards. Blocks.
 pub(crate) fn run(dir: &mut DataDir, start: Start) -> anyhow::Result<Start> {
     let Some(old) = open(dir)? else { return Ok(start) };
-    let (path, began) = (dir.path().display().to_string(), Instant::now());
+    let path = dir.path().display().to_string();
+    let began = Instant::now();
     tracing::warn!(%path, "migrating the data directory to format {FORMAT_VERSION}; it is safe to interrupt this");
     let start = if old.first.is_some() { Start::Unclean } else { start };
     stage(dir, old)?;
-    dir.commit_staging().map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+    dir.commit_staging().map_err(with_advice)?;
     tracing::warn!(%path, took_ms = millis(began.elapsed()), "migrated; older releases cannot open it any more");
     Ok(start)
 }
 
 /// Opens the directory's store if it has format 1.
 pub(crate) fn open(dir: &DataDir) -> anyhow::Result<Option<LegacyStore>> {
-    dir.legacy_store().map_err(|error| anyhow!("{error}{}", advice(&error)))
+    dir.legacy_store().map_err(with_advice)
 }
 
 /// Copies the old store into a staging directory beside it, and returns its path. A failed copy is discarded.
 pub(crate) fn stage(dir: &DataDir, old: LegacyStore) -> anyhow::Result<PathBuf> {
-    let path = dir.begin_staging().map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+    let path = dir.begin_staging().map_err(with_advice)?;
     let copy = async {
         let new = DiskStore::open(&path, &DiskConfig::default())?;
         migration::copy(&old, &new, StdRng::seed_from_u64(rand::random())).await?;

@@ -16,7 +16,7 @@ use dkvs_net::{Addresses, Bound, Port};
 use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::advice::{advice, store_advice};
+use crate::advice::{store_advice, with_advice, with_store_advice};
 use crate::banner::Banner;
 use crate::config::millis;
 use crate::front_ends::{FrontEnds, OwnServer};
@@ -43,13 +43,10 @@ impl Data {
     }
 
     fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {
-        // The message of a library error includes its cause.
         let began = Instant::now();
-        let (mut dir, start) =
-            DataDir::open(path, owner).map_err(|error| anyhow!("{error}{}", advice(&error)))?;
+        let (mut dir, start) = DataDir::open(path, owner).map_err(with_advice)?;
         let start = migrate::run(&mut dir, start)?;
-        let store = DiskStore::open(&dir.store_path(), config);
-        let store = store.map_err(|error| anyhow!("{error}{}", store_advice(&error)))?;
+        let store = DiskStore::open(&dir.store_path(), config).map_err(with_store_advice)?;
         let took_ms = millis(began.elapsed());
         let path = path.display();
         match start {
@@ -65,13 +62,11 @@ impl Data {
 
     /// The membership view in the store, if it holds one.
     pub(crate) async fn view(&self) -> anyhow::Result<Option<View>> {
-        match self {
-            Self::Disk { store, .. } => dkvs_cluster::view_in(store).await.map_err(|error| {
-                let path = self.path().unwrap_or(Path::new("")).display();
-                anyhow!("cannot start on {path}: {error}{}", store_advice(&error))
-            }),
-            Self::Memory => Ok(None),
-        }
+        let Self::Disk { dir, store, .. } = self else { return Ok(None) };
+        let view = dkvs_cluster::view_in(store).await;
+        view.map_err(|error| {
+            anyhow!("cannot start on {}: {error}{}", dir.path().display(), store_advice(&error))
+        })
     }
 
     /// Closes data that no server has run on, and restores its clean-shutdown mark.
@@ -169,14 +164,20 @@ impl Running {
     }
 
     pub(crate) fn for_front_ends(&self, name: ServerName) -> OwnServer {
-        let (local, metrics) = (self.server.local().clone(), self.server.metrics().clone());
-        let (clock, addresses) = (self.server.cluster_clock(), self.addresses.clone());
-        OwnServer { name, address: self.local_addr(), local, metrics, clock, addresses }
+        OwnServer {
+            name,
+            address: self.local_addr(),
+            local: self.server.local().clone(),
+            metrics: self.server.metrics().clone(),
+            clock: self.server.cluster_clock(),
+            addresses: self.addresses.clone(),
+        }
     }
 
     /// Stops the server. After `Ok`, all acknowledged writes are on disk, and the directory is marked clean.
     async fn stop(self, grace: Duration) -> anyhow::Result<()> {
-        let (address, Self { server, dir, .. }) = (self.local_addr(), self);
+        let address = self.local_addr();
+        let Self { server, dir, .. } = self;
         let stopped = server.stop(grace).await;
         stopped.map_err(|error| anyhow!("{address} could not write all data to disk: {error}"))?;
         drop(server);
