@@ -2,8 +2,8 @@
 //!
 //! It is printed once all servers listen, so a script can wait for its last line.
 
-use std::fmt::{self, Display, Write as _};
-use std::io::{self, Write as _};
+use std::fmt::{self, Display};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -79,7 +79,8 @@ impl Banner {
 /// Prints after the queued log lines. Stdout may share a pipe with stderr, so the wait for the reader is bounded.
 fn print(text: impl Display) {
     stderr::flush();
-    let (text, (printing, printed)) = (text.to_string(), mpsc::channel::<()>());
+    let text = text.to_string();
+    let (printing, printed) = mpsc::channel::<()>();
     let _ = thread::Builder::new().name("banner".into()).spawn(move || {
         let mut stdout = io::stdout().lock();
         let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
@@ -133,13 +134,12 @@ impl Display for Row {
 impl Row {
     fn data(&self) -> String {
         let Some(data_dir) = &self.data_dir else { return "in memory".into() };
-        let mut text = data_dir.display().to_string();
-        let _ = match self.start {
-            Start::New => write!(text, "  (new)"),
-            Start::Clean => Ok(()),
-            Start::Unclean => write!(text, "  (was not stopped cleanly; recovered)"),
+        let note = match self.start {
+            Start::New => "  (new)",
+            Start::Clean => "",
+            Start::Unclean => "  (was not stopped cleanly; recovered)",
         };
-        text
+        format!("{}{note}", data_dir.display())
     }
 }
 

@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName, parse};
@@ -60,7 +60,8 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
     let mut rows = Vec::new();
     let data = open_all(&servers, settings, directory).await?;
     for ((port, data), entry) in ports.into_iter().zip(data).zip(&servers) {
-        let (start, data_dir) = (data.start(), data.path().map(Path::to_path_buf));
+        let start = data.start();
+        let data_dir = data.path().map(Path::to_path_buf);
         let is_new = first.servers().position(&entry.name).is_none();
         let ring =
             if is_new { Arc::new(Ring::new(ServerList::new(vec![entry.clone()])?)) } else { first.clone() };
@@ -91,18 +92,8 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
         1 => "a local cluster of 1 server".into(),
         servers => format!("a local cluster of {servers} servers"),
     };
-    Ok((
-        running,
-        Banner {
-            what,
-            servers: rows,
-            hints: Vec::new(),
-            quorum,
-            durability,
-            pairs: 0,
-            note: note.or_else(|| other_list(&servers)),
-        },
-    ))
+    let note = note.or_else(|| other_list(&servers));
+    Ok((running, Banner { what, servers: rows, hints: Vec::new(), quorum, durability, pairs: 0, note }))
 }
 
 /// Adds the servers that are not members yet. Returns a note for the banner if there were any.
@@ -143,11 +134,7 @@ fn bind(plan: &LocalPlan) -> anyhow::Result<Vec<Bound>> {
 }
 
 fn bind_run(base_port: u16, servers: u16) -> anyhow::Result<Vec<Bound>> {
-    let mut ports = Vec::new();
-    for number in 0..servers {
-        ports.push(listen::bind(loopback(base_port + number), REMEDY)?);
-    }
-    Ok(ports)
+    (0..servers).map(|number| listen::bind(loopback(base_port + number), REMEDY)).collect()
 }
 
 fn loopback(port: u16) -> SocketAddr {
@@ -188,21 +175,18 @@ fn other_list(servers: &ServerList) -> Option<String> {
 
 /// Claims `root` for this cluster and returns its initial servers. Fails if `servers` omits one that has data.
 fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
-    match remembered::recall(root)? {
-        Some(first)
-            if with_data(root, &first)?.iter().all(|entry| servers.position(&entry.name).is_some()) =>
-        {
-            return Ok(first);
-        }
-        Some(first) => bail!(
+    if let Some(first) = remembered::recall(root)? {
+        let stored = with_data(root, &first)?;
+        ensure!(
+            stored.iter().all(|entry| servers.position(&entry.name).is_some()),
             "{root} holds the data of a local cluster of {}. A cluster of {} would not find its keys. \
              Start the same servers as before{}, choose another directory with --data-dir, or delete {root}",
-            describe(&with_data(root, &first)?),
+            describe(&stored),
             describe(servers),
-            command(&with_data(root, &first)?),
+            command(&stored),
             root = root.display(),
-        ),
-        None => {}
+        );
+        return Ok(first);
     }
     let create = || -> std::io::Result<Option<String>> {
         create_dir(root)?;
