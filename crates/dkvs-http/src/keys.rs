@@ -59,43 +59,38 @@ pub(crate) async fn get(
     query: Result<Query<Reading>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    front_end.count(Operation::Get, try_get(&front_end, &uri, query, &headers)).await
-}
-
-async fn try_get(
-    front_end: &FrontEnd,
-    uri: &Uri,
-    query: Result<Query<Reading>, QueryRejection>,
-    headers: &HeaderMap,
-) -> Result<Early, Early> {
-    let (key, settings) = (key_in(uri, PREFIX)?, settings(query)?);
-    let mut get = front_end.client.get(key);
-    if let Some(n) = settings.n {
-        get = get.n(n);
-    }
-    if let Some(r) = settings.r {
-        get = get.r(r);
-    }
-    if let Some(sloppy) = settings.sloppy {
-        get = get.sloppy(sloppy);
-    }
-    let got = get.await.map_err(|failure| error(&failure))?;
-    let value = if settings.latest.is_some() { Ok(got.latest()) } else { got.value() };
-    let (outcome, mut answer) = match value {
-        Ok(Some(_)) if is_any(headers, header::IF_MATCH) == Some(false) => refused(
-            StatusCode::PRECONDITION_FAILED,
-            "usage",
-            "If-Match names an entity tag, and values have none: leave it out",
-        ),
-        Ok(Some(_)) if is_any(headers, header::IF_NONE_MATCH) == Some(true) => {
-            (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
+    let answer = async {
+        let key = key_in(&uri, PREFIX)?;
+        let settings = settings(query)?;
+        let mut get = front_end.client.get(key);
+        if let Some(n) = settings.n {
+            get = get.n(n);
         }
-        Ok(Some(value)) => with_value(value.clone(), &front_end.value_bytes)?,
-        Ok(None) => no_value(),
-        Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(&got))).into_response()),
+        if let Some(r) = settings.r {
+            get = get.r(r);
+        }
+        if let Some(sloppy) = settings.sloppy {
+            get = get.sloppy(sloppy);
+        }
+        let got = get.await.map_err(|failure| error(&failure))?;
+        let value = if settings.latest.is_some() { Ok(got.latest()) } else { got.value() };
+        let (outcome, mut answer) = match value {
+            Ok(Some(_)) if is_any(&headers, header::IF_MATCH) == Some(false) => refused(
+                StatusCode::PRECONDITION_FAILED,
+                "usage",
+                "If-Match names an entity tag, and values have none: leave it out",
+            ),
+            Ok(Some(_)) if is_any(&headers, header::IF_NONE_MATCH) == Some(true) => {
+                (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
+            }
+            Ok(Some(value)) => with_value(value.clone(), &front_end.value_bytes)?,
+            Ok(None) => no_value(),
+            Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(&got))).into_response()),
+        };
+        add_context(&mut answer, got.context());
+        Ok((outcome, answer))
     };
-    add_context(&mut answer, got.context());
-    Ok((outcome, answer))
+    front_end.count(Operation::Get, answer).await
 }
 
 /// Whether a precondition header is `*`, which matches any value. `None` if the header is absent.
@@ -130,25 +125,21 @@ pub(crate) async fn put(
     query: Result<Query<Writing>, QueryRejection>,
     request: Request,
 ) -> Response {
-    front_end.count(Operation::Put, try_put(&front_end, query, request)).await
-}
-
-async fn try_put(
-    front_end: &FrontEnd,
-    query: Result<Query<Writing>, QueryRejection>,
-    request: Request,
-) -> Result<Early, Early> {
-    let (head, body) = request.into_parts();
-    let (key, settings) = (key_in(&head.uri, PREFIX)?, settings(query)?);
-    check_unconditional(&head.headers)?;
-    let context = context(front_end, &key, &head.headers)?;
-    let (value, _permit) =
-        request::value(body, &front_end.value_bytes, front_end.value_len_max, "value_len_max").await?;
-    let mut put = front_end.client.put(key, value);
-    if let Some(ttl) = request::ttl(settings.ttl)? {
-        put = put.ttl(ttl);
-    }
-    write(put, &settings, context).await
+    let answer = async {
+        let (head, body) = request.into_parts();
+        let key = key_in(&head.uri, PREFIX)?;
+        let settings = settings(query)?;
+        check_unconditional(&head.headers)?;
+        let context = context(&front_end, &key, &head.headers)?;
+        let (value, _permit) =
+            request::value(body, &front_end.value_bytes, front_end.value_len_max, "value_len_max").await?;
+        let mut put = front_end.client.put(key, value);
+        if let Some(ttl) = request::ttl(settings.ttl)? {
+            put = put.ttl(ttl);
+        }
+        write(put, &settings, context).await
+    };
+    front_end.count(Operation::Put, answer).await
 }
 
 pub(crate) async fn delete(
@@ -157,22 +148,17 @@ pub(crate) async fn delete(
     query: Result<Query<Writing>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    front_end.count(Operation::Delete, try_delete(&front_end, &uri, query, &headers)).await
-}
-
-async fn try_delete(
-    front_end: &FrontEnd,
-    uri: &Uri,
-    query: Result<Query<Writing>, QueryRejection>,
-    headers: &HeaderMap,
-) -> Result<Early, Early> {
-    let (key, settings) = (key_in(uri, PREFIX)?, settings(query)?);
-    if settings.ttl.is_some() {
-        return Err(usage("a deletion does not expire: leave out ttl"));
-    }
-    check_unconditional(headers)?;
-    let context = context(front_end, &key, headers)?;
-    write(front_end.client.delete(key), &settings, context).await
+    let answer = async {
+        let key = key_in(&uri, PREFIX)?;
+        let settings = settings(query)?;
+        if settings.ttl.is_some() {
+            return Err(usage("a deletion does not expire: leave out ttl"));
+        }
+        check_unconditional(&headers)?;
+        let context = context(&front_end, &key, &headers)?;
+        write(front_end.client.delete(key), &settings, context).await
+    };
+    front_end.count(Operation::Delete, answer).await
 }
 
 async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Result<Early, Early> {
