@@ -63,7 +63,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::answer::{Early, failed};
-use crate::page::Page;
 
 /// Budget for the values of all requests in flight. It is raised if two of the longest values would not fit.
 const VALUE_BYTES_MAX: usize = 64 << 20;
@@ -102,7 +101,7 @@ struct FrontEnd {
     value_bytes: Budget,
     connections: Budget,
     requests: Requests,
-    page: Page,
+    page_policy: String,
     /// Caches the response to `/v1/ring`, which takes milliseconds to build.
     ring: Mutex<Option<(RingId, String)>>,
 }
@@ -137,7 +136,7 @@ pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToke
             "http",
             &[Operation::Get, Operation::Put, Operation::Delete, Operation::List],
         ),
-        page: Page::new(),
+        page_policy: page::policy(),
         ring: Mutex::default(),
         client,
     });

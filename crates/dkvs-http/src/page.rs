@@ -14,20 +14,12 @@ use crate::FrontEnd;
 const HTML: &str = include_str!("page.html");
 
 /// The page's Content Security Policy.
-#[derive(Debug)]
-pub(crate) struct Page {
-    policy: String,
-}
-
-impl Page {
-    pub(crate) fn new() -> Self {
-        let (script, style) = (hash("script"), hash("style"));
-        let policy = format!(
-            "default-src 'none'; script-src '{script}'; style-src '{style}'; img-src data:; connect-src 'self'; \
-             base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-        );
-        Self { policy }
-    }
+pub(crate) fn policy() -> String {
+    let (script, style) = (hash("script"), hash("style"));
+    format!(
+        "default-src 'none'; script-src '{script}'; style-src '{style}'; img-src data:; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    )
 }
 
 /// The CSP hash of the page's only `element`. The browser rejects any other script or style.
@@ -41,7 +33,7 @@ fn hash(element: &str) -> String {
 pub(crate) async fn page(State(front_end): State<Arc<FrontEnd>>) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, &front_end.page.policy),
+        (header::CONTENT_SECURITY_POLICY, &front_end.page_policy),
     ];
     (headers, HTML).into_response()
 }
