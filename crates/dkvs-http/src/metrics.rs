@@ -57,11 +57,8 @@ impl Families {
         let statuses = front_end.servers.iter().map(|(server, _)| front_end.client.status(server));
         for ((server, source), status) in front_end.servers.iter().zip(join_all(statuses).await) {
             let name = server.to_string();
-            let answers = Metric::new(
-                "server_answers",
-                "Whether the server answers this front end: 1 or 0.",
-                Value::Gauge(f64::from(u8::from(status.is_ok()))),
-            );
+            let answers =
+                flag("server_answers", "Whether the server answers this front end: 1 or 0.", status.is_ok());
             // A silent server's state may be stale, so omit it unless the server is excluded from the cluster.
             let state = source.health().map(|health| health.state);
             let state = state.filter(|state| status.is_ok() || state.is_excluded());
@@ -72,14 +69,10 @@ impl Families {
             }
         }
         let connections = front_end.connections.level("connections").now;
-        families.add(
-            Metric::new("connections", "Open connections of clients.", Value::Gauge(to_f64(connections)))
-                .label("door", "http"),
-        );
-        families.add(
-            Metric::new("build_info", "The version of this process.", Value::Gauge(1.0))
-                .label("version", env!("CARGO_PKG_VERSION")),
-        );
+        let connections = gauge("connections", "Open connections of clients.", to_f64(connections));
+        families.add(connections.label("door", "http"));
+        let build = gauge("build_info", "The version of this process.", 1.0);
+        families.add(build.label("version", env!("CARGO_PKG_VERSION")));
         let front_ends = front_end.front_ends.iter().flat_map(|source| source.metrics());
         front_ends.chain(front_end.requests.metrics()).for_each(|metric| families.add(metric));
         for metric in process::metrics() {
@@ -123,7 +116,6 @@ impl Collector for Families {
 
 /// A sample for each state, so that all labels are there from the start.
 fn health_gauges(present: HealthState) -> impl Iterator<Item = Metric> {
-    let flag = |name, help, is_set: bool| Metric::new(name, help, Value::Gauge(f64::from(u8::from(is_set))));
     let states = HealthState::REPORTED.iter().map(move |&state| {
         let help = "1 for the server's health state, and 0 for the others.";
         flag("health", help, state == present).label("state", state.name())
@@ -133,8 +125,6 @@ fn health_gauges(present: HealthState) -> impl Iterator<Item = Metric> {
 
 /// The metrics derived from a server's status.
 fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
-    let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(value));
-    let counter = |name, help, value| Metric::new(name, help, Value::Counter(to_f64(value)));
     let mut metrics = vec![
         gauge("uptime_seconds", "Time since the start of the server.", status.uptime.as_secs_f64()),
         gauge("keys", "Keys with a value.", to_f64(status.keys)),
@@ -186,11 +176,10 @@ fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
 }
 
 fn peer_gauges(peer: &Peer, status: &Status) -> [Metric; 6] {
-    let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(value));
     let is_up = peer.liveness == Liveness::Up;
     let agreed = peer.agreed.unwrap_or(status.uptime);
     [
-        gauge("peer_up", "Whether the other server answers this one: 1 or 0.", f64::from(u8::from(is_up))),
+        flag("peer_up", "Whether the other server answers this one: 1 or 0.", is_up),
         gauge("hints", "Missed writes that wait for the other server.", to_f64(peer.hints)),
         gauge("hint_bytes", "Bytes of these writes.", to_f64(peer.hint_bytes)),
         gauge(
@@ -203,10 +192,22 @@ fn peer_gauges(peer: &Peer, status: &Status) -> [Metric; 6] {
             "Partitions in which the two servers differ, and that wait for repair.",
             to_f64(peer.differing_partitions),
         ),
-        Metric::new(
+        counter(
             "compared_records_copied",
             "Records that anti-entropy has copied between the two servers.",
-            Value::Counter(to_f64(peer.records_moved)),
+            peer.records_moved,
         ),
     ]
+}
+
+fn gauge(name: &'static str, help: &'static str, value: f64) -> Metric {
+    Metric::new(name, help, Value::Gauge(value))
+}
+
+fn counter(name: &'static str, help: &'static str, count: u64) -> Metric {
+    Metric::new(name, help, Value::Counter(to_f64(count)))
+}
+
+fn flag(name: &'static str, help: &'static str, is_set: bool) -> Metric {
+    gauge(name, help, f64::from(u8::from(is_set)))
 }
