@@ -21,23 +21,22 @@ pub(crate) fn has_met_another(error: &Error) -> bool {
 }
 
 impl<S: Socket> Client<S> {
-    /// Sends an admin request to one server, over TCP if `by_stream` is set.
+    /// Sends an admin request to one server. A scan goes over TCP.
     pub(crate) async fn ask_admin(
         &self,
         snapshot: &Snapshot,
         server: ServerIndex,
         request: AdminRequest,
-        by_stream: bool,
     ) -> Result<AdminAnswer, Error> {
         if !snapshot.knows(server) {
             return Err(Error::Usage(format!("there is no server {server}")));
         }
         let may_be_another = snapshot.name(server).ip().is_none() && asks_for_own_data(&request);
-        let answer = self.call_admin(snapshot, server, request, by_stream);
+        let answer = self.call_admin(snapshot, server, request);
         if !may_be_another {
             return answer.await;
         }
-        match join(answer, self.call_admin(snapshot, server, AdminRequest::Status, false)).await {
+        match join(answer, self.call_admin(snapshot, server, AdminRequest::Status)).await {
             (_, Err(error)) if has_met_another(&error) => Err(error),
             (answer, _) => answer,
         }
@@ -48,7 +47,6 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         server: ServerIndex,
         request: AdminRequest,
-        by_stream: bool,
     ) -> Result<AdminAnswer, Error> {
         let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
         let no_answer = |reason: String| {
@@ -57,6 +55,7 @@ impl<S: Socket> Client<S> {
         };
         let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
         let options = CallOptions::until(Instant::now() + self.config().timeout);
+        let by_stream = matches!(request, AdminRequest::Scan { .. });
         let request = Request::Admin(request);
         let answer = if by_stream {
             self.endpoint().call_by_stream(to, &request, options).await

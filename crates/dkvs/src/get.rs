@@ -3,7 +3,6 @@
 //! A get first tries the [quorum read](crate::read), in a batch if other gets are under way. If the owners differ, or
 //! the get is sloppy, a server coordinates it.
 
-use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,7 +38,8 @@ pub struct Get<S: Socket = Port> {
 impl<S: Socket> Client<S> {
     /// Reads a key. Await the builder to send it. Gets that run at the same time share messages.
     pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get<S> {
-        Get::new(self.clone(), key.into_bytes())
+        let key = key.into_bytes();
+        Get { client: self.clone(), key, n: None, r: None, sloppy: None, timeout: self.timeout() }
     }
 
     /// Reads any number of keys with few messages. Returns a result for each key, in their order. Each is what
@@ -111,11 +111,6 @@ impl<S: Socket> Client<S> {
 }
 
 impl<S: Socket> Get<S> {
-    fn new(client: Client<S>, key: Bytes) -> Self {
-        let timeout = client.config().timeout;
-        Self { client, key, n: None, r: None, sloppy: None, timeout }
-    }
-
     /// Sets the number of copies.
     pub fn n(mut self, n: usize) -> Self {
         self.n = Some(n);
@@ -207,17 +202,7 @@ impl<S: Socket> Get<S> {
         let request = |Terms { ring, n, r, is_sloppy: sloppy, timeout_ms, .. }| {
             ClientRequest::Get(wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy })
         };
-        let read = |answer| match answer {
-            ClientAnswer::Get(done) => Some(done),
-            ClientAnswer::Put(_)
-            | ClientAnswer::Copy(_)
-            | ClientAnswer::List(_)
-            | ClientAnswer::Copies(_)
-            | ClientAnswer::Held(_)
-            | ClientAnswer::Proposed(_)
-            | ClientAnswer::FrontEnd(_)
-            | ClientAnswer::Failed(_) => None,
-        };
+        let read = |answer| if let ClientAnswer::Get(done) = answer { Some(done) } else { None };
         let task = Task {
             key: &self.key,
             kind: QuorumKind::Read,

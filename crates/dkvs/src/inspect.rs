@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, PeerReport, ScanPage, StatusReport};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, PeerReport, ScanEntry, ScanPage, StatusReport};
 pub use dkvs_proto::message::admin::{
     HintReport, KeyReport, Liveness, Operation, RequestsReport, SiblingReport, SiblingState,
 };
@@ -205,19 +205,9 @@ impl<S: Socket> Client<S> {
     }
 
     async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Status, Error> {
-        match self.ask_admin(snapshot, server, AdminRequest::Status, false).await? {
-            AdminAnswer::Status(report) => Ok(status(*report)),
-            AdminAnswer::Ring(_)
-            | AdminAnswer::Page(_)
-            | AdminAnswer::Refused(_)
-            | AdminAnswer::Key(_)
-            | AdminAnswer::Cluster(_)
-            | AdminAnswer::Changed { .. }
-            | AdminAnswer::Health(_)
-            | AdminAnswer::Registers(_)
-            | AdminAnswer::Register(_)
-            | AdminAnswer::Undecided { .. } => Err(nonsense(snapshot, server)),
-        }
+        let answer = self.ask_admin(snapshot, server, AdminRequest::Status).await?;
+        let AdminAnswer::Status(report) = answer else { return Err(nonsense(snapshot, server)) };
+        Ok(status(*report))
     }
 
     /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and
@@ -228,19 +218,9 @@ impl<S: Socket> Client<S> {
     pub async fn page(&self, server: impl Into<ServerRef>, after: Option<Bytes>) -> Result<Page, Error> {
         let request = AdminRequest::Scan { after: after.map(Token), len_max: PAGE_LEN };
         let (snapshot, server) = self.find(server.into()).await?;
-        match self.ask_admin(&snapshot, server, request, true).await? {
-            AdminAnswer::Page(page) => Ok(read_page(page)),
-            AdminAnswer::Ring(_)
-            | AdminAnswer::Status(_)
-            | AdminAnswer::Refused(_)
-            | AdminAnswer::Key(_)
-            | AdminAnswer::Cluster(_)
-            | AdminAnswer::Changed { .. }
-            | AdminAnswer::Health(_)
-            | AdminAnswer::Registers(_)
-            | AdminAnswer::Register(_)
-            | AdminAnswer::Undecided { .. } => Err(nonsense(&snapshot, server)),
-        }
+        let answer = self.ask_admin(&snapshot, server, request).await?;
+        let AdminAnswer::Page(page) = answer else { return Err(nonsense(&snapshot, server)) };
+        Ok(read_page(page))
     }
 
     /// Describes one server's replica of a key, without the values. Ask every owner to compare the replicas.
@@ -259,20 +239,9 @@ impl<S: Socket> Client<S> {
         let (mut snapshot, mut server) = self.find(server.into()).await?;
         loop {
             let request = AdminRequest::Explain { ring: snapshot.ring.id(), key: key.clone() };
-            match self.ask_admin(&snapshot, server, request, false).await {
+            match self.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Key(report)) => return Ok(report),
-                Ok(
-                    AdminAnswer::Ring(_)
-                    | AdminAnswer::Status(_)
-                    | AdminAnswer::Page(_)
-                    | AdminAnswer::Refused(_)
-                    | AdminAnswer::Cluster(_)
-                    | AdminAnswer::Changed { .. }
-                    | AdminAnswer::Health(_)
-                    | AdminAnswer::Registers(_)
-                    | AdminAnswer::Register(_)
-                    | AdminAnswer::Undecided { .. },
-                ) => return Err(nonsense(&snapshot, server)),
+                Ok(_) => return Err(nonsense(&snapshot, server)),
                 Err(error) => self.follow(&snapshot, error, deadline).await?,
             }
             (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
@@ -352,10 +321,6 @@ fn peer(report: PeerReport) -> Peer {
 }
 
 fn read_page(page: ScanPage) -> Page {
-    let entry = |entry: dkvs_proto::message::admin::ScanEntry| Entry {
-        key: entry.key,
-        value: entry.value,
-        siblings: entry.siblings,
-    };
+    let entry = |ScanEntry { key, value, siblings }| Entry { key, value, siblings };
     Page { entries: page.entries.into_iter().map(entry).collect(), next: page.next.map(|token| token.0) }
 }

@@ -1,6 +1,5 @@
 //! Puts and deletes. A builder collects the settings, and `await` sends the request.
 
-use std::future::IntoFuture;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -235,17 +234,7 @@ impl<S: Socket> Put<S> {
         let request = |Terms { ring, n, w, is_sloppy: sloppy, timeout_ms, .. }| {
             ClientRequest::Put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() })
         };
-        let read = |answer| match answer {
-            ClientAnswer::Put(done) => Some(done),
-            ClientAnswer::Get(_)
-            | ClientAnswer::Copy(_)
-            | ClientAnswer::List(_)
-            | ClientAnswer::Copies(_)
-            | ClientAnswer::Held(_)
-            | ClientAnswer::Proposed(_)
-            | ClientAnswer::FrontEnd(_)
-            | ClientAnswer::Failed(_) => None,
-        };
+        let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
         let task = Task {
             key: &self.key,
             kind: QuorumKind::Write,
@@ -260,7 +249,8 @@ impl<S: Socket> Put<S> {
         let Done { answer, is_repeated, snapshot } =
             Box::pin(self.client.coordinate(task, request, read)).await?;
         let PutDone { acked, context, stand_ins } = answer;
-        let (acked, stand_ins) = (snapshot.names(acked), snapshot.stand_ins(stand_ins));
+        let acked = snapshot.names(acked);
+        let stand_ins = snapshot.stand_ins(stand_ins);
         Ok(Written { acked, stand_ins, context: Context(context.0), is_repeated })
     }
 }

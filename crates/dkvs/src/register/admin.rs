@@ -124,12 +124,12 @@ impl<S: Socket> Client<S> {
         let (known, server) = self.find(server.into()).await?;
         if !known.ring.features().has_registers() {
             // The server's own answer tells whether it knows the request.
-            let answer = self.ask_admin(&known, server, AdminRequest::Ring, false).await?;
+            let answer = self.ask_admin(&known, server, AdminRequest::Ring).await?;
             if !matches!(answer, AdminAnswer::Ring(ring) if Features(ring.view.protocol).has_registers()) {
                 return Ok(None);
             }
         }
-        let answer = self.ask_admin(&known, server, AdminRequest::Registers, false).await?;
+        let answer = self.ask_admin(&known, server, AdminRequest::Registers).await?;
         let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
         Ok(Some(RegisterStatus::of(report)))
     }
@@ -144,14 +144,15 @@ impl<S: Socket> Client<S> {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let (register, deadline) = (self.register(db, key), Instant::now() + self.config().timeout);
+        let register = self.register(db, key);
+        let deadline = Instant::now() + self.config().timeout;
         register.check()?;
         let (mut snapshot, mut server) = self.find(server.into()).await?;
         self.with_registers(deadline).await?;
         loop {
             let request =
                 AdminRequest::ExplainRegister { ring: snapshot.ring.id(), name: register.name.clone() };
-            match self.ask_admin(&snapshot, server, request, false).await {
+            match self.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Register(report)) => return Ok(report),
                 Ok(_) => return Err(nonsense(&snapshot, server)),
                 Err(error) => self.follow(&snapshot, error, deadline).await?,
@@ -185,7 +186,9 @@ impl<S: Socket> Client<S> {
     }
 
     async fn await_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
-        let (start, mut has_answer, mut turn) = (Instant::now(), false, 0);
+        let start = Instant::now();
+        let mut has_answer = false;
+        let mut turn = 0;
         loop {
             // The servers take turns, because one that is cut off may not have heard of the view.
             let known = self.snapshot();
@@ -195,7 +198,8 @@ impl<S: Socket> Client<S> {
             match timeout_at(deadline, self.outcome(&known, server, deadline)).await {
                 Ok(Outcome::Newer | Outcome::Same) => has_answer = true,
                 Ok(Outcome::Foreign) => {
-                    let (server, ours) = (known.name(server), known.ring.id().to_string());
+                    let server = known.name(server);
+                    let ours = known.ring.id().to_string();
                     return Err(Error::WrongRing { server, theirs: "of another cluster".into(), ours });
                 }
                 Ok(Outcome::Behind) | Err(_) => {}
@@ -211,11 +215,8 @@ impl<S: Socket> Client<S> {
             }
             let reason = match (has_answer, has_met) {
                 (false, _) => {
-                    let silent = snapshot
-                        .ring
-                        .servers()
-                        .iter()
-                        .map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
+                    let servers = snapshot.ring.servers().iter();
+                    let silent = servers.map(|entry| (entry.name.clone(), OwnerReport::TimedOut));
                     return Err(Error::Unavailable(no_server(silent.collect(), start)));
                 }
                 (true, false) => {
