@@ -1,6 +1,5 @@
 //! Errors. Each variant tells the caller what to do.
 
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -149,7 +148,7 @@ impl From<ConfigError> for Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::Connect { server: "the network".into(), reason: Arc::new(error).to_string() }
+        Self::Connect { server: "the network".into(), reason: error.to_string() }
     }
 }
 
@@ -240,12 +239,8 @@ impl QuorumReport {
     /// Whether a server refused a write because its disk is full.
     #[must_use]
     pub fn has_full_disk(&self) -> bool {
-        let is_full = |report: &OwnerReport| match report {
-            OwnerReport::Failed(reason) => reason.starts_with(DISK_FULL),
-            OwnerReport::Ok | OwnerReport::TimedOut | OwnerReport::NoStream { .. } | OwnerReport::Closed => {
-                false
-            }
-        };
+        let is_full =
+            |report: &OwnerReport| matches!(report, OwnerReport::Failed(why) if why.starts_with(DISK_FULL));
         self.owners.iter().any(|(_, report)| is_full(report))
     }
 }
@@ -344,8 +339,12 @@ pub(crate) fn in_words(refusal: &Refusal) -> String {
 
 /// The report if no server has answered since `start`.
 pub(crate) fn no_server(owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> QuorumReport {
-    let (kind, stand_ins) = (QuorumKind::Coordinator, Vec::new());
-    QuorumReport { kind, needed: 1, owners, stand_ins, waited: start.elapsed() }
+    let waited = start.elapsed();
+    QuorumReport { kind: QuorumKind::Coordinator, needed: 1, owners, stand_ins: Vec::new(), waited }
+}
+
+pub(crate) fn no_read_quorum(needed: usize, owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> Error {
+    Error::Unavailable(QuorumReport { kind: QuorumKind::Read, needed, ..no_server(owners, start) })
 }
 
 #[cfg(test)]

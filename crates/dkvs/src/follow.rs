@@ -29,7 +29,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::snapshot::{Asked, Outcome, Snapshot};
 
@@ -46,7 +46,8 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
     pub async fn refresh(&self) -> Result<(), Error> {
-        let (start, deadline) = (Instant::now(), Instant::now() + self.config().timeout);
+        let start = Instant::now();
+        let deadline = start + self.config().timeout;
         // While this is held, no other task replaces the snapshot.
         let _asked = self.asked().lock().await;
         loop {
@@ -83,8 +84,7 @@ impl<S: Socket> Client<S> {
 
     /// Fetches the cluster's default quorum if it is unknown. Without an answer, the client uses majorities.
     pub(crate) async fn learn_defaults(&self, deadline: Instant) {
-        let now = Instant::now();
-        let time_max = self.config().silence_max.min(deadline.saturating_duration_since(now) / SILENCE_SHARE);
+        let time_max = self.silence(deadline.saturating_duration_since(Instant::now()));
         let _ = timeout(time_max, async {
             let _asked = self.asked().lock().await;
             let snapshot = self.snapshot();
@@ -287,7 +287,8 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
         async move { (server, answer.await.unwrap_or(Err(OwnerReport::TimedOut))) }
     };
     let mut unasked = servers.into_iter();
-    let (mut asked, mut in_vain) = (FuturesUnordered::new(), Vec::new());
+    let mut asked = FuturesUnordered::new();
+    let mut in_vain = Vec::new();
     loop {
         asked.extend(unasked.next().map(ask_in_time));
         let answered = match timeout(silence, asked.next()).await {

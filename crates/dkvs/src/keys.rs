@@ -26,8 +26,8 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
-use crate::client::{Client, NONSENSE, SILENCE_SHARE, silent};
-use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport};
+use crate::client::{Client, NONSENSE, silent};
+use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::register::check_db;
 use crate::snapshot::Snapshot;
 
@@ -154,7 +154,8 @@ impl<S: Socket> Client<S> {
             Listing::Keys | Listing::LastWrites => numbers(snapshot.quorum(chosen)?),
         };
         let last = last_with_owners_of(&snapshot.ring, from, n);
-        let (mut keys, mut after) = (Vec::new(), Bytes::new());
+        let mut keys = Vec::new();
+        let mut after = Bytes::new();
         loop {
             let list = |owner| wire::List {
                 ring: snapshot.ring.id(),
@@ -206,7 +207,8 @@ impl<S: Socket> Client<S> {
             |owner, has_alternative| self.list(snapshot, owner, request(owner), deadline, has_alternative);
         let mut under_way: FuturesUnordered<_> =
             owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
-        let (mut merged, mut reports) = (Merged { keys: BTreeMap::new(), reached: None }, Vec::new());
+        let mut merged = Merged { keys: BTreeMap::new(), reached: None };
+        let mut reports = Vec::new();
         while let Some((owner, answer)) = under_way.next().await {
             match answer? {
                 Ok(listed) => {
@@ -221,13 +223,7 @@ impl<S: Socket> Client<S> {
                             reports.push((owner, answer?.err().unwrap_or(OwnerReport::Ok)));
                         }
                         let named = reports.into_iter().map(|(owner, report)| (snapshot.name(owner), report));
-                        return Err(Error::Unavailable(QuorumReport {
-                            kind: QuorumKind::Read,
-                            needed: r,
-                            owners: named.collect(),
-                            stand_ins: Vec::new(),
-                            waited: start.elapsed(),
-                        }));
+                        return Err(no_read_quorum(r, named.collect(), start));
                     };
                     under_way.push(ask(next, owners.len() > 0));
                 }
@@ -246,8 +242,7 @@ impl<S: Socket> Client<S> {
         deadline: Instant,
         has_alternative: bool,
     ) -> (ServerIndex, Result<Result<Listed, OwnerReport>, Error>) {
-        let share = deadline.saturating_duration_since(Instant::now()) / SILENCE_SHARE;
-        let silence = Some(share.min(self.config().silence_max));
+        let silence = Some(self.silence(deadline.saturating_duration_since(Instant::now())));
         let options = CallOptions { silence, ..CallOptions::until(deadline) };
         let request = Request::Client(request);
         let answered = match snapshot.address_of(owner) {

@@ -114,11 +114,9 @@ impl Snapshot {
     /// Builds a snapshot from a server's report. `ring` must be the ring of the report's view.
     pub(crate) fn told(ring: Ring, addresses: Addresses, report: &RingReport) -> Self {
         let defaults = Quorum::new(ring.copies(), report.r.into(), report.w.into()).ok();
-        let (epoch, is_sloppy) = (report.view.epoch, report.sloppy);
-        let suspects_gauge = Gauge::new(ring.servers().len());
-        let suspects = Mutex::default();
         let view = View::try_from(&report.view).ok();
-        Self { ring: Arc::new(ring), epoch, view, addresses, defaults, is_sloppy, suspects, suspects_gauge }
+        let untold = Self::new(ring, addresses, None);
+        Self { epoch: report.view.epoch, view, defaults, is_sloppy: report.sloppy, ..untold }
     }
 
     /// The snapshot for a newer view. Remaining servers keep their addresses, and suspects stay suspects.
@@ -148,9 +146,9 @@ impl Snapshot {
     /// A request's quorum in the latest layout, with the cluster's defaults filled in.
     pub(crate) fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
         let servers = self.ring.layouts().last().map_or(0, Placed::servers);
-        let (n, Chosen { r, w, .. }) = (self.copies(chosen), chosen);
+        let n = self.copies(chosen);
         let defaults = self.defaults_for(n);
-        let (r, w) = (r.or(defaults.map(Quorum::r)), w.or(defaults.map(Quorum::w)));
+        let (r, w) = (chosen.r.or(defaults.map(Quorum::r)), chosen.w.or(defaults.map(Quorum::w)));
         Quorum::with_defaults(servers, Some(n), r, w)
     }
 
@@ -254,7 +252,8 @@ impl Snapshot {
         chosen: Chosen,
         overdue: &[SocketAddr],
     ) -> Result<Option<Vec<ServerIndex>>, QuorumError> {
-        let (partition, quorums) = (Partition::of_key(key), self.read_quorums(chosen)?);
+        let partition = Partition::of_key(key);
+        let quorums = self.read_quorums(chosen)?;
         let in_layout = |(layout, quorum): (&Placed, &Quorum)| {
             (layout.owners(partition, quorum.n()).collect::<Vec<_>>(), quorum.r())
         };
@@ -361,7 +360,8 @@ impl Snapshot {
                 (RouteReply::Refused, Error::WrongRing { server: self.name(server), theirs, ours })
             }
             Refusal::TooManySiblings { siblings, siblings_max, context } => {
-                let (server, context) = (self.name(server), Context(context.0));
+                let server = self.name(server);
+                let context = Context(context.0);
                 (RouteReply::Refused, Error::TooManySiblings { server, siblings, siblings_max, context })
             }
         }

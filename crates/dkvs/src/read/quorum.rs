@@ -26,7 +26,7 @@ use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners};
 use crate::client::{Client, NONSENSE, silent};
-use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, QuorumReport, long_answer};
+use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
 use crate::got::Got;
 use crate::snapshot::Snapshot;
 
@@ -218,12 +218,8 @@ impl KeyRead {
         else {
             return Step::Done(ReadOutcome::Coordinate);
         };
-        Step::Done(ReadOutcome::Agreed(Got::of(
-            values,
-            context,
-            names.of(snapshot, &self.answered),
-            Vec::new(),
-        )))
+        let answered = names.of(snapshot, &self.answered);
+        Step::Done(ReadOutcome::Agreed(Got::of(values, context, answered, Vec::new())))
     }
 
     /// Puts a failed owner's question to the next owner, if there is one.
@@ -241,15 +237,7 @@ impl KeyRead {
         if is_over || self.has_overloaded && !snapshot.ring.is_changing() {
             let owners =
                 self.failed.drain(..).map(|(owner, report)| (snapshot.name(owner), report)).collect();
-            let waited = options.start.elapsed();
-            let report = QuorumReport {
-                kind: QuorumKind::Read,
-                needed: self.r,
-                owners,
-                stand_ins: Vec::new(),
-                waited,
-            };
-            return Step::Done(ReadOutcome::Failed(Error::Unavailable(report)));
+            return Step::Done(ReadOutcome::Failed(no_read_quorum(self.r, owners, options.start)));
         }
         Step::Done(ReadOutcome::Coordinate)
     }

@@ -261,15 +261,10 @@ impl<S: Socket> Transaction<S> {
 
     /// Returns whether other writes were under way.
     async fn enter_window(&mut self) -> Result<bool, Error> {
+        let Register { client, timeout, .. } = &self.register;
         let permit = match self.permit.take() {
             Some(permit) => permit,
-            None => {
-                self.register
-                    .client
-                    .window(QuorumKind::Write)
-                    .enter(self.start, self.register.timeout)
-                    .await?
-            }
+            None => client.window(QuorumKind::Write).enter(self.start, *timeout).await?,
         };
         Ok(!self.permit.insert(permit).is_only())
     }
