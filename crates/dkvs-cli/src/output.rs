@@ -135,6 +135,14 @@ impl<W: Write> Output<W> {
         }
     }
 
+    /// Shows the end of a bulk operation: `OK` and the words, or the object.
+    pub(crate) fn summary(&mut self, words: &str, object: &impl Serialize) -> Result<(), Failure> {
+        match self.format {
+            Format::Text | Format::Raw => self.text(format_args!("OK {words}\n")),
+            Format::Json => self.json(object),
+        }
+    }
+
     /// Shows a failure and returns the exit status.
     pub(crate) fn failed(&mut self, failure: &Failure, op: &str) -> Exit {
         let (kind, exit) = failure.class();

@@ -14,7 +14,7 @@ use super::{is_stdout, now_ms, open_strict};
 use crate::args::Common;
 use crate::failure::Failure;
 use crate::interrupt::until_ctrl_c;
-use crate::output::{Format, Output, note};
+use crate::output::{Output, note};
 use crate::progress::grouped;
 
 /// A backup that was written.
@@ -37,18 +37,16 @@ pub(super) async fn run(common: &Common, path: &Path, out: &mut Output<impl Writ
         return Ok(());
     }
     let saved = to_file(&export, &origin, path).await?;
-    match out.format() {
-        Format::Text | Format::Raw => out.text(format_args!("OK {}\n", saved.in_words())),
-        Format::Json => out.json(&json!({
-            "ok": true,
-            "keys": saved.exported.keys,
-            "with_siblings": saved.exported.with_siblings,
-            "registers": (!origin.registers_left_out).then_some(saved.exported.registers),
-            "file_bytes": saved.file_bytes,
-            "started": origin.started,
-            "seconds": saved.exported.time.as_secs_f64(),
-        })),
-    }
+    let json = json!({
+        "ok": true,
+        "keys": saved.exported.keys,
+        "with_siblings": saved.exported.with_siblings,
+        "registers": (!origin.registers_left_out).then_some(saved.exported.registers),
+        "file_bytes": saved.file_bytes,
+        "started": origin.started,
+        "seconds": saved.exported.time.as_secs_f64(),
+    });
+    out.summary(&saved.in_words(), &json)
 }
 
 async fn open(common: &Common) -> Result<(Export, Origin), Failure> {

@@ -22,7 +22,7 @@ use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
-use crate::output::{Format, Output, note};
+use crate::output::{Output, note};
 use crate::progress::{Progress, grouped};
 
 /// A cluster, and what there is to export.
@@ -99,21 +99,11 @@ pub(super) async fn to_file(
     target.flush()?;
     let exported = exported?;
     target.finish()?;
-    match out.format() {
-        Format::Text | Format::Raw => out.text(format_args!("OK {}\n", exported.in_words(has_resumed))),
-        Format::Json => {
-            let Exported { keys, with_siblings, registers, time } = exported;
-            out.json(&ExportedJson {
-                ok: true,
-                keys,
-                with_siblings,
-                registers: export.databases.is_some().then_some(registers),
-                has_resumed,
-                started,
-                seconds: time.as_secs_f64(),
-            })
-        }
-    }
+    let Exported { keys, with_siblings, registers, time } = exported;
+    let registers = export.databases.is_some().then_some(registers);
+    let seconds = time.as_secs_f64();
+    let json = ExportedJson { ok: true, keys, with_siblings, registers, has_resumed, started, seconds };
+    out.summary(&exported.in_words(has_resumed), &json)
 }
 
 /// `40 s ago`, `95 min ago`, `30 h ago`, `12 days ago`.

@@ -19,7 +19,7 @@ use crate::args::bulk::Source;
 use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
-use crate::output::{Format, Output, note};
+use crate::output::{Output, note};
 use crate::printable::{escaped, one_line};
 use crate::progress::{Progress, grouped};
 
@@ -65,10 +65,7 @@ pub(super) async fn run(
         () = ctrl_c() => return Err(Failure::Interrupted { can_go_on: true }),
     };
     note_hidden(&cluster, &imported.db0_modes).await;
-    match out.format() {
-        Format::Text | Format::Raw => out.text(format_args!("OK {}\n", imported.in_words()))?,
-        Format::Json => out.json(&imported)?,
-    }
+    out.summary(&imported.in_words(), &imported)?;
     if imported.refused > 0 { Err(Failure::NotAllImported(imported.refused)) } else { Ok(()) }
 }
 

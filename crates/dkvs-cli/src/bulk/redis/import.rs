@@ -16,7 +16,7 @@ use super::topology::{Topology, databases_in};
 use crate::bulk::replace::{Destination, Entry, Keyspace};
 use crate::failure::Failure;
 use crate::interrupt::ctrl_c;
-use crate::output::{Format, Output, note};
+use crate::output::{Output, note};
 use crate::printable::counted;
 use crate::progress::{Progress, grouped};
 
@@ -62,7 +62,7 @@ pub(in crate::bulk) async fn run(
     note("an import deletes nothing: a key that is deleted in Redis stays here, also after a second run");
     // Without a database only strings were asked for, and scripts rely on status 0 then.
     imported.ok = into.db.is_none() || imported.left_out.keys() == 0;
-    let shown = imported.show(out).and_then(|()| out.finish());
+    let shown = out.summary(&imported.in_words(), &imported).and_then(|()| out.finish());
     // A reader that has closed the pipe must not turn missing keys into a success.
     if imported.ok { shown } else { Err(Failure::NotAllImported(imported.left_out.keys())) }
 }
@@ -139,15 +139,10 @@ impl Imported {
         Ok(())
     }
 
-    fn show(&self, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    fn in_words(&self) -> String {
         let Self { written, known, seconds, .. } = self;
         let known =
             if *known > 0 { format!("; {} were there already", grouped(*known)) } else { String::new() };
-        match out.format() {
-            Format::Text | Format::Raw => {
-                out.text(format_args!("OK {} keys in {seconds:.1} s{known}\n", grouped(*written)))
-            }
-            Format::Json => out.json(self),
-        }
+        format!("{} keys in {seconds:.1} s{known}", grouped(*written))
     }
 }

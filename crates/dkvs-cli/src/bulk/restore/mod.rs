@@ -62,16 +62,16 @@ pub(super) async fn run(
             "no key of the file or the cluster matches: check --prefix and --db".into(),
         ));
     }
-    let is_json = out.format() == Format::Json;
     if op.dry_run || plan.changes() == 0 {
-        return match (is_json, op.dry_run) {
-            (true, _) => out.json(&plan.json(op.dry_run, begun.elapsed())),
-            (false, true) => out.text(format_args!("OK dry run\n{}\n", restore.in_words(&plan))),
-            (false, false) => out.text(format_args!("OK nothing to change: {}\n", plan.in_words())),
+        let words = if op.dry_run {
+            format!("dry run\n{}", restore.in_words(&plan))
+        } else {
+            format!("nothing to change: {}", plan.in_words())
         };
+        return out.summary(&words, &plan.json(op.dry_run, begun.elapsed()));
     }
     let can_ask = !op.yes && io::stdin().is_terminal() && io::stderr().is_terminal();
-    if can_ask || !is_json {
+    if can_ask || out.format() != Format::Json {
         note(&restore.in_words(&plan));
     }
     let pass = if op.yes {
@@ -87,10 +87,8 @@ pub(super) async fn run(
         )));
     };
     let (begun, done) = (Instant::now(), restore.apply(pass).await?);
-    if is_json {
-        return out.json(&done.json(false, begun.elapsed()));
-    }
-    out.text(format_args!("OK {}, in {:.1} s\n", done.in_words(), begun.elapsed().as_secs_f64()))
+    let time = begun.elapsed();
+    out.summary(&format!("{}, in {:.1} s", done.in_words(), time.as_secs_f64()), &done.json(false, time))
 }
 
 /// Fails unless the user agrees. The editor takes Ctrl-C as a key, so no reader of stdin is left behind at the prompt.
