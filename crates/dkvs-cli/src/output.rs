@@ -145,7 +145,6 @@ impl<W: Write> Output<W> {
 
     /// Shows a failure and returns the exit status.
     pub(crate) fn failed(&mut self, failure: &Failure, op: &str) -> Exit {
-        let (kind, exit) = failure.class();
         match failure {
             Failure::Usage(reason) => return usage(op, reason),
             Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
@@ -163,7 +162,7 @@ impl<W: Write> Output<W> {
             }
             Failure::NotFound(got) => {
                 self.remark("answered", got.answered(), got.stand_ins(), got.context());
-                self.fail(failure, kind, Some(got));
+                self.fail(failure, Some(got));
                 if self.format != Format::Json {
                     note_siblings("", got);
                 }
@@ -195,24 +194,25 @@ impl<W: Write> Output<W> {
             | Failure::Spool(_)
             | Failure::Stdout(_)
             | Failure::NeedsAdmin(_)
-            | Failure::Runtime(_) => self.fail(failure, kind, None),
+            | Failure::Runtime(_) => self.fail(failure, None),
         }
-        exit
+        failure.class().1
     }
 
     /// Prints FAIL on stdout, then the reason on stderr; in JSON both are one object. If stdout fails, the reason still
     /// goes to stderr.
-    fn fail(&mut self, failure: &Failure, kind: &str, got: Option<&Got>) {
+    fn fail(&mut self, failure: &Failure, got: Option<&Got>) {
         let error = failure.to_string();
         if self.is_list {
             return note(&error);
         }
         let shown = match self.format {
-            Format::Json => {
-                let (seen, held) = (got.map(SeenJson::of), HeldJson::of(failure));
-                let register = RegisterJson::of(failure);
-                self.json(&FailJson { ok: false, error: &error, kind, seen, held, register })
-            }
+            Format::Json => self.json(&FailJson {
+                outcome: OutcomeJson::of(Some(failure)),
+                seen: got.map(SeenJson::of),
+                held: HeldJson::of(failure),
+                register: RegisterJson::of(failure),
+            }),
             Format::Text => self.bytes(b"FAIL\n"),
             Format::Raw => Ok(()),
         };
@@ -361,11 +361,27 @@ impl StandInJson {
     }
 }
 
+/// The first fields of an answer that may report a failure.
+#[derive(Serialize)]
+pub(crate) struct OutcomeJson {
+    ok: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<&'static str>,
+}
+
+impl OutcomeJson {
+    pub(crate) fn of(failure: Option<&Failure>) -> Self {
+        let (error, kind) = failure.map(|failure| (failure.to_string(), failure.class().0)).unzip();
+        Self { ok: failure.is_none(), error, kind }
+    }
+}
+
 #[derive(Serialize)]
 struct FailJson<'a> {
-    ok: bool,
-    error: &'a str,
-    kind: &'a str,
+    #[serde(flatten)]
+    outcome: OutcomeJson,
     #[serde(flatten)]
     seen: Option<SeenJson<'a>>,
     #[serde(flatten)]

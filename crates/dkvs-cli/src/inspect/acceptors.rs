@@ -11,18 +11,15 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
+use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::one_line;
 
 type Acceptor = (ServerName, Result<RegisterReport, dkvs::Error>);
 
 #[derive(Serialize)]
 struct ExplainedJson {
-    ok: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kind: Option<&'static str>,
+    #[serde(flatten)]
+    outcome: OutcomeJson,
     db: u8,
     position: String,
     partition: String,
@@ -66,22 +63,12 @@ pub(super) async fn run(
             errors().for_each(|error| note(&one_line(&error.to_string())));
         }
         Format::Json => {
-            let (error, kind) =
-                failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
+            let outcome = OutcomeJson::of(failure.as_ref());
             let acceptors = acceptors
                 .iter()
                 .map(|(name, report)| AcceptorJson::of(name, report, |version| version))
                 .collect();
-            out.json(&ExplainedJson {
-                ok: has_answer,
-                error,
-                kind,
-                db,
-                position,
-                partition,
-                decided,
-                acceptors,
-            })?;
+            out.json(&ExplainedJson { outcome, db, position, partition, decided, acceptors })?;
             out.finish()?;
         }
     }

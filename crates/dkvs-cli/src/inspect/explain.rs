@@ -14,31 +14,27 @@ use serde::Serialize;
 
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
+use crate::output::{Format, OutcomeJson, Output, note};
 
 #[derive(Serialize)]
 struct ExplainedJson {
-    ok: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kind: Option<&'static str>,
+    #[serde(flatten)]
+    outcome: OutcomeJson,
     #[serde(flatten)]
     copies: CopiesJson,
 }
 
 pub(crate) async fn run(cluster: &Cluster, key: &Bytes, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let copies = Copies::ask(&cluster.client, key, cluster.n()).await;
-    let ok = copies.has_answer();
+    let failure = (!copies.has_answer()).then_some(Failure::NobodyAnswered);
     match out.format() {
         Format::Text | Format::Raw => write_owners(key, &copies, out)?,
         Format::Json => {
-            let (error, kind) = (!ok).then_some(("no server answered", "unavailable")).unzip();
-            out.json(&ExplainedJson { ok, error, kind, copies: copies.json() })?;
+            out.json(&ExplainedJson { outcome: OutcomeJson::of(failure.as_ref()), copies: copies.json() })?;
         }
     }
     out.finish()?;
-    if ok { Ok(()) } else { Err(Failure::NobodyAnswered) }
+    failure.map_or(Ok(()), Err)
 }
 
 fn write_owners(key: &Bytes, copies: &Copies, out: &mut Output<impl Write>) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use super::registers::{self};
 use super::shared_hosts;
 use crate::cluster::under_way;
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
+use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::{counted, one_line};
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
@@ -21,11 +21,8 @@ pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
 
 #[derive(Serialize)]
 struct StatusJson {
-    ok: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kind: Option<&'static str>,
+    #[serde(flatten)]
+    outcome: OutcomeJson,
     problems: Vec<String>,
     /// Risks that leave the cluster healthy.
     warnings: Vec<String>,
@@ -70,24 +67,14 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
             }
         }
         Format::Json => {
-            let (error, kind) =
-                failure.as_ref().map(|failure| (failure.to_string(), failure.class().0)).unzip();
+            let outcome = OutcomeJson::of(failure.as_ref());
             let server = |((name, report), registers): (_, Option<_>)| {
                 ServerJson::of(&ring, name, &report, registers.as_ref())
             };
             let servers = rows.into_iter().zip(registers).map(server).collect();
-            let (ok, has_registers, redis_db0) = (failure.is_none(), client.has_registers(), db0.name());
-            out.json(&StatusJson {
-                ok,
-                error,
-                kind,
-                problems,
-                warnings,
-                change,
-                has_registers,
-                redis_db0,
-                servers,
-            })?;
+            let has_registers = client.has_registers();
+            let redis_db0 = db0.name();
+            out.json(&StatusJson { outcome, problems, warnings, change, has_registers, redis_db0, servers })?;
         }
     }
     out.finish()?;

@@ -10,7 +10,7 @@ use super::verdict::{ATOMIC, Verdict};
 use super::{Amount, Survey};
 use crate::bulk::redis::left_out::LeftOut;
 use crate::failure::Failure;
-use crate::output::{Format, Output};
+use crate::output::{Format, OutcomeJson, Output};
 use crate::printable::counted;
 use crate::progress::grouped;
 use crate::table::stacked;
@@ -20,11 +20,8 @@ const WIDTH: usize = 100;
 
 #[derive(Serialize)]
 struct CheckJson<'a> {
-    ok: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kind: Option<&'static str>,
+    #[serde(flatten)]
+    outcome: OutcomeJson,
     masters: Option<usize>,
     databases: Vec<DatabaseJson<'a>>,
     commands: Option<Classes<'a>>,
@@ -48,10 +45,9 @@ pub(super) fn show(survey: &Survey, verdict: &Verdict, out: &mut Output<impl Wri
     let databases: Vec<_> = databases.collect();
     let commands = (!survey.lacks_calls).then(|| survey.calls.classes());
     if out.format() == Format::Json {
-        let (ok, masters) = (verdict.fits(), survey.masters);
-        let failure = (!ok).then_some(Failure::DoesNotFit);
-        let (error, kind) = failure.map(|failure| (failure.to_string(), failure.class().0)).unzip();
-        return out.json(&CheckJson { ok, error, kind, masters, databases, commands, verdict });
+        let failure = (!verdict.fits()).then_some(Failure::DoesNotFit);
+        let outcome = OutcomeJson::of(failure.as_ref());
+        return out.json(&CheckJson { outcome, masters: survey.masters, databases, commands, verdict });
     }
     let cluster =
         survey.masters.map(|masters| format!("A Redis Cluster with {}.", counted(masters as u64, "master")));
