@@ -60,21 +60,17 @@ pub(super) fn write_table(
     for (entry, status) in ring.servers().iter().zip(statuses) {
         let mut row = vec![entry.name.to_string()];
         if let Some(status) = status {
-            let RegisterStatus {
-                registers,
-                tombstones,
-                done,
-                not_done,
-                unknown,
-                conflicts,
-                refused_rounds,
-                ..
-            } = status;
+            let counts = [
+                status.registers,
+                status.tombstones,
+                status.done,
+                status.not_done,
+                status.unknown,
+                status.conflicts,
+                status.refused_rounds,
+            ];
             row.push(status.voting.name().into());
-            row.extend(
-                [registers, tombstones, done, not_done, unknown, conflicts, refused_rounds]
-                    .map(u64::to_string),
-            );
+            row.extend(counts.iter().map(u64::to_string));
         }
         row.resize(HEADING.len(), "-".into());
         table.push(row);

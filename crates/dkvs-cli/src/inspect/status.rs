@@ -4,12 +4,12 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs::register::RegisterStatus;
 use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, ServerName, Status};
 use dkvs_json::{ServerJson, liveness};
 use serde::Serialize;
 
-use super::registers::{self};
-use super::shared_hosts;
+use super::{registers, shared_hosts};
 use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
@@ -17,6 +17,15 @@ use crate::printable::{counted, one_line};
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
+}
+
+pub(super) struct Answers {
+    pub(super) ring: Arc<Ring>,
+    /// In the ring's order.
+    pub(super) reports: Vec<ServerHealth>,
+    pub(super) registers: Vec<Option<RegisterStatus>>,
+    /// The progress of a membership change; `None` if there is none, or no server answers.
+    pub(super) change: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -34,9 +43,8 @@ struct StatusJson {
 }
 
 pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let (ring, reports) = ask_all(client).await;
-    let change = change(client, &ring).await;
-    let (registers, db0) = (registers::ask_all(client, &ring, &reports).await, client.redis_db0());
+    let Answers { ring, reports, registers, change } = ask_all(client).await;
+    let db0 = client.redis_db0();
     let (problems, warnings) = (problems(&ring, &reports), shared_hosts::warnings(&ring));
     let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
@@ -116,14 +124,12 @@ fn member(ServerHealth { health, status, .. }: &ServerHealth) -> Option<&Status>
 }
 
 /// Asks all servers at once, so that many silent ones take no longer than one. The client's timeout ends the wait.
-pub(super) async fn ask_all(client: &Client) -> (Arc<Ring>, Vec<ServerHealth>) {
-    client.health(Duration::MAX).await
-}
-
-/// The progress of the membership change; `None` if there is none, or no server answers.
-pub(super) async fn change(client: &Client, ring: &Ring) -> Option<String> {
-    let status = if ring.is_changing() { client.cluster().await.ok()? } else { return None };
-    status.view.new.is_some().then(|| under_way(&status))
+pub(super) async fn ask_all(client: &Client) -> Answers {
+    let (ring, reports) = client.health(Duration::MAX).await;
+    let cluster = if ring.is_changing() { client.cluster().await.ok() } else { None };
+    let change = cluster.filter(|status| status.view.new.is_some()).map(|status| under_way(&status));
+    let registers = registers::ask_all(client, &ring, &reports).await;
+    Answers { ring, reports, registers, change }
 }
 
 fn status_row((name, report): &(&ServerName, ServerHealth)) -> Vec<String> {

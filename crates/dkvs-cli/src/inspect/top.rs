@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal, Write};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
@@ -12,12 +11,12 @@ use crossterm::terminal::{
 };
 use crossterm::{cursor, queue, terminal};
 use dkvs::register::RegisterStatus;
-use dkvs::{Client, Health, RequestsReport, Ring, ServerHealth, ServerName, Status};
+use dkvs::{Client, Health, RequestsReport, ServerHealth, ServerName, Status};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 
 use super::registers;
-use super::status::{agreed, ask_all, change, names, problems, state, uptime};
+use super::status::{Answers, agreed, ask_all, names, problems, state, uptime};
 use crate::failure::Failure;
 use crate::progress::grouped;
 
@@ -58,15 +57,6 @@ struct Row {
     asked: Instant,
     /// Requests per second since the previous answer. `None` after the first answer.
     requests_per_s: Option<f64>,
-}
-
-struct Answers {
-    ring: Arc<Ring>,
-    /// In the ring's order.
-    reports: Vec<ServerHealth>,
-    registers: Vec<Option<RegisterStatus>>,
-    /// The progress of a membership change.
-    change: Option<String>,
 }
 
 /// Everything on the screen.
@@ -118,10 +108,7 @@ fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let (ring, reports) = ask_all(&client).await;
-            let change = change(&client, &ring).await;
-            let registers = registers::ask_all(&client, &ring, &reports).await;
-            if sender.send(Answers { ring, reports, registers, change }).await.is_err() {
+            if sender.send(ask_all(&client).await).await.is_err() {
                 return;
             }
         }
