@@ -13,7 +13,7 @@ use super::add::{Restored, restore, restore_register};
 use super::blocks::{Block, open, read_blocks, trimmed};
 use super::line::{Holds, Line};
 use super::window::Window;
-use super::{REFUSED_SHOWN, has_db0, now_ms};
+use super::{REFUSED_SHOWN, has_db0, is_refusal, now_ms};
 use crate::args::Common;
 use crate::args::bulk::Source;
 use crate::connect::Cluster;
@@ -214,23 +214,15 @@ impl Imported {
             Ok(Restored::Known) => self.known += 1,
             Ok(Restored::Expired) => self.expired += 1,
             Ok(Restored::Deleted) => self.deleted += 1,
-            Err(
-                error @ (dkvs::Error::Usage(_)
-                | dkvs::Error::Refused { .. }
-                | dkvs::Error::TooManySiblings { .. }),
-            ) => {
+            Err(error) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
                     progress.note(&format!("{} was not imported: {error}", escaped(&key)));
                 }
             }
-            Err(
-                error @ (dkvs::Error::Connect { .. }
-                | dkvs::Error::WrongRing { .. }
-                | dkvs::Error::Siblings(_)
-                | dkvs::Error::Unknown(_)
-                | dkvs::Error::Unavailable(_)),
-            ) => return Err(Failure::Stopped { error: error.into(), keys: self.keys - self.refused - 1 }),
+            Err(error) => {
+                return Err(Failure::Stopped { error: error.into(), keys: self.keys - self.refused - 1 });
+            }
         }
         Ok(())
     }

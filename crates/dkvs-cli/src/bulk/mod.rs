@@ -221,6 +221,11 @@ fn may_pass(error: &dkvs::Error) -> bool {
     }
 }
 
+/// Whether the error is about one key, so that the work on the others can go on.
+fn is_refusal(error: &dkvs::Error) -> bool {
+    matches!(error, dkvs::Error::Usage(_) | dkvs::Error::Refused { .. } | dkvs::Error::TooManySiblings { .. })
+}
+
 /// Milliseconds since the Unix epoch, by this machine's clock.
 fn now_ms() -> u64 {
     wall_ms(SystemTime::now())

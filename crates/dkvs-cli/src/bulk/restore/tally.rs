@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::compare::Effect;
-use crate::bulk::REFUSED_SHOWN;
 use crate::bulk::contents::Name;
 use crate::bulk::line::KeyText;
+use crate::bulk::{REFUSED_SHOWN, is_refusal};
 use crate::failure::Failure;
 use crate::printable::{counted, escaped};
 use crate::progress::{Progress, grouped};
@@ -54,11 +54,7 @@ impl Tally {
             Ok(Effect::Same) => self.same += 1,
             Ok(Effect::Gone) => self.gone += 1,
             Ok(Effect::Kept) => self.kept += 1,
-            Err(
-                error @ (dkvs::Error::Usage(_)
-                | dkvs::Error::Refused { .. }
-                | dkvs::Error::TooManySiblings { .. }),
-            ) => {
+            Err(error) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
                     progress.note(&format!("{}: {error}", shown(&name)));
