@@ -332,8 +332,8 @@ fn usage(op: &str, reason: &str) -> Exit {
     help_or_usage(&error)
 }
 
-pub(crate) fn names(servers: &[ServerName]) -> Vec<String> {
-    servers.iter().map(ToString::to_string).collect()
+pub(crate) fn names<'a>(servers: impl IntoIterator<Item = &'a ServerName>) -> Vec<String> {
+    servers.into_iter().map(ToString::to_string).collect()
 }
 
 #[derive(Serialize)]

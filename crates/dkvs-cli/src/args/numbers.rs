@@ -3,12 +3,11 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use dkvs::TTL_MAX;
 use dkvs::register::DATABASES;
 
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
-const TTL_MAX: Duration = dkvs::TTL_MAX;
 
 /// Servers count in milliseconds.
 const DURATION_MIN: Duration = Duration::from_millis(1);

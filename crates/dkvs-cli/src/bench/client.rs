@@ -184,7 +184,7 @@ async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>)
         workers.join_all().await;
     }
     // Count the whole time, even if no operation succeeded towards its end.
-    let time_limit = shared.schedule.duration().map(|duration| start + duration);
+    let time_limit = op.duration().map(|duration| start + duration);
     let mut sample = sample.borrow_mut();
     sample.end = sample.end.max(time_limit.filter(|&end| end <= Instant::now()));
     Ok(())

@@ -32,11 +32,6 @@ impl Schedule {
         let due = Duration::from_nanos(u64::try_from(nanos).ok()?);
         self.has(number, due).then_some(due)
     }
-
-    /// The period in which operations may start, if it is limited.
-    pub(super) fn duration(&self) -> Option<Duration> {
-        self.duration
-    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::sizes;
 use crate::args::cluster::{ClusterCommand, name, names};
 use crate::connect::read_servers;
 use crate::failure::Failure;
-use crate::output::{Format, Output, note};
+use crate::output::{self, Format, Output, note};
 
 /// An N that is enough for most clusters.
 const COPIES_USUAL: usize = 3;
@@ -101,9 +101,8 @@ pub(super) async fn run(
             }
             out.finish()?;
             let Layout { copies, servers } = next.goal();
-            if *copies < COPIES_USUAL.min(servers.len()) && !matches!(command, ClusterCommand::Copies { .. })
-            {
-                let more = COPIES_USUAL.min(servers.len());
+            let more = COPIES_USUAL.min(servers.len());
+            if *copies < more && !matches!(command, ClusterCommand::Copies { .. }) {
                 note(&format!("to survive more failures: dkvs-client cluster copies {more}"));
             }
             if next.new.is_some() && !is_dry_run {
@@ -183,11 +182,8 @@ fn has_lost_half(view: &View) -> bool {
 
 /// Asks for `--yes`.
 fn not_sure(lost: &BTreeSet<ServerName>, next: &View) -> String {
-    let list = |names: &mut dyn Iterator<Item = &ServerName>| {
-        names.map(ToString::to_string).collect::<Vec<_>>().join(", ")
-    };
-    let (lost, left) =
-        (list(&mut lost.iter()), list(&mut next.goal().servers.iter().map(|entry| &entry.name)));
+    let lost = output::names(lost).join(", ");
+    let left = output::names(next.goal().servers.iter().map(|entry| &entry.name)).join(", ");
     format!(
         "this gives up {lost} for good, and goes on with {left}. If a lost server still runs, there will be two \
          clusters. Add --yes if you are sure"
@@ -197,23 +193,15 @@ fn not_sure(lost: &BTreeSet<ServerName>, next: &View) -> String {
 fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
     let latest = view.goal();
     let mut lost = BTreeSet::new();
-    let mut lose = |server: &ServerName, is_lost: bool| {
-        if is_lost {
-            lost.insert(server.clone());
-        }
-    };
     let goal = match command {
         ClusterCommand::Add { server, nodes, zone } => {
             cluster::add(latest, server.name()?, *nodes, zone.clone())
         }
         ClusterCommand::Remove { server, lost: is_lost } => {
             let server = server.name()?;
-            lose(&server, *is_lost);
+            lost.extend(is_lost.then(|| server.clone()));
             // An earlier command may have removed it already, and now somebody knows that it will not return.
-            if *is_lost
-                && view.old.servers.position(&server).is_some()
-                && latest.servers.position(&server).is_none()
-            {
+            if *is_lost && view.old.has(&server) && !latest.has(&server) {
                 Ok(latest.clone())
             } else {
                 cluster::remove(latest, &server)
@@ -221,7 +209,7 @@ fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
         }
         ClusterCommand::Replace { server, with_ip, with_port, lost: is_lost } => {
             let server = server.name()?;
-            lose(&server, *is_lost);
+            lost.extend(is_lost.then(|| server.clone()));
             cluster::replace(latest, &server, name(with_ip, with_port)?)
         }
         ClusterCommand::Weight { server, count } => cluster::weight(latest, &server.name()?, *count),
@@ -272,7 +260,7 @@ fn refused(error: ChangeError) -> Failure {
 async fn bytes_moving(client: &Client, view: &View, moving: Moving) -> Option<u64> {
     let (ring, statuses) = client.statuses(STATUS_TIME_MAX).await;
     let servers = ring.servers().iter().zip(statuses);
-    let old = servers.filter(|(entry, _)| view.old.servers.position(&entry.name).is_some());
+    let old = servers.filter(|(entry, _)| view.old.has(&entry.name));
     let of_one = async |(entry, status): (&ServerEntry, Result<Status, _>)| {
         let bytes = status.ok()?.bytes;
         let registers = client.register_status(ring.servers().position(&entry.name)?).await.ok()?;
@@ -313,7 +301,7 @@ fn size(bytes: u64) -> String {
 /// A line for each server that comes, goes or changes.
 fn difference(view: &View, goal: &Layout) -> Vec<String> {
     let before = &view.old.servers;
-    let leaving = before.iter().filter(|entry| goal.servers.position(&entry.name).is_none());
+    let leaving = before.iter().filter(|entry| !goal.has(&entry.name));
     let mut lines: Vec<String> = leaving.map(|entry| format!("- {entry}")).collect();
     for entry in &goal.servers {
         match before.position(&entry.name).map(|place| &before[place]) {

@@ -6,14 +6,14 @@ mod status;
 
 use std::io::Write;
 
+use dkvs::ClusterStatus;
 use dkvs::cluster::Layout;
-use dkvs::{ClusterStatus, ServerName};
 
 use crate::args::Common;
 use crate::args::cluster::{ClusterCommand, ClusterOp};
 use crate::connect::Cluster;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, names};
 use crate::progress::grouped;
 
 pub(crate) async fn run(
@@ -41,16 +41,15 @@ pub(crate) fn under_way(status: &ClusterStatus) -> String {
         let verb = if names.len() == 1 { one } else { many };
         (!names.is_empty()).then(|| format!("{} {verb}", names.join(", ")))
     };
-    let names = |names: &mut dyn Iterator<Item = &ServerName>| names.map(ToString::to_string).collect();
     let left = match status.left() {
         0 => "almost done".into(),
         left => format!("{} partitions to compare", grouped(left)),
     };
     let parts = [
-        list(names(&mut status.joining()), "joins", "join"),
-        list(names(&mut status.leaving()), "leaves", "leave"),
+        list(names(status.joining()), "joins", "join"),
+        list(names(status.leaving()), "leaves", "leave"),
         Some(left),
-        list(names(&mut status.waits_for()), "holds it up", "hold it up"),
+        list(names(status.waits_for()), "holds it up", "hold it up"),
     ];
     format!("the servers are changing: {}", parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
 }

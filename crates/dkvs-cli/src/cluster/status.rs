@@ -136,8 +136,7 @@ fn listed(view: &View, server: &ServerName) -> (u32, Option<String>) {
 
 /// The server's part in the change.
 fn part(view: &View, server: &ServerName) -> &'static str {
-    let is_in = |layout: &Layout| layout.servers.position(server).is_some();
-    match (is_in(&view.old), is_in(view.goal())) {
+    match (view.old.has(server), view.goal().has(server)) {
         (true, true) if view.lost.contains(server) => "gets a new disk",
         (true, true) => "stays",
         (false, _) => "joins",
@@ -147,7 +146,7 @@ fn part(view: &View, server: &ServerName) -> &'static str {
 
 /// Whether the server is lost and not in the goal.
 fn is_given_up(view: &View, server: &ServerName) -> bool {
-    view.lost.contains(server) && view.goal().servers.position(server).is_none()
+    view.lost.contains(server) && !view.goal().has(server)
 }
 
 fn in_words(view: &View, Member { server, state }: &Member) -> String {
@@ -219,12 +218,12 @@ fn command_without(status: &ClusterStatus, server: &ServerName) -> String {
     if let Some(recover) = recovery(status) {
         return recover;
     }
-    let is_old = view.old.servers.position(server).is_some();
+    let is_old = view.old.has(server);
     if !is_old && view.aborted().is_ok() {
         return "cluster abort".into();
     }
     let (name, lost, goal) = (server.ring_text(), if is_old { " --lost" } else { "" }, view.goal());
-    if goal.servers.position(server).is_some() && goal.servers.len() <= goal.copies {
+    if goal.has(server) && goal.servers.len() <= goal.copies {
         format!("cluster replace{lost} {name} NEW_IP NEW_PORT")
     } else {
         format!("cluster remove{lost} {name}")
