@@ -78,7 +78,8 @@ impl<W: Write> Output<W> {
             Format::Text => self.bytes(b"OK\n"),
             Format::Raw => Ok(()),
             Format::Json => {
-                let (acked, context) = (names(written.acked()), written.context().to_string());
+                let acked = names(written.acked());
+                let context = written.context().to_string();
                 let stand_ins = StandInJson::of(written.stand_ins());
                 self.json(&WrittenJson { ok: true, acked, stand_ins, context })
             }
@@ -485,7 +486,8 @@ struct SeenJson<'a> {
 
 impl<'a> SeenJson<'a> {
     fn of(got: &'a Got) -> Self {
-        let (answered, context) = (names(got.answered()), got.context().to_string());
+        let answered = names(got.answered());
+        let context = got.context().to_string();
         let stand_ins = StandInJson::of(got.stand_ins());
         let values: Vec<_> = got.siblings().iter().map(SiblingJson::of).collect();
         Self { siblings: values.len(), values, answered, stand_ins, context }

@@ -150,7 +150,8 @@ pub(super) fn run(
 
 /// Opens `count` clients, writes the missing keys, and runs the operations.
 async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>) -> Result<(), Failure> {
-    let (op, mut clients) = (&shared.op, Vec::new());
+    let op = &shared.op;
+    let mut clients = Vec::new();
     for _ in 0..count {
         clients.push(Rc::new(Client::open(shared.clone(), sample.clone()).await?));
     }
@@ -257,7 +258,8 @@ impl Client {
             Action::Get(key) => self.get(key).await,
             Action::Put(key, version) => self.put(key, version).await.map_err(Fault::from),
         };
-        let (now, mut sample) = (Instant::now(), self.sample.borrow_mut());
+        let now = Instant::now();
+        let mut sample = self.sample.borrow_mut();
         match (&done, action) {
             (Ok(()), Action::Get(_)) => sample.gets.saturating_record(nanos(now - begun)),
             (Ok(()), Action::Put(..)) => sample.puts.saturating_record(nanos(now - begun)),

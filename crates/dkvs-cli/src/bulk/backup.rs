@@ -17,7 +17,6 @@ use crate::interrupt::until_ctrl_c;
 use crate::output::{Output, note};
 use crate::progress::grouped;
 
-/// A backup that was written.
 struct Saved {
     exported: Exported,
     file_bytes: u64,
@@ -78,7 +77,8 @@ async fn save(
     origin: &Origin,
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<Saved, Failure> {
-    let (mut packer, mut file_bytes) = (BackupWriter::new(), 0);
+    let mut packer = BackupWriter::new();
+    let mut file_bytes = 0;
     let mut write = |bytes: Vec<u8>| {
         file_bytes += bytes.len() as u64;
         write(&bytes)

@@ -77,7 +77,8 @@ pub(super) async fn to_file(
     let now = now_ms();
     let origin = export.origin(now);
     let (mut target, place) = Target::open(path, &origin)?;
-    let (has_resumed, started) = (place.len > 0, place.started.unwrap_or(now));
+    let has_resumed = place.len > 0;
+    let started = place.started.unwrap_or(now);
     if has_resumed {
         let part = match place.from.db {
             None => format!("{}% of the keys", u64::from(place.from.partition.number()) * 100 / PARTITIONS),
@@ -159,7 +160,8 @@ impl Export {
         is_hidden: bool,
         mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
     ) -> Result<Exported, Failure> {
-        let (begun, mut exported) = (Instant::now(), Exported::default());
+        let begun = Instant::now();
+        let mut exported = Exported::default();
         let databases: Vec<_> =
             [None].into_iter().chain(self.databases.iter().flatten().copied().map(Some)).collect();
         let mut progress = Progress::new(Some(PARTITIONS * databases.len() as u64)).hidden_if(is_hidden);
@@ -184,7 +186,8 @@ impl Export {
 
 /// The databases that have a register.
 pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs::Error> {
-    let (client, timeout) = (&cluster.client, cluster.timeout());
+    let client = &cluster.client;
+    let timeout = cluster.timeout();
     // A list of servers from a file does not tell whether the cluster has registers.
     persist(timeout, || client.refresh()).await?;
     if !client.has_registers() {
@@ -205,8 +208,10 @@ async fn read_all(
     mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut pages = pages(cluster, db, vec![partition..=Partition::new(u16::MAX)]);
-    let (mut waiting, mut done) = (Vec::new().into_iter(), u64::from(partition.number()));
-    let (mut under_way, mut window) = (FuturesOrdered::new(), Window::new());
+    let mut waiting = Vec::new().into_iter();
+    let mut done = u64::from(partition.number());
+    let mut under_way = FuturesOrdered::new();
+    let mut window = Window::new();
     loop {
         while window.has_capacity(under_way.len())
             && let Some(key) = waiting.next()

@@ -77,10 +77,12 @@ async fn import(
 ) -> Result<Imported, Failure> {
     let begun = Instant::now();
     let mut progress = Progress::new(size);
-    let (mut imported, mut window, mut under_way) =
-        (Imported::default(), Window::new(), FuturesUnordered::new());
+    let mut imported = Imported::default();
+    let mut window = Window::new();
+    let mut under_way = FuturesUnordered::new();
     // Exports may be concatenated, so each start line needs an end line.
-    let (mut starts, mut ends, mut last_number) = (0_u64, 0_u64, 0);
+    let (mut starts, mut ends) = (0_u64, 0_u64);
+    let mut last_number = 0;
     let bad_line = 'file: loop {
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
@@ -131,7 +133,8 @@ async fn import(
     while let Some(restored) = under_way.next().await {
         imported.add(restored, &progress)?;
     }
-    let (file, keys) = (name.to_owned(), imported.keys - imported.refused);
+    let file = name.to_owned();
+    let keys = imported.keys - imported.refused;
     if let Some((number, reason)) = bad_line {
         return Err(Failure::BadLine { file, number, reason: one_line(&reason), keys });
     }

@@ -69,7 +69,6 @@ use crate::connect::{Cluster, key_page};
 use crate::failure::Failure;
 use crate::output::{Output, note};
 
-/// The number of partitions.
 const PARTITIONS: u64 = 1 << 16;
 
 /// How long a request is retried, as a multiple of `--timeout`. A quorum may be missing while a server restarts.
@@ -164,7 +163,9 @@ fn pages(
 ) -> mpsc::Receiver<Result<Page, Failure>> {
     let (sender, pages) = mpsc::channel(1);
     for range in ranges {
-        let (client, timeout, sender) = (cluster.client.clone(), cluster.timeout(), sender.clone());
+        let client = cluster.client.clone();
+        let timeout = cluster.timeout();
+        let sender = sender.clone();
         tokio::spawn(async move {
             let mut next = Some(*range.start());
             while let Some(from) = next.filter(|from| from <= range.end()) {
@@ -196,7 +197,8 @@ async fn persist<T, F>(timeout: Duration, request: impl Fn() -> F) -> Result<T, 
 where
     F: IntoFuture<Output = Result<T, dkvs::Error>>,
 {
-    let (begun, retry_time) = (Instant::now(), timeout * RETRY_TIMEOUTS);
+    let begun = Instant::now();
+    let retry_time = timeout * RETRY_TIMEOUTS;
     loop {
         match request().await {
             Err(error) if may_pass(&error) && begun.elapsed() < retry_time => tokio::time::sleep(PAUSE).await,

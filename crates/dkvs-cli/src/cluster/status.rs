@@ -56,7 +56,8 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             let view = &status.view;
             out.text(format_args!("epoch {}: {}\n", view.epoch, sizes(&view.old, view.new.as_ref())))?;
             out.table(&table(&status), &[1])?;
-            let (protocol, db0) = (view.features().protocol(), view.features().db0().name());
+            let protocol = view.features().protocol();
+            let db0 = view.features().db0().name();
             let lacks = if client.has_registers() { "" } else { ", without registers" };
             out.text(format_args!("protocol {protocol}{lacks}; Redis database 0: {db0}\n"))?;
             out.finish()?;
@@ -70,7 +71,9 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
 /// Waits until no change is in progress.
 async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
     let mut progress = Progress::new(Some(1));
-    let (mut most, mut heard, mut advised) = (0, Instant::now(), Vec::new());
+    let mut most = 0;
+    let mut heard = Instant::now();
+    let mut advised = Vec::new();
     loop {
         match client.cluster().await {
             Ok(status) if status.view.new.is_none() => return Ok(status),
@@ -222,7 +225,9 @@ fn command_without(status: &ClusterStatus, server: &ServerName) -> String {
     if !is_old && view.aborted().is_ok() {
         return "cluster abort".into();
     }
-    let (name, lost, goal) = (server.ring_text(), if is_old { " --lost" } else { "" }, view.goal());
+    let name = server.ring_text();
+    let lost = if is_old { " --lost" } else { "" };
+    let goal = view.goal();
     if goal.has(server) && goal.servers.len() <= goal.copies {
         format!("cluster replace{lost} {name} NEW_IP NEW_PORT")
     } else {

@@ -87,8 +87,8 @@ pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> O
         let wanted = servers.filter(|(_, status)| is_wanted(status.as_ref().map(|status| status.voting)));
         wanted.map(|(entry, _)| entry.name.to_string()).collect::<Vec<_>>().join(", ")
     };
-    let (checking, away) =
-        (names(|voting| voting == Some(Voting::Checking)), names(|voting| voting.is_none()));
+    let checking = names(|voting| voting == Some(Voting::Checking));
+    let away = names(|voting| voting.is_none());
     (!checking.is_empty() && !away.is_empty()).then(|| {
         format!(
             "{checking} cannot vote on registers before the others have confirmed its disk: start {away}, or give it \

@@ -45,7 +45,8 @@ struct StatusJson {
 pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let Answers { ring, reports, registers, change } = ask_all(client).await;
     let db0 = client.redis_db0();
-    let (problems, warnings) = (problems(&ring, &reports), shared_hosts::warnings(&ring));
+    let problems = problems(&ring, &reports);
+    let warnings = shared_hosts::warnings(&ring);
     let failure = if reports.iter().all(|report| report.health.is_err()) {
         Some(Failure::NobodyAnswered)
     } else {
@@ -213,7 +214,8 @@ fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) 
         note(&format!("{name} keeps {hints} ({} bytes) for {other}, which has missed them", peer.hint_bytes));
     }
     if peer.differing_partitions > 0 {
-        let (partitions, moved) = (counted(peer.differing_partitions, "partition"), peer.records_moved);
+        let partitions = counted(peer.differing_partitions, "partition");
+        let moved = peer.records_moved;
         note(&format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"));
     }
     if let Some(within) = status.converges

@@ -81,7 +81,8 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
         return Err(Failure::Usage("it needs a terminal; 'dkvs-client status' works without one".into()));
     }
     let screen = Screen::open().map_err(Failure::Stdout)?;
-    let (mut keys, mut view) = (EventStream::new(), View::new());
+    let mut keys = EventStream::new();
+    let mut view = View::new();
     let mut answers = ask_again_and_again(client.clone());
     loop {
         tokio::select! {
@@ -118,7 +119,8 @@ fn ask_again_and_again(client: Client) -> mpsc::Receiver<Answers> {
 
 impl View {
     fn new() -> Self {
-        let (rows, problems) = (Vec::new(), Vec::new());
+        let rows = Vec::new();
+        let problems = Vec::new();
         Self { rows, problems, change: None, order: SortColumn::Server, is_reversed: false }
     }
 

@@ -89,8 +89,11 @@ async fn import(into: Destination<'_>, seed: &Server, imported: &mut Imported) -
 
 /// Copies the keys of one Redis server.
 async fn copy(into: Destination<'_>, redis: &Redis, imported: &mut Imported) -> Result<(), Failure> {
-    let (keyspace, size) = (into.keyspace(), redis.ask(&[b"DBSIZE"]).await?);
-    let (mut progress, mut seen, mut cursor) = (Progress::new(Some(size)), 0, 0);
+    let keyspace = into.keyspace();
+    let size = redis.ask(&[b"DBSIZE"]).await?;
+    let mut progress = Progress::new(Some(size));
+    let mut seen = 0;
+    let mut cursor = 0;
     loop {
         let (next, keys) = redis.scan(cursor).await?;
         seen += keys.len() as u64;
@@ -109,7 +112,8 @@ async fn copy(into: Destination<'_>, redis: &Redis, imported: &mut Imported) -> 
 impl Imported {
     /// Counts the keys that do not fit, and divides the others into batches.
     fn batches(&mut self, keys: Vec<Measured>, into: Keyspace) -> Vec<Vec<(Bytes, Kind)>> {
-        let (mut batches, mut len) = (Vec::<Vec<_>>::new(), 0);
+        let mut batches = Vec::<Vec<_>>::new();
+        let mut len = 0;
         for found in keys {
             self.needs_registers |= found.kind().is_some_and(|kind| !into.takes(kind));
             match (found.fit(into), batches.last_mut()) {

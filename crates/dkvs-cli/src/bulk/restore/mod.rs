@@ -53,7 +53,8 @@ pub(super) async fn run(
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let (begun, mut plan) = (Instant::now(), Tally::default());
+    let begun = Instant::now();
+    let mut plan = Tally::default();
     let restore = until_ctrl_c(Restore::open(op, common)).await?;
     until_ctrl_c(restore.walk(Pass::Plan, &mut plan)).await?;
     plan.check_none_refused()?;
@@ -86,7 +87,8 @@ pub(super) async fn run(
             "this would {changes}. Nothing was changed. Add --yes if you are sure"
         )));
     };
-    let (begun, done) = (Instant::now(), restore.apply(pass).await?);
+    let begun = Instant::now();
+    let done = restore.apply(pass).await?;
     let time = begun.elapsed();
     out.summary(&format!("{}, in {:.1} s", done.in_words(), time.as_secs_f64()), &done.json(false, time))
 }
@@ -137,7 +139,8 @@ impl<'a> Restore<'a> {
 
     /// Says what a user may not expect.
     fn remark(&self) {
-        let (origin, mode) = (&self.summary.origin, self.cluster.client.redis_db0());
+        let origin = &self.summary.origin;
+        let mode = self.cluster.client.redis_db0();
         if origin.registers_left_out {
             note("the file was made without registers, so those of the cluster stay as they are");
         }
@@ -199,7 +202,9 @@ impl<'a> Restore<'a> {
         let databases = if pass == Pass::Fill { Vec::new() } else { self.databases().await? };
         let mut merge = Merge::new(self.archive.contents()?, &self.cluster, databases);
         let mut progress = Progress::new(Some(self.archive.len()));
-        let (mut window, mut under_way, mut is_merged) = (Window::new(), FuturesUnordered::new(), false);
+        let mut window = Window::new();
+        let mut under_way = FuturesUnordered::new();
+        let mut is_merged = false;
         let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
         loop {
             tokio::select! {
