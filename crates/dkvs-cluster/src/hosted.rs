@@ -1,6 +1,5 @@
 //! A [`Server`] on a dedicated thread, for multi-threaded programs.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;

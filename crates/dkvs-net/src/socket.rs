@@ -3,7 +3,6 @@
 //! The transport is generic over [`Socket`], so the same code runs on real sockets, under fault injection, and in the
 //! simulator.
 
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 

@@ -80,8 +80,9 @@ pub use legacy::{LegacyLayout, LegacyStore};
 pub use memory::MemoryStore;
 pub use usage::Usage;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use std::{future::Future, sync::Arc};
 
 /// A separate ordered map inside a store. One batch may write to several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -99,6 +99,8 @@ pub mod types;
 
 mod window;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use client::{Client, check_key};
 pub use cluster::{ClusterStatus, Member};
 pub use config::ClientConfig;
@@ -131,3 +133,8 @@ pub use dkvs_core::ring::{Node, Ring, RingId};
 pub use dkvs_metrics::Level;
 pub use dkvs_net::{EndpointConfig, Socket};
 pub use dkvs_proto::message::Durability;
+
+/// No code under these locks leaves their contents half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_core::membership::view::View;
@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, StandIn, in_words};
+use crate::lock;
 
 /// How long a server that failed to answer is asked last.
 const SUSPICION: Duration = Duration::from_secs(5);
@@ -125,7 +126,7 @@ impl Snapshot {
         let addresses = self.addresses.follow(before, now);
         let still =
             |(server, until): (&ServerIndex, &Instant)| Some((now.position(&before[*server].name)?, *until));
-        let suspects = self.suspects().iter().filter_map(still).collect();
+        let suspects = lock(&self.suspects).iter().filter_map(still).collect();
         Self { suspects: Mutex::new(suspects), ..Self::told(ring, addresses, report) }
     }
 
@@ -283,7 +284,7 @@ impl Snapshot {
     }
 
     pub(crate) fn suspects_last(&self, servers: &mut [ServerIndex]) {
-        let mut suspects = self.suspects();
+        let mut suspects = lock(&self.suspects);
         if !suspects.is_empty() {
             let now = Instant::now();
             suspects.retain(|_, until| now < *until);
@@ -303,18 +304,14 @@ impl Snapshot {
     }
 
     fn suspect_for(&self, server: ServerIndex, time: Duration) {
-        let mut suspects = self.suspects();
+        let mut suspects = lock(&self.suspects);
         suspects.insert(server, Instant::now() + time);
         self.suspects_gauge.set(suspects.len());
     }
 
     /// Clears the suspicion of a server that has answered.
     pub(crate) fn trust(&self, server: ServerIndex) {
-        self.suspects().remove(&server);
-    }
-
-    fn suspects(&self) -> MutexGuard<'_, BTreeMap<ServerIndex, Instant>> {
-        self.suspects.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.suspects).remove(&server);
     }
 
     pub(crate) fn suspects_level(&self) -> Level {

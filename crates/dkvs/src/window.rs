@@ -16,7 +16,7 @@
 //! operations that would wait too long, until one finds a free slot on arrival.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_metrics::{Gauge, Level};
@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::error::{Error, QuorumKind, QuorumReport, no_server};
+use crate::lock;
 
 /// An operation queues for at most `1 / WAIT_SHARE` of its timeout. The servers need the rest.
 const WAIT_SHARE: u32 = 2;
@@ -116,7 +117,7 @@ impl Window {
 
     /// The levels of operations in flight and in the queue.
     pub(crate) fn levels(&self, [taken, waiting]: [&'static str; 2]) -> [Level; 2] {
-        self.measure(&self.state());
+        self.measure(&lock(&self.state));
         [self.taken.level(taken), self.waiting.level(waiting)]
     }
 
@@ -149,12 +150,12 @@ impl Window {
         if let Ok(Answered { is_busy: true, .. }) | Err(CallError::Overloaded { is_busy: true, .. }) =
             answered
         {
-            self.state().shrink(Instant::now());
+            lock(&self.state).shrink(Instant::now());
         }
     }
 
     fn try_enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Entered {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.forget_busy(now);
         if state.queue.is_empty() && state.has_capacity() {
             state.taken += 1;
@@ -179,7 +180,7 @@ impl Window {
 
     /// Releases a slot and admits queued operations.
     fn leave(self: &Arc<Self>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.taken -= 1;
         state.grow();
         self.admit(state);
@@ -191,7 +192,7 @@ impl Window {
             // The woken operation may need the lock.
             drop(state);
             let unwanted = next.admit.send(WindowPermit { window: Some(self.clone()), is_only: false }).err();
-            state = self.state();
+            state = lock(&self.state);
             // The caller has given up. Dropping the armed permit would recurse once per such operation.
             if let Some(mut place) = unwanted {
                 place.window = None;
@@ -204,7 +205,7 @@ impl Window {
     async fn watch(self: Arc<Self>) {
         loop {
             sleep(TICK).await;
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             let late = state.take_late(Instant::now());
             let is_watched = !state.queue.is_empty();
             state.is_watched = is_watched;
@@ -216,10 +217,6 @@ impl Window {
                 return;
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, WindowState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

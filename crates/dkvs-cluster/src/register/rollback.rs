@@ -165,9 +165,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Err(OwnerAnswer::Refused(Refusal::Overloaded)) => Err(Testimony::Awaited),
             Err(_) => Err(Testimony::Absent),
         };
-        let ask_counter = async || match ask(Ask::Register(RegisterAsk::CountOf(self.disk()))).await? {
-            ReplicaAnswer::Count { count, .. } => Ok(count),
-            _ => Err(Testimony::Absent),
+        let ask_counter = async || match ask(Ask::Register(RegisterAsk::CountOf(self.disk()))).await {
+            Ok(ReplicaAnswer::Count { count, .. }) => Ok(count),
+            Ok(_) => Err(Testimony::Absent),
+            Err(testimony) => Err(testimony),
         };
         let heard = ask_counter().await?;
         if heard > replica.vote_counter_due() {

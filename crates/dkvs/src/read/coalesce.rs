@@ -4,11 +4,13 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+
+use crate::lock;
 
 /// Keys in a batch. With several batches, the results of one are used while servers work on the next.
 pub(crate) const BATCH_KEYS_MAX: usize = 112;
@@ -42,7 +44,7 @@ impl<T: PartialEq, W> Coalescer<T, W> {
     /// Adds a read. Returns true for the first one: the caller then spawns a task that calls [`Coalescer::take`].
     #[must_use]
     pub fn add(&self, key: &Bytes, terms: T, waiter: W) -> bool {
-        let mut open = self.open();
+        let mut open = lock(&self.open);
         let is_first = open.is_empty();
         let fits = |batch: &Batch<T, W>| batch.terms == terms && batch.keys.len() < BATCH_KEYS_MAX;
         let found = open.iter().rposition(fits).unwrap_or_else(|| {
@@ -68,15 +70,11 @@ impl<T: PartialEq, W> Coalescer<T, W> {
     /// Takes out all batches, to send them.
     pub fn take(&self) -> Vec<Batch<T, W>> {
         self.generation.fetch_add(1, Ordering::Relaxed);
-        std::mem::take(&mut *self.open())
+        std::mem::take(&mut *lock(&self.open))
     }
 
     /// Changes when a batch is full or leaves. Reads of a key that begin in one generation get the same result.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
-    }
-
-    fn open(&self) -> MutexGuard<'_, Vec<Batch<T, W>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -9,9 +9,10 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::Stamp;
 use dkvs_net::Socket;
 
-use super::shared::{Numbers, lock};
+use super::shared::Numbers;
 use crate::client::Client;
 use crate::error::Error;
+use crate::lock;
 
 /// Set in the numbers of an [`OperationId`]. The client never acknowledges them, so they stay listed.
 const NAMED: u64 = 1 << 63;

@@ -8,9 +8,10 @@ use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::shared::{Destination, ProposerAnswer, WaitingChange, lock};
+use super::shared::{Destination, ProposerAnswer, WaitingChange};
 use crate::client::Client;
 use crate::error::QuorumKind;
+use crate::lock;
 
 /// The most changes in one message, so that its answer fits a datagram.
 const CHANGES_MAX: usize = 24;

@@ -21,11 +21,12 @@ use dkvs_proto::message::register::{Action, Order, Outcome};
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
-use super::shared::{Destination, Hint, ProposerAnswer, lock};
+use super::shared::{Destination, Hint, ProposerAnswer};
 use super::{Decided, Register, nonsense};
 use crate::client::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind, in_words};
 use crate::failover::{Attempt, Attempts, Operation};
+use crate::lock;
 use crate::snapshot::Snapshot;
 
 /// The pause after all owners have failed, and that after other attempts in vain.

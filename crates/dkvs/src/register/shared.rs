@@ -1,7 +1,7 @@
 //! What the registers of one client share: batches that have not left, and the numbers of its changes.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -85,9 +85,4 @@ impl Default for Shared {
             wall_clock: OnceLock::new(),
         }
     }
-}
-
-/// No code under these locks leaves their contents half changed.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

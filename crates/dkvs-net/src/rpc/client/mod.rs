@@ -18,7 +18,6 @@ mod link_state;
 pub(crate) mod tcp;
 
 use std::borrow::Cow;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
