@@ -16,7 +16,7 @@
 //! operations that would wait too long, until one finds a free slot on arrival.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dkvs_metrics::{Gauge, Level};
@@ -299,7 +299,7 @@ mod tests {
         for number in 1..=operations {
             places.extend(take_all(window));
             if number % nth == 0 {
-                window.state().shrink(Instant::now());
+                lock(&window.state).shrink(Instant::now());
             }
             places.pop();
         }
@@ -344,7 +344,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_small_window_opens_again_though_its_operations_hang() {
         let window = Window::new(100).unwrap();
-        window.state().shrink(Instant::now());
+        lock(&window.state).shrink(Instant::now());
         let _hanging = take_all(&window);
         assert!(window.enter(Instant::now(), 20 * TIMEOUT).await.is_ok());
     }
