@@ -9,8 +9,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
+use crate::digits::{exact, numbers};
 use crate::dkvs::{Dkvs, Settings};
-use crate::figures::{self, OPS_PER_S, Ratio, cell, exact, median, numbers};
+use crate::figures::{self, OPS_PER_S, Ratio, cell, median};
 use crate::installed::Installed;
 use crate::load::{Client, Data, Durability, Load, Op};
 use crate::plot::{Line, Plot};

@@ -26,6 +26,7 @@ mod curves;
 
 mod plot;
 
+mod digits;
 mod figures;
 
 mod dkvs;

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Formatter};
 
-use crate::figures::exact;
+use crate::digits::exact;
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 380.0;

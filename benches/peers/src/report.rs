@@ -3,7 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use crate::SERVERS;
-use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median, numbers};
+use crate::digits::numbers;
+use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median};
 use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::rounds::{Measured, Phases};
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::figures::{number, numbers};
+use crate::digits::{number, numbers};
 use crate::load::{Load, Sample};
 use crate::process::{CLOCK_TICK, Process, cpu_times};
 use crate::signals;

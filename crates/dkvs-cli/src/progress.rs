@@ -93,6 +93,17 @@ pub(crate) fn grouped(number: u64) -> String {
     text
 }
 
+/// Formats a time with its two largest units: `3d 4h`, `2h 5m`, `3m 12s`, `12s`.
+pub(crate) fn uptime(uptime: Duration) -> String {
+    let s = uptime.as_secs();
+    match (s / 86_400, s / 3_600 % 24, s / 60 % 60, s % 60) {
+        (0, 0, 0, s) => format!("{s}s"),
+        (0, 0, m, s) => format!("{m}m {s}s"),
+        (0, h, m, _) => format!("{h}h {m}m"),
+        (d, h, _, _) => format!("{d}d {h}h"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,5 +112,11 @@ mod tests {
     fn thousands_are_told_apart() {
         let texts = [0, 999, 1_000, 12_345, 1_234_567].map(grouped);
         assert_eq!(texts, ["0", "999", "1,000", "12,345", "1,234,567"]);
+    }
+
+    #[test]
+    fn uptimes_show_their_two_largest_units() {
+        let texts = [0, 12, 192, 7_500, 273_600, 864_000].map(|s| uptime(Duration::from_secs(s)));
+        assert_eq!(texts, ["0s", "12s", "3m 12s", "2h 5m", "3d 4h", "10d 0h"]);
     }
 }

@@ -10,9 +10,8 @@ use serde::Serialize;
 
 use super::sizes;
 use crate::failure::Failure;
-use crate::inspect::uptime;
 use crate::output::{Format, Output, note};
-use crate::progress::{Progress, grouped};
+use crate::progress::{Progress, grouped, uptime};
 
 /// The polling interval during a change.
 const REFRESH: Duration = Duration::from_secs(1);

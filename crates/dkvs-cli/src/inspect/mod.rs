@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-pub(crate) use self::status::uptime;
 use crate::args::{Common, InspectOp};
 use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;

@@ -14,6 +14,7 @@ use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::{counted, one_line};
+use crate::progress::uptime;
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
@@ -227,27 +228,5 @@ fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) 
         note(&format!(
             "anti-entropy has not found {name} and {other} equal for {disagree}; it should take at most {within}"
         ));
-    }
-}
-
-/// Formats a time with its two largest units: `3d 4h`, `2h 5m`, `3m 12s`, `12s`.
-pub(crate) fn uptime(uptime: Duration) -> String {
-    let s = uptime.as_secs();
-    match (s / 86_400, s / 3_600 % 24, s / 60 % 60, s % 60) {
-        (0, 0, 0, s) => format!("{s}s"),
-        (0, 0, m, s) => format!("{m}m {s}s"),
-        (0, h, m, _) => format!("{h}h {m}m"),
-        (d, h, _, _) => format!("{d}d {h}h"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn uptimes_show_their_two_largest_units() {
-        let texts = [0, 12, 192, 7_500, 273_600, 864_000].map(|s| uptime(Duration::from_secs(s)));
-        assert_eq!(texts, ["0s", "12s", "3m 12s", "2h 5m", "3d 4h", "10d 0h"]);
     }
 }

@@ -16,9 +16,9 @@ use futures::StreamExt;
 use tokio::sync::mpsc;
 
 use super::registers;
-use super::status::{Answers, agreed, ask_all, names, problems, state, uptime};
+use super::status::{Answers, agreed, ask_all, names, problems, state};
 use crate::failure::Failure;
-use crate::progress::grouped;
+use crate::progress::{grouped, uptime};
 
 /// The polling interval. An unresponsive server is shown as down after this time plus [`ANSWER_TIME`].
 const REFRESH: Duration = Duration::from_secs(1);

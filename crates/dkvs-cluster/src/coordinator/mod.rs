@@ -45,11 +45,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::put_batch::Arrived;
+use crate::config::time_left;
 use crate::owners::Owners;
-
-/// A tenth of the timeout is reserved for the reply to the client.
-const REPORT_SHARE: u32 = 10;
-const REPORT_MAX: Duration = Duration::from_millis(100);
 
 /// An owner may be silent for a quarter of the time. Then a stand-in may replace it, or a forwarded put fails over.
 const SILENCE_SHARE: u32 = 4;
@@ -176,12 +173,6 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let peers = &self.owners.peers;
         Slots::on(&peers.ring, Partition::of_key(key), quorums, is_sloppy.then_some(peers.me))
     }
-}
-
-/// The time for a request with this timeout, less the time for its answer.
-pub(crate) fn time_left(timeout_ms: u32, timeout_max: Duration) -> Duration {
-    let timeout = Duration::from_millis(timeout_ms.into()).min(timeout_max);
-    timeout - (timeout / REPORT_SHARE).min(REPORT_MAX)
 }
 
 /// Retries while the peer is on another ring. Gossip brings the stale side up to date within milliseconds.

@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Registers;
-use crate::coordinator::time_left;
+use crate::config::time_left;
 
 /// Most commands that wait for one register.
 pub(super) const WAITING_MAX: usize = 1_024;
