@@ -11,11 +11,12 @@ use bytes::Bytes;
 use dkvs_core::register::acceptor::Highest;
 use dkvs_core::ring::placement;
 use dkvs_net::Socket;
-use dkvs_proto::message::Durability;
+use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::Ask;
-use dkvs_replica::Terms;
+use dkvs_proto::message::{Durability, Refusal};
 use dkvs_replica::membership::Views;
+use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
 use dkvs_storage::{Keyspace, Store};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
@@ -49,7 +50,14 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
         let _in_use = replica.in_use().begin(key);
         let record = replica.fetch(key).await.map_err(told)?.record_bytes();
         let terms = Terms { durability: Durability::Fsync, copies, ..Terms::BACKGROUND };
-        owners.merge(server, key.clone(), record, terms, deadline()).await
+        match owners.merge(server, key.clone(), record, terms, deadline()).await {
+            // No repetition makes the two records fit. Anti-entropy goes past such a key too.
+            Err(OwnerAnswer::Refused(Refusal::Invalid(reason))) if reason == TOO_MANY_VERSIONS => {
+                tracing::warn!(?key, reason, "an extra copy is not handed over");
+                Ok(())
+            }
+            merged => merged.map(drop),
+        }
     };
     let spread = async |(key, copies): (Bytes, u16)| {
         for &server in ring.owners_of_key(&key, copies.into()) {
