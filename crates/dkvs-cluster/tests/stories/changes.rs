@@ -5,10 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::Error;
 use dkvs_cluster::ServerConfig;
-use dkvs_proto::message::Refusal;
+use dkvs_core::causal::record::Record;
+use dkvs_core::causal::version::{Actor, Dot, VersionVector};
+use dkvs_core::limits::VERSION_VECTOR_LEN_MAX;
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::reap::ForgetStep;
-use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer};
+use dkvs_proto::message::{self, Refusal};
+use dkvs_proto::record;
 use dkvs_storage::{Durability, Keyspace};
 use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
@@ -178,6 +182,28 @@ fn an_extra_copy_does_not_leave_with_its_server() {
             assert_eq!(stage.holders("AB", &key).await, "AB");
         },
     );
+}
+
+#[test]
+fn an_extra_copy_that_cannot_be_merged_does_not_hold_up_a_change() {
+    play(layout(1, "ABC"), async |stage| {
+        let key = key_of("ACB");
+        stage.link('C', "A", Link::Cut);
+        let mut full = VersionVector::new();
+        for incarnation in 0..VERSION_VECTOR_LEN_MAX as u64 {
+            full.add(Dot { actor: Actor { incarnation, epoch: 0 }, counter: 1 });
+        }
+        let record = record::to_vec(&Record::from_parts(full, []).unwrap()).into();
+        let durability = message::Durability::Memory;
+        let fill = Ask::Merge { key: key.clone(), record, durability, cause: Cause::Put };
+        let filled = stage.ask('A', &stage.ring('A').await, fill).await;
+        assert!(matches!(filled, Some(ReplicaAnswer::Merged { .. })), "{filled:?}");
+        stage.put('C', &key, 2, 1).await.unwrap();
+        stage.link('C', "A", Link::Whole);
+        sleep(LONG).await;
+        stage.change(layout(1, "AB")).await;
+        assert_eq!(stage.holders("B", &key).await, "B");
+    });
 }
 
 #[test]
