@@ -13,7 +13,7 @@ async function ioredis(servers, credential) {
 
 async function nodeRedis(servers, credential) {
   const { createSentinel } = require('redis');
-  const options = { password: credential, pingInterval: 200, socket: { connectTimeout: 500, socketTimeout: 500 } };
+  const options = { password: credential, pingInterval: 500, socket: { connectTimeout: 2000, socketTimeout: 2000 } };
   const client = createSentinel({
     name: 'mymaster', sentinelRootNodes: servers,
     sentinelClientOptions: options, nodeClientOptions: { ...options, database: 1 },

@@ -25,6 +25,7 @@ use dkvs_tests::{PATIENCE, eventually, free_ports};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 
 use crate::redis_applications::client_program;
 
@@ -36,6 +37,9 @@ const CLIENTS: [(&str, &str, &str); 5] = [
     ("Predis", "failover.php", "Predis/Autoloader.php"),
     ("redis-rb", "failover.rb", "redis"),
 ];
+
+/// Each test runs a dozen clients with short timeouts. Two such tests at once starve a small machine.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// The group of the server that is cut off.
 const GROUP: u32 = 4_242;
@@ -174,6 +178,7 @@ impl Servers {
 }
 
 async fn clients_move_away(fault: Fault) {
+    let _turn = ONE_AT_A_TIME.lock().await;
     let mut servers = Servers::start(fault).await;
     let proxy = if has_tool("haproxy", &["-v"]) { Some(servers.haproxy().await) } else { None };
     let counters = servers.counters(fault, proxy.as_ref().map(|(_, address)| *address));
@@ -227,6 +232,7 @@ async fn clients_leave_a_server_that_is_cut_off() {
     };
     // The program may have to be built, and that may need the network.
     binary("dkvs-server");
+    let _turn = ONE_AT_A_TIME.lock().await;
     let status = sandbox.run(&namespaces, directory.path(), &[], Duration::from_secs(600)).unwrap();
     assert!(status.success(), "inside: {status}");
 }
