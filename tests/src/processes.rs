@@ -133,9 +133,15 @@ impl Process {
 
     /// Waits for a log line with `text`. Returns all new lines up to that one.
     pub fn wait_for_log(&self, text: &str) -> Vec<String> {
+        let deadline = Instant::now() + WAIT_MAX;
         let mut lines = Vec::new();
         while !lines.last().is_some_and(|line: &String| line.contains(text)) {
-            lines.push(next_line(&self.stderr).expect("it must go on to log").trim_end().into());
+            match self.stderr.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(line) => lines.push(line.trim_end().into()),
+                Err(error) => {
+                    panic!("no {text:?} in the log ({error}), which ends {:#?}", lines.rchunks(20).next())
+                }
+            }
         }
         lines
     }
