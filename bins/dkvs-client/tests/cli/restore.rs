@@ -131,8 +131,13 @@ fn the_plan_shows_a_few_names_as_text() {
     let cluster = Cluster::start_with(1, 1, Vec::new());
     cluster.run_all(&["backup empty.gz", "put \x1b[2J\" v", &format!("register set {} v", "k".repeat(99))]);
     let plan = cluster.run("restore --dry-run empty.gz");
-    let names = format!("delete   2  keys  \"\\x1b[2J\\\"\", \"{}\"... in database 1\n", "k".repeat(40));
-    assert!(plan.text().contains(&names), "{plan:?}");
+    let names = format!("delete 2 keys \"\\x1b[2J\\\"\", \"{}\"... in database 1", "k".repeat(40));
+    assert!(plan.text().split_whitespace().collect::<Vec<_>>().join(" ").contains(&names), "{plan:?}");
+
+    cluster.run_all(&[&format!("put {} v", "\x1b".repeat(99))]);
+    let plan = cluster.run("restore --dry-run empty.gz");
+    let widest_row = plan.text().lines().filter(|line| line.starts_with(' ')).map(str::len).max();
+    assert!(matches!(widest_row, Some(..=80)), "{plan:?}");
 }
 
 #[test]

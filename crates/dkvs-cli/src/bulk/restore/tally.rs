@@ -11,12 +11,12 @@ use crate::bulk::{REFUSED_SHOWN, is_refusal};
 use crate::failure::Failure;
 use crate::printable::{counted, escaped};
 use crate::progress::{Progress, grouped};
-use crate::table::aligned;
+use crate::table::wrapped;
 
 /// Examples for each kind of change.
 const NAMES_MAX: usize = 3;
 
-/// Bytes of a name that are shown as text.
+/// Columns for a name, its escapes included.
 const NAME_LEN_MAX: usize = 40;
 
 #[derive(Default)]
@@ -87,8 +87,11 @@ impl Tally {
 
     /// The plan, with a line for each kind of change.
     pub(super) fn table(&self) -> String {
+        let counts = [self.added.keys, self.replaced.keys, self.deleted.keys, self.same, self.gone];
+        let digits = grouped(counts.into_iter().fold(0, u64::max)).len();
         let row = |verb: &str, keys: u64, remark: String| {
-            vec![format!("  {verb}"), grouped(keys), if keys == 1 { "key" } else { "keys" }.into(), remark]
+            let unit = if keys == 1 { "key" } else { "keys" };
+            vec![format!("  {verb:7}  {:>digits$}  {unit}", grouped(keys)), remark]
         };
         let mut rows = vec![
             row("add", self.added.keys, self.added.examples()),
@@ -97,7 +100,7 @@ impl Tally {
             row("keep", self.same, "as in the backup".into()),
         ];
         rows.extend((self.gone > 0).then(|| row("skip", self.gone, "expired since the backup".into())));
-        aligned(&rows, &[1]).collect::<Vec<_>>().join("\n")
+        wrapped(&rows).join("\n")
     }
 
     /// `add 1, replace 2 and delete 3 keys`.
@@ -171,8 +174,10 @@ impl Group {
 
 /// A name on one short line. The quotes keep it apart from the text around it.
 fn shown(name: &Name) -> String {
-    let start = escaped(&name.key[..name.key.len().min(NAME_LEN_MAX)]).replace('"', "\\\"");
-    let cut = if name.key.len() > NAME_LEN_MAX { "..." } else { "" };
+    let text = |len: usize| escaped(&name.key[..len]).replace('"', "\\\"");
+    let fits = |len: &usize| text(*len).chars().count() <= NAME_LEN_MAX;
+    let len = (0..=name.key.len().min(NAME_LEN_MAX)).rfind(fits).unwrap_or(0);
+    let cut = if len < name.key.len() { "..." } else { "" };
     let db = name.db().map(|db| format!(" in database {db}")).unwrap_or_default();
-    format!("\"{start}\"{cut}{db}")
+    format!("\"{}\"{cut}{db}", text(len))
 }
