@@ -181,7 +181,14 @@ pub struct DataDir {
     /// Whether the store has format 1.
     is_legacy: bool,
     /// Holds the directory's lock. The kernel releases it when the process ends.
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // A child process that is being started shares the descriptor, so closing it is not enough.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl DataDir {
@@ -196,7 +203,7 @@ impl DataDir {
         if is_new {
             check_only_leftovers(path)?;
         }
-        let mut dir = Self { path: path.into(), is_legacy: false, _lock: lock(path)? };
+        let mut dir = Self { path: path.into(), is_legacy: false, lock: lock(path)? };
         // Look again: another process may have created the directory before this one got the lock.
         let start = if exists(&path.join(FORMAT))? {
             let format = dir.format()?;
@@ -228,7 +235,7 @@ impl DataDir {
         if !exists(&format)? {
             return Err(DataDirError::NoDataDir { path: path.into() });
         }
-        let mut dir = Self { path: path.into(), is_legacy: false, _lock: lock(path)? };
+        let mut dir = Self { path: path.into(), is_legacy: false, lock: lock(path)? };
         dir.is_legacy = dir.format()? == FORMAT_LEGACY;
         let owner = dir.owner()?;
         let start = dir.resume()?;
@@ -493,4 +500,19 @@ fn exists(path: &Path) -> Result<bool, DataDirError> {
 fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError + use<> {
     let path = path.to_path_buf();
     move |source| DataDirError::Io { what, path, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_ends_with_its_holder_though_a_child_shares_the_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = DataDir { path: dir.path().into(), is_legacy: false, lock: lock(dir.path()).unwrap() };
+        let _inherited = held.lock.try_clone().unwrap();
+        assert!(matches!(lock(dir.path()), Err(DataDirError::InUse { .. })));
+        drop(held);
+        lock(dir.path()).unwrap();
+    }
 }
