@@ -31,9 +31,23 @@ pub(crate) fn store_advice(error: &StoreError) -> &'static str {
         StoreError::Io { .. } if error.is_shortage() => "; make space on the disk, or allow more open files",
         StoreError::Io { .. } => "; check the path and its permissions",
         StoreError::InUse { .. } => "; stop the other process",
-        StoreError::Refused { .. }
-        | StoreError::Poisoned { .. }
-        | StoreError::Unknown { .. }
-        | StoreError::Closed => "",
+        // A compaction can meet a corrupt block while the server starts.
+        StoreError::Poisoned { .. } | StoreError::Unknown { .. } => {
+            "; if it fails again, start with an empty directory: other servers have copies"
+        }
+        StoreError::Refused { .. } | StoreError::Closed => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_that_fails_during_the_start_has_a_remedy() {
+        let reason = || "a compaction failed".into();
+        for error in [StoreError::Poisoned { reason: reason() }, StoreError::Unknown { reason: reason() }] {
+            assert!(store_advice(&error).contains("an empty directory"), "{error}");
+        }
     }
 }
