@@ -15,7 +15,7 @@ fn comparing(servers: u16) -> Plan {
 /// Waits until three servers, which own all keys, hold the same records of this number of keys.
 async fn converged(cluster: &Cluster, keys: usize) {
     // With many records, each one may wait longer, in particular on a busy machine.
-    let patience = PATIENCE + Duration::from_millis(20) * u32::try_from(keys).unwrap();
+    let patience = 4 * PATIENCE + Duration::from_millis(20) * u32::try_from(keys).unwrap();
     eventually_within(patience, "all servers to hold the same", async || {
         cluster.is_converged(keys).then_some(())
     })

@@ -45,7 +45,7 @@ async fn stores_reach(cluster: &Cluster, what: &str, is_met: impl Fn(usize, usiz
     let counts = |keyspace| -> Vec<usize> {
         cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).collect()
     };
-    eventually_within(2 * PATIENCE, what, async || {
+    eventually_within(4 * PATIENCE, what, async || {
         let (hints, records) = (counts(Keyspace::Hints), counts(Keyspace::Records));
         let is_met = is_met(hints.iter().sum(), records.iter().sum());
         let is_in_time = is_met || start.elapsed() < PATIENCE;

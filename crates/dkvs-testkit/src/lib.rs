@@ -42,9 +42,10 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Time between two looks at a condition.
 const POLL: Duration = Duration::from_millis(2);
 
-/// Repeats `attempt` until it returns something, and fails after [`PATIENCE`].
+/// Repeats `attempt` until it returns something. Fails after four times [`PATIENCE`]: beside the other tests on two
+/// cores, work of a few seconds can take more than half a minute.
 pub async fn eventually<A, F: Future<Output = Option<A>>>(what: &str, attempt: impl Fn() -> F) -> A {
-    eventually_within(PATIENCE, what, attempt).await
+    eventually_within(4 * PATIENCE, what, attempt).await
 }
 
 /// Like [`eventually`], with another deadline.
