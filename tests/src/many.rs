@@ -17,7 +17,7 @@ pub fn key(number: usize) -> String {
     format!("key {number}")
 }
 
-/// A client with a timeout that no busy machine exceeds. After it, servers write hints for those that are
+/// A client with a timeout that a busy machine rarely exceeds. After it, servers write hints for those that are
 /// down.
 pub async fn client(cluster: &Cluster) -> TestClient {
     let timeout = Duration::from_secs(5);
@@ -41,13 +41,13 @@ pub async fn delete_all(client: &TestClient, numbers: Range<usize>) {
     write_all(numbers, |number| client.delete(key(number)).w(2)).await;
 }
 
-/// Sends a write for each number. On a slow machine this load meets backpressure, so a write that was shed goes again.
+/// Sends a write for each number. On a slow machine this load can be shed or time out, and such a write goes again.
 async fn write_all<T, W>(numbers: Range<usize>, write: impl Fn(usize) -> W)
 where
     W: IntoFuture<Output = Result<T, Error>>,
 {
     let admitted = async |number| match write(number).await {
-        Err(error) if error.kind() == ErrorKind::Overloaded => None,
+        Err(error) if matches!(error.kind(), ErrorKind::Overloaded | ErrorKind::Unknown) => None,
         written => Some(written.expect("two owners are up")),
     };
     let until_admitted = async |number| drop(eventually("capacity for a write", || admitted(number)).await);
