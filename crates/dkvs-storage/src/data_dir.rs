@@ -37,10 +37,10 @@
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
+use crate::file_identity::{identity, inode_and_ctime, origin};
 use crate::files::{self, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
 use crate::{LegacyStore, StoreError, disk_store};
 
@@ -473,24 +473,6 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
         Err(TryLockError::WouldBlock) => Err(DataDirError::InUse { path: path.into() }),
         Err(TryLockError::Error(e)) => Err(io_error("lock", &lock_path)(e)),
     }
-}
-
-/// Describes a file so that no copy of it, and no changed version, has the same description.
-fn identity(metadata: &fs::Metadata) -> String {
-    format!("{} {}", metadata.dev(), inode_and_ctime(metadata))
-}
-
-/// Describes a file so that no copy of it has the same description, while a new mount or owner changes nothing. Inodes
-/// are reused, so a file system without birth times needs the ctime, and takes a new owner for a copy.
-fn origin(metadata: &fs::Metadata) -> String {
-    let birth = metadata.created().ok().and_then(|birth| birth.duration_since(UNIX_EPOCH).ok());
-    let Some(birth) = birth.filter(|birth| !birth.is_zero()) else { return inode_and_ctime(metadata) };
-    let modified = format!("{}.{:09}", metadata.mtime(), metadata.mtime_nsec());
-    format!("{} born {}.{:09} modified {modified}", metadata.ino(), birth.as_secs(), birth.subsec_nanos())
-}
-
-fn inode_and_ctime(metadata: &fs::Metadata) -> String {
-    format!("{} {}.{:09}", metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
 }
 
 fn exists(path: &Path) -> Result<bool, DataDirError> {

@@ -67,6 +67,8 @@ mod condition;
 
 mod files;
 
+mod file_identity;
+
 mod legacy;
 
 pub use any::AnyStore;
