@@ -238,53 +238,30 @@ pub(crate) fn command() -> Command {
     let command = Args::command();
     let common: Vec<Arg> = command.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
     command.mut_subcommands(|op| {
-        let without_effect = without_effect(op.get_name());
-        let hidden = common.iter().filter(|option| without_effect.contains(&option.get_id().as_str()));
+        let name = op.get_name().to_owned();
+        let hidden = common.iter().filter(|option| !has_effect(&name, option.get_id().as_str()));
         op.args(hidden.map(|option| option.clone().hide(true)))
     })
 }
 
-/// The common options that an operation does not use.
-fn without_effect(op: &str) -> &'static [&'static str] {
+/// Whether an operation uses the common option with this id.
+fn has_effect(op: &str, option: &str) -> bool {
+    let is_among = |options: &[&str]| options.contains(&option);
+    let is_about_quorums = is_among(&["n", "r", "w", "durability", "sloppy", "strict"]);
     match op {
-        "put" | "delete" => &["r"],
-        "get" | "find" => &["w", "durability"],
-        "register" => &["n", "r", "w", "durability", "sloppy", "strict"],
-        "keys" => &["w", "durability", "sloppy", "strict"],
-        "export" | "backup" => &["w", "durability", "sloppy", "strict", "raw"],
-        "restore" => &["sloppy", "strict", "raw"],
-        "verify" => &[
-            "servers",
-            "connect",
-            "timeout",
-            "n",
-            "r",
-            "w",
-            "durability",
-            "sloppy",
-            "strict",
-            "raw",
-            "verbose",
-        ],
-        "import" | "bench" => &["raw"],
-        "ring" | "explain" => &["r", "w", "durability", "sloppy", "strict", "raw"],
-        "dump-ring" | "status" | "cluster" => &["n", "r", "w", "durability", "sloppy", "strict", "raw"],
-        "top" => &["n", "r", "w", "durability", "sloppy", "strict", "raw", "json", "verbose"],
-        "completions" | "man" => &[
-            "servers",
-            "connect",
-            "timeout",
-            "n",
-            "r",
-            "w",
-            "durability",
-            "sloppy",
-            "strict",
-            "raw",
-            "json",
-            "verbose",
-        ],
-        _ => &[],
+        "put" | "delete" => option != "r",
+        "get" | "find" => !is_among(&["w", "durability"]),
+        "register" => !is_about_quorums,
+        "keys" => !is_among(&["w", "durability", "sloppy", "strict"]),
+        "export" | "backup" => !is_among(&["w", "durability", "sloppy", "strict", "raw"]),
+        "restore" => !is_among(&["sloppy", "strict", "raw"]),
+        "import" | "bench" => option != "raw",
+        "ring" | "explain" => option == "n" || !is_about_quorums && option != "raw",
+        "dump-ring" | "status" | "cluster" => !is_about_quorums && option != "raw",
+        "top" => is_among(&["servers", "connect", "credential_file", "timeout"]),
+        "verify" => is_among(&["credential_file", "json"]),
+        "completions" | "man" => option == "credential_file",
+        _ => true,
     }
 }
 
