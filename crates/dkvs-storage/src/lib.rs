@@ -133,15 +133,7 @@ impl Keyspace {
 
     /// The keyspace's position in [`Keyspace::ALL`], for tables with one entry per keyspace.
     pub(crate) fn index(self) -> usize {
-        match self {
-            Self::Records => 0,
-            Self::Meta => 1,
-            Self::Hints => 2,
-            Self::Tombstones => 3,
-            Self::Expiries => 4,
-            Self::Registers => 5,
-            Self::RegistersDue => 6,
-        }
+        self as usize
     }
 }
 
