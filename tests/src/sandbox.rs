@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 /// This environment variable tells the inner process its directory.
 const INSIDE: &str = "DKVS_TEST_SANDBOX";
 
+/// The inner process makes this file. A test binary also succeeds if no test has the given name.
+const ENTERED: &str = "entered";
+
 /// Time between two checks whether the inner process has ended.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -34,13 +37,14 @@ impl Sandbox {
     /// with the outer one.
     #[must_use]
     pub fn inside() -> Option<PathBuf> {
-        let directory = std::env::var_os(INSIDE)?;
+        let directory = PathBuf::from(std::env::var_os(INSIDE)?);
+        std::fs::write(directory.join(ENTERED), "").expect("the directory of the run takes a file");
         std::thread::spawn(|| {
             // The outer process sends nothing. So this call returns when the outer process has ended.
             let _ = std::io::stdin().read(&mut [0]);
             std::process::exit(1);
         });
-        Some(directory.into())
+        Some(directory)
     }
 
     /// Returns the arguments with which `unshare` creates the namespaces.
@@ -83,7 +87,11 @@ impl Sandbox {
         command.args(namespaces).arg(test).args(["--exact", self.test, "--nocapture"]);
         command.envs(variables.iter().cloned()).env(INSIDE, directory).env("PATH", wide_path());
         let child = command.stdin(Stdio::piped()).spawn();
-        wait(child.map_err(|error| format!("cannot start unshare: {error}"))?, time_max)
+        let status = wait(child.map_err(|error| format!("cannot start unshare: {error}"))?, time_max)?;
+        if status.success() && !directory.join(ENTERED).exists() {
+            return Err(format!("no test is called {}", self.test));
+        }
+        Ok(status)
     }
 }
 

@@ -44,7 +44,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const TIME_MAX: Duration = Duration::from_secs(300);
 
 const SANDBOX: Sandbox = Sandbox {
-    test: "disk_full::a_full_disk_refuses_puts_and_nothing_else_until_there_is_room_again",
+    test: "disk_full::a_full_disk_refuses_puts_and_nothing_else_until_there_is_capacity_again",
     has_network: false,
     tools: &[("unshare", "util-linux"), ("mount", "mount")],
 };
