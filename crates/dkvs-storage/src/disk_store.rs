@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
@@ -34,6 +34,7 @@ use crate::engine::manifest::{self, Manifest};
 use crate::engine::{Engine, compaction};
 use crate::flush::Flusher;
 use crate::reader::{self, Reading, Step};
+use crate::threads::{give_way, spawn};
 use crate::throttle::Throttle;
 use crate::wal::mark::SyncMark;
 use crate::wal::recovery::{Recovered, Wal, recover};
@@ -263,34 +264,6 @@ impl Background {
     }
 }
 
-/// Starts a thread whose panic aborts the process, as any panic does in a server. The WAL recovers the store.
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    struct AbortAtPanic;
-
-    impl Drop for AbortAtPanic {
-        fn drop(&mut self) {
-            if thread::panicking() {
-                std::process::abort();
-            }
-        }
-    }
-
-    thread::Builder::new().name(name.into()).spawn(|| {
-        let _guard = AbortAtPanic;
-        work();
-    })
-}
-
-/// Has the kernel prefer all other threads to this one.
-///
-/// Compactions take hundreds of milliseconds of CPU time. Servers that hold the same keys begin them together, and
-/// without this, requests wait for a core.
-fn give_way() {
-    // The lowest priority is 19, and that of requests is 0. Outside Linux the call is about the whole process.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::setpriority_process(None, 10);
-}
-
 fn thread_is_gone() -> StoreError {
     StoreError::Poisoned { reason: "a thread of the store ended unexpectedly".into() }
 }
@@ -360,6 +333,7 @@ impl Drop for DiskStore {
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
     use std::time::Instant;
 
     use super::*;

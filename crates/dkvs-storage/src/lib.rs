@@ -65,6 +65,8 @@ mod watchdog;
 
 mod condition;
 
+mod threads;
+
 mod files;
 
 mod file_identity;
