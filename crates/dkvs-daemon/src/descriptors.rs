@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
 
-/// Descriptors of one store: tables, WAL, and the files of flushes and compactions.
+/// Descriptors of one store: tables, WAL, and the files of reads, flushes and compactions.
 const STORE_RESERVE: usize = 192;
 
 /// Descriptors of one server beside its store and its connections: its port and its event loop.

@@ -43,6 +43,10 @@ impl Store for AnyStore {
         on_either!(self, store => store.free_bytes())
     }
 
+    fn gets_per_disk_read(&self) -> usize {
+        on_either!(self, store => store.gets_per_disk_read())
+    }
+
     fn usage(&self) -> Option<&Arc<Usage>> {
         on_either!(self, store => store.usage())
     }

@@ -5,24 +5,25 @@
 //!   full memtables     segments that wait for their flush
 //!   the engine         everything else                           oldest
 //! ```
-//! A key may occur in several layers, and the newest write wins. The engine needs no snapshot: a flush only adds what a
-//! memtable above it already shows.
+//! A key may occur in several layers, and the newest write wins. The engine needs no snapshot: a flush waits for the
+//! reads that began before its segment was full, so it only adds what a memtable above it already shows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use crate::engine::value::Value;
 use crate::engine::{Engine, Reader};
-use crate::memtable::Memtable;
+use crate::memtable::{LayeredMemtable, Memtable};
 use crate::merge::{Layer, merge};
 use crate::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
 /// The contents of a [`DiskStore`](crate::DiskStore) at one moment.
 #[derive(Clone)]
 pub struct DiskContents {
-    pub(crate) active: Memtable,
+    pub(crate) active: LayeredMemtable,
     /// Oldest first.
     pub(crate) full: VecDeque<Arc<Memtable>>,
     pub(crate) engine: Arc<Engine>,
@@ -33,7 +34,7 @@ pub struct DiskContents {
 impl DiskContents {
     /// Newest first.
     fn memtables(&self) -> impl Iterator<Item = &Memtable> {
-        std::iter::once(&self.active).chain(self.full.iter().rev().map(|memtable| &**memtable))
+        self.active.newest_first().chain(self.full.iter().rev().map(|memtable| &**memtable))
     }
 
     fn reader(&self) -> Result<Reader<'_>, StoreError> {
@@ -75,7 +76,12 @@ impl Contents for DiskContents {
         let reader = self.reader()?;
         match self.memtables().find_map(|memtable| memtable.get(keyspace, key)) {
             Some(write) => Ok(write.as_deref().map(Bytes::copy_from_slice)),
-            None => reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose(),
+            None => {
+                let start = Instant::now();
+                let found = reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose();
+                self.engine.hit_rate.saw(start.elapsed());
+                found
+            }
         }
     }
 

@@ -3,15 +3,16 @@
 //! ```text
 //!   caller         commit ──> WAL ─────────────────────────────────> done, if it needs no sync     [writer]
 //!   sync thread                └──> fdatasync ─────────────────────> done                          [wal::sync]
-//!   read thread                └──> memtable; runs the closures of Store::read                     [reader]
+//!   follower thread            └──> memtable                                                       [follower]
+//!   read threads                      ├──> snapshots, for the closures of Store::read              [read_pool]
 //!   flush thread                      └──> tables and blob files; then the segment is deleted      [flush]
 //!   2 compaction threads                     └──> fewer tables, less garbage                       [engine]
 //!   throttle thread   delays "done" while flushes are behind                                      [throttle]
 //!   watchdog       once a second                                                                   [watchdog]
 //! ```
-//! The caller of a commit writes it, and goes on when the kernel has the bytes. The read thread reads
-//! them back: in portions, and before it reads anything else. So commits take no memory while that thread is behind.
-//! Only long values are handed to it, within a budget, because reading them back would copy them.
+//! The caller of a commit writes it, and goes on when the kernel has the bytes. The follower reads them
+//! back: in portions, and before each snapshot. So commits take no memory while that thread is behind. Within a budget,
+//! two kinds are handed to it instead: long values, which reading back would copy, and commits between frequent reads.
 //!
 //! The engine may wait for the disk in any call, so callers never touch it. If it lags behind, commits are slowed by
 //! [backpressure](crate::backpressure).
@@ -30,10 +31,12 @@ use crate::condition::Condition;
 use crate::contents::DiskContents;
 use crate::engine::blob_gc::BlobGc;
 use crate::engine::budget::Planner;
+use crate::engine::hit_rate::HitRate;
 use crate::engine::manifest::{self, Manifest};
 use crate::engine::{Engine, compaction};
 use crate::flush::Flusher;
-use crate::reader::{self, Reading, Step};
+use crate::follower::{self, Reading};
+use crate::memtable::LayeredMemtable;
 use crate::threads::{give_way, spawn};
 use crate::throttle::Throttle;
 use crate::wal::mark::SyncMark;
@@ -81,6 +84,7 @@ pub struct DiskStore {
     dir: PathBuf,
     writer: Arc<SharedWriter>,
     condition: Arc<Condition>,
+    hit_rate: Arc<HitRate>,
     /// The result of closing, once all threads have ended.
     end: watch::Receiver<Option<Result<(), StoreError>>>,
     /// The thread that waits for all others.
@@ -118,8 +122,14 @@ impl DiskStore {
         let engine = Engine::open(dir, &manifest, config.cache_bytes_max)?;
 
         let (ended, end) = watch::channel(None);
-        let mut store =
-            Self { dir: dir.into(), writer: Arc::default(), condition: Arc::default(), end, last: None };
+        let mut store = Self {
+            dir: dir.into(),
+            writer: Arc::default(),
+            condition: Arc::default(),
+            hit_rate: Arc::clone(&engine.hit_rate),
+            end,
+            last: None,
+        };
         let background = Background {
             engine: Arc::new(engine),
             // A store that flushes only because its segments get old is quiet.
@@ -154,7 +164,7 @@ impl DiskStore {
     }
 
     fn begin_reading(&self, reading: Reading) -> Result<(), StoreError> {
-        self.writer.lock().as_mut().ok_or(StoreError::Closed)?.take_steps(Some(Step::Read(reading)))
+        self.writer.lock().as_mut().ok_or(StoreError::Closed)?.read(reading)
     }
 
     fn begin_closing(&self) {
@@ -196,15 +206,21 @@ impl Background {
         let Self { engine, mark, condition, .. } = &*self;
         let ((readings, steps), (flushes, segments)) = (mpsc::channel(), mpsc::channel());
         let Wal { full, active: Recovered { segment: active, memtable } } = wal;
-        let mut contents =
-            DiskContents { active: memtable, full: [].into(), engine: Arc::clone(engine), failure: None };
+        let mut contents = DiskContents {
+            active: LayeredMemtable::new(memtable),
+            full: [].into(),
+            engine: Arc::clone(engine),
+            failure: None,
+        };
         condition.wal_bytes.fetch_add(active.len(), Ordering::Relaxed);
         for Recovered { segment, memtable } in full {
             let memtable = Arc::new(memtable);
             contents.full.push_back(Arc::clone(&memtable));
             condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
             condition.backpressure.segment_is_full();
-            let _ = flushes.send(reader::Full { segment, memtable, flushed: readings.clone() });
+            let (_, early_reads) = mpsc::channel();
+            let _ =
+                flushes.send(follower::Full { segment, memtable, early_reads, flushed: readings.clone() });
         }
         measure(engine, condition);
 
@@ -238,8 +254,8 @@ impl Background {
         Ok(vec![
             spawn("dkvs-sync", move || syncer.run(&requests))?,
             spawn("dkvs-throttle", hold)?,
-            self.spawn("dkvs-read", move |this| {
-                reader::run(steps, followed, contents, flushes, &this.condition);
+            self.spawn("dkvs-follow", move |this| {
+                follower::run(steps, followed, contents, flushes, &this.condition);
             })?,
             self.spawn("dkvs-flush", move |Self { engine, planner, mark, condition, .. }| {
                 give_way();
@@ -306,6 +322,10 @@ impl Store for DiskStore {
 
     fn free_bytes(&self) -> Option<u64> {
         files::free_bytes(&self.dir)
+    }
+
+    fn gets_per_disk_read(&self) -> usize {
+        self.hit_rate.gets_per_miss()
     }
 
     fn usage(&self) -> Option<&Arc<Usage>> {

@@ -17,8 +17,8 @@ use crate::engine::blob_gc::{BlobGc, STEP_BYTES};
 use crate::engine::budget::{GarbageBudget, Planner};
 use crate::engine::compaction::edit_delay;
 use crate::engine::manifest::Manifest;
+use crate::follower::{Full, Step};
 use crate::memtable::Memtable;
-use crate::reader::{Full, Step};
 use crate::wal::Segment;
 use crate::wal::mark::SyncMark;
 
@@ -41,7 +41,7 @@ pub(crate) struct Flusher<'a> {
 }
 
 impl Flusher<'_> {
-    /// Runs until the read thread has ended. Segments that could not be flushed stay for the next start.
+    /// Runs until the follower has ended. Segments that could not be flushed stay for the next start.
     pub(crate) fn run(mut self, segments: &mpsc::Receiver<Full>) {
         let (mut wait, mut has_given_up) = (RETRY_PAUSE, false);
         loop {
@@ -57,13 +57,14 @@ impl Flusher<'_> {
     }
 
     /// Returns `false` if the store has failed, or closes while the flush has to wait.
-    fn flush(&mut self, Full { segment, memtable, flushed }: Full) -> bool {
+    fn flush(&mut self, Full { segment, memtable, early_reads, flushed }: Full) -> bool {
         let (condition, len) = (self.condition, segment.len());
         condition.backpressure.flush_begins(len);
         // A crash in the middle of a flush leaves parts of batches in the trees. The WAL must then have the rest.
         while self.mark.get() < segment.next() && condition.check().is_ok() {
             thread::sleep(POLL);
         }
+        let Err(mpsc::RecvError) = early_reads.recv();
         let began = Instant::now();
         while began.elapsed() < edit_delay(self.engine) {
             if !condition.pause(POLL) {

@@ -7,7 +7,7 @@
 //!   event loop                          the store's threads
 //!   commit(batch) ── WAL append ──────> sync thread, if the commit needs a sync
 //!   the future completes <───────────── synced
-//!   read(closure) ────────────────────> read thread: closure(contents)
+//!   read(closure) ────────────────────> a read thread: closure(contents)
 //!   the future completes <───────────── result
 //! ```
 //!
@@ -45,7 +45,9 @@ mod writer;
 
 mod wal;
 
-mod reader;
+mod follower;
+
+mod read_pool;
 
 mod memtable;
 
@@ -228,7 +230,8 @@ pub trait Contents {
 /// Only the store's own threads wait for the disk. After [`Store::close`], reads and commits return
 /// [`StoreError::Closed`].
 pub trait Store: Send + Sync + 'static {
-    /// Runs `reading` on a thread that may block, against a snapshot taken at the first poll.
+    /// Runs `reading` on a thread that may block, against a snapshot taken at the first poll. Reads run concurrently,
+    /// and may end in any order.
     ///
     /// The snapshot holds exactly the commits whose futures have completed, and nothing of a commit in flight. A commit
     /// whose future was dropped becomes visible with a later one.
@@ -256,6 +259,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// Free bytes on the store's file system; `None` if unlimited or unknown. Each call is a system call.
     fn free_bytes(&self) -> Option<u64>;
+
+    /// One of about this many recent gets has waited for the disk. So a read should make no more of them in a row.
+    fn gets_per_disk_read(&self) -> usize {
+        usize::MAX
+    }
 
     /// Disk metrics, if the store has a disk.
     fn usage(&self) -> Option<&Arc<Usage>> {
@@ -291,6 +299,10 @@ impl<S: Store> Store for Arc<S> {
 
     fn free_bytes(&self) -> Option<u64> {
         S::free_bytes(self)
+    }
+
+    fn gets_per_disk_read(&self) -> usize {
+        S::gets_per_disk_read(self)
     }
 
     fn usage(&self) -> Option<&Arc<Usage>> {

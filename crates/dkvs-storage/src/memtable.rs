@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -10,6 +11,16 @@ use crate::{Batch, Keyspace};
 /// The last write to each key. `None` stands for a removal.
 #[derive(Clone, Default)]
 pub(crate) struct Memtable([BTreeMap<Key, Option<Bytes>>; Keyspace::ALL.len()]);
+
+/// The memtable of the active segment. Its clones are cheap snapshots.
+///
+/// A layer that a snapshot shares takes no more writes, so they go to a new one on top. Layers are merged once nothing
+/// shares them. If that never happens, they are copied, so that each is less than half as large as the one below.
+#[derive(Clone, Default)]
+pub(crate) struct LayeredMemtable {
+    /// Oldest first.
+    layers: Vec<Arc<Memtable>>,
+}
 
 /// A key that sorts like its bytes. Most comparisons end at the head, and save the cache miss for the rest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +49,10 @@ impl Memtable {
         }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(BTreeMap::len).sum()
+    }
+
     /// The writes after a key, in order.
     pub(crate) fn after(
         &self,
@@ -54,10 +69,76 @@ impl Memtable {
     }
 }
 
+impl LayeredMemtable {
+    pub(crate) fn new(memtable: Memtable) -> Self {
+        Self { layers: vec![Arc::new(memtable)] }
+    }
+
+    pub(crate) fn apply(&mut self, batch: Batch) {
+        while let [.., below, top] = &self.layers[..]
+            && (Arc::strong_count(below) == 1 || below.len() <= 2 * top.len())
+        {
+            self.merge_top();
+        }
+        match self.layers.last_mut().and_then(Arc::get_mut) {
+            Some(top) => top.apply(batch),
+            None => self.layers.push(Arc::new(Memtable::from_iter([batch]))),
+        }
+    }
+
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = &Memtable> {
+        self.layers.iter().rev().map(|layer| &**layer)
+    }
+
+    pub(crate) fn into_memtable(mut self) -> Arc<Memtable> {
+        while self.layers.len() > 1 {
+            self.merge_top();
+        }
+        self.layers.pop().unwrap_or_default()
+    }
+
+    fn merge_top(&mut self) {
+        let (Some(top), Some(below)) = (self.layers.pop(), self.layers.last_mut()) else {
+            unreachable!("a merge has two layers");
+        };
+        for (older, newer) in Arc::make_mut(below).0.iter_mut().zip(Arc::unwrap_or_clone(top).0) {
+            older.extend(newer);
+        }
+    }
+}
+
 impl FromIterator<Batch> for Memtable {
     fn from_iter<I: IntoIterator<Item = Batch>>(batches: I) -> Self {
         let mut memtable = Self::default();
         batches.into_iter().for_each(|batch| memtable.apply(batch));
         memtable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_keep_their_contents_and_need_few_layers() {
+        let last = |memtable: &LayeredMemtable| {
+            memtable.newest_first().find_map(|layer| layer.get(Keyspace::Meta, b"last")).cloned().flatten()
+        };
+        let mut memtable = LayeredMemtable::default();
+        let mut snapshots = Vec::new();
+        for number in 0..1_000 {
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Records, number.to_string(), "");
+            batch.put(Keyspace::Meta, "last", number.to_string());
+            memtable.apply(batch);
+            assert!(memtable.layers.len() <= 11, "{} layers", memtable.layers.len());
+            snapshots.push(memtable.clone());
+        }
+        for (number, snapshot) in snapshots.into_iter().enumerate() {
+            assert_eq!(last(&snapshot), Some(number.to_string().into()));
+        }
+        memtable.apply(Batch::new());
+        assert_eq!((memtable.layers.len(), last(&memtable)), (1, Some("999".into())));
+        assert_eq!(memtable.into_memtable().len(), 1_001);
     }
 }

@@ -10,22 +10,25 @@ use dkvs_metrics::Budget;
 use tokio::sync::oneshot;
 
 use crate::condition::Condition;
-use crate::reader::Step;
+use crate::follower::{Reading, Step};
 use crate::throttle::{CommitNotice, Throttle};
 use crate::wal::sync::Sync;
 use crate::wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame};
 use crate::{Batch, Durability, StoreError};
 
-/// The read thread follows the WAL in portions of this size. Each portion wakes it, and takes about a millisecond.
+/// The follower reads the WAL in portions of this size. Each portion wakes it, and takes about a millisecond.
 const PORTION_BYTES: u64 = 256 * 1024;
 
 /// Synced commits up to this length overwrite zeros. For longer ones, writing twice costs more than it saves.
 const SHORT_COMMIT_LEN: u64 = PREALLOCATED_LEN / 8;
 
-/// A batch whose writes have this mean length is handed to the read thread, which then need not read it back.
+/// A batch whose writes have this mean length is handed to the follower, which then need not read it back.
 const HANDED_LEN_MIN: usize = 1 << 10;
 
-/// Bytes of batches that may wait for the read thread. It reads further ones back, so a slow disk takes no memory.
+/// So are this many commits after a read. The next read would wait until they are read back.
+const HANDED_AFTER_READ: u64 = 64;
+
+/// Bytes of batches that may wait for the follower. It reads further ones back, so a slow disk takes no memory.
 const HANDED_BYTES_MAX: usize = 16 << 20;
 
 /// A large commit must not keep its memory for good.
@@ -52,6 +55,8 @@ pub(crate) struct Writer {
     /// The end of the zeros in the segment.
     preallocated: u64,
     handed_bytes: Budget,
+    /// Short commits are handed over up to this number.
+    handed_until: u64,
     condition: Arc<Condition>,
     /// Whether the failure to create a segment has been logged.
     is_told: bool,
@@ -61,11 +66,11 @@ pub(crate) struct Writer {
     deferred: u64,
     asked: u64,
     done: u64,
-    /// Steps for the read thread that wait for the end of a commit.
+    /// Steps for the follower that wait for the end of a commit.
     waiting: VecDeque<(u64, Step)>,
-    /// Steps that the read thread may take now.
+    /// Steps that the follower may take now.
     ready: Vec<Step>,
-    /// How far the read thread has been told to follow the segment.
+    /// How far the follower has been told to follow the segment.
     followed: u64,
     readings: mpsc::Sender<Vec<Step>>,
     pub(crate) syncs: mpsc::Sender<Sync>,
@@ -94,6 +99,7 @@ impl Writer {
             frame: Vec::new(),
             preallocated: 0,
             handed_bytes: Budget::new(HANDED_BYTES_MAX),
+            handed_until: 0,
             condition,
             is_told: false,
             begun: 0,
@@ -123,7 +129,7 @@ impl Writer {
             self.preallocated = self.segment.preallocate();
         }
         self.begun += 1;
-        if len > HANDED_LEN_MIN * batch.len()
+        if (len > HANDED_LEN_MIN * batch.len() || self.begun <= self.handed_until)
             && let Some(permit) = self.handed_bytes.try_take(len)
         {
             self.waiting.push_back((self.begun, Step::Follow(start)));
@@ -212,8 +218,14 @@ impl Writer {
         }
     }
 
-    /// Makes the read thread take all steps that it may take.
-    pub(crate) fn take_steps(&mut self, last: Option<Step>) -> Result<(), StoreError> {
+    /// Begins a read of all commits that are done.
+    pub(crate) fn read(&mut self, reading: Reading) -> Result<(), StoreError> {
+        self.handed_until = self.begun + HANDED_AFTER_READ;
+        self.take_steps(Some(Step::Read(reading)))
+    }
+
+    /// Makes the follower take all steps that it may take.
+    fn take_steps(&mut self, last: Option<Step>) -> Result<(), StoreError> {
         match self.ready.last() {
             Some(Step::Follow(len)) => self.followed = *len,
             // The next segment has not been read at all.

@@ -1,8 +1,12 @@
 //! Cache misses in flight.
+//!
+//! A read from memory costs less than waking a thread, so the misses of a tick share one read of the store. But a read
+//! works through its entries one by one. So if the store goes to its disk, they are split into concurrent reads.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use dkvs_metrics::LenEstimate;
 use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 use tokio::sync::oneshot;
@@ -13,17 +17,71 @@ use crate::disk::entry::Stored;
 use crate::disk::pages::{Corrupt, or_corrupt};
 use crate::disk::{place_of, register};
 
+/// The most entries in one read, and the most reads at once.
+const ENTRIES_MAX: usize = 256;
+const READS_MAX: usize = 64;
+
+/// A read ends after this many bytes, so that long values do not delay short ones.
+const READ_LEN_MAX: usize = 4 << 20;
+
+/// No read begins while those in flight are expected to bring this many bytes.
+const BYTES_MAX: usize = 16 << 20;
+
+/// Loads are quick if entries are this short, and at most one of so many waits for the disk.
+const QUICK_LEN_MAX: usize = 16 << 10;
+const QUICK_GETS_MIN: usize = 8;
+
 /// A record by its key, a register by its name, or a hint by its storage key.
 pub(super) type LoadTarget = (Keyspace, Bytes);
 
 type LoadWaiters = Vec<oneshot::Sender<Result<(), ReplicaError>>>;
 
-#[derive(Default)]
 pub(super) struct Loading {
     pub(super) waiting: BTreeMap<LoadTarget, LoadWaiters>,
     /// Entries that are read next.
     pub(super) next: VecDeque<LoadTarget>,
-    pub(super) is_under_way: bool,
+    /// Whether a task will begin their reads.
+    pub(super) is_scheduled: bool,
+    reads_under_way: usize,
+    entries_under_way: usize,
+    /// Of the entries that were read lately.
+    pub(super) len: LenEstimate,
+}
+
+impl Loading {
+    pub(super) fn new() -> Self {
+        Self {
+            waiting: BTreeMap::new(),
+            next: VecDeque::new(),
+            is_scheduled: false,
+            reads_under_way: 0,
+            entries_under_way: 0,
+            len: LenEstimate::new(0),
+        }
+    }
+
+    /// Takes the entries of the next read, if one may begin.
+    pub(super) fn begin_read(&mut self, gets_per_disk_read: usize) -> Option<Vec<LoadTarget>> {
+        let expected_bytes = self.entries_under_way.saturating_mul(self.len.get());
+        if self.next.is_empty() || self.reads_under_way >= READS_MAX || expected_bytes >= BYTES_MAX {
+            return None;
+        }
+        let fitting = READ_LEN_MAX / self.len.get().max(1);
+        let count = self.next.len().min(gets_per_disk_read.min(fitting).clamp(1, ENTRIES_MAX));
+        self.reads_under_way += 1;
+        self.entries_under_way += count;
+        Some(self.next.drain(..count).collect())
+    }
+
+    /// Ends a read that began with this many entries.
+    pub(super) fn end_read(&mut self, count: usize) {
+        self.reads_under_way -= 1;
+        self.entries_under_way -= count;
+    }
+
+    pub(super) fn is_quick(&self, gets_per_disk_read: usize) -> bool {
+        gets_per_disk_read >= QUICK_GETS_MIN && self.len.get() <= QUICK_LEN_MAX
+    }
 }
 
 pub(super) enum Found {
@@ -42,6 +100,20 @@ impl Found {
             }
             Self::Register(Err(_)) => 0,
         }
+    }
+
+    /// Looks up the first entry, and those that follow within [`READ_LEN_MAX`].
+    pub(super) fn look_up_all(
+        contents: &dyn Contents,
+        targets: &[LoadTarget],
+    ) -> Vec<Result<Self, StoreError>> {
+        let mut len = 0;
+        let within_limit = |target| {
+            let found = (len < READ_LEN_MAX).then(|| Self::look_up(contents, target))?;
+            len += found.as_ref().map_or(0, Self::len);
+            Some(found)
+        };
+        targets.iter().map_while(within_limit).collect()
     }
 
     pub(super) fn look_up(contents: &dyn Contents, (keyspace, key): &LoadTarget) -> Result<Self, StoreError> {
@@ -67,5 +139,26 @@ impl Found {
             Err(corruption) => (Bytes::new(), corruption),
         };
         Remains::find(contents, &place, bytes, corruption).map(Self::Corrupt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn misses_share_reads_unless_the_disk_is_slow_or_values_are_long() {
+        // Gets for each disk read, the length of entries, and the reads that begin: how many, and how large.
+        let cases =
+            [(usize::MAX, 100, 4, 256), (32, 100, 32, 32), (1, 100, 64, 1), (usize::MAX, 1 << 20, 4, 4)];
+        for (gets, len, count, size) in cases {
+            let mut loading = Loading::new();
+            loading.next.resize(1_024, (Keyspace::Records, Bytes::new()));
+            loading.len.saw(len);
+            let reads = std::iter::from_fn(|| loading.begin_read(gets)).map(|read| read.len());
+            assert_eq!(reads.collect::<Vec<_>>(), vec![size; count]);
+            loading.end_read(size);
+            assert_eq!(loading.begin_read(gets).is_some(), count * size < 1_024);
+        }
     }
 }

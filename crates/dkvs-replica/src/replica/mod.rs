@@ -317,7 +317,7 @@ impl<T: Store> Replica<T> {
             corruption: CorruptRecords::new(damaged),
             tree,
             totals: left.totals,
-            loading: Loading::default(),
+            loading: Loading::new(),
             notes: Batch::new(),
             change_bytes: 0,
             reaped: 0,

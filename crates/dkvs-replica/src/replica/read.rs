@@ -18,10 +18,6 @@ use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
 use crate::disk::place_of;
 
-/// Limits per batch of reads. Long values must not exhaust memory or delay short ones.
-const READS_MAX: usize = 256;
-const READ_LEN_MAX: usize = 4 << 20;
-
 /// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
 /// dropping this, before any await.
 struct Hold<'a> {
@@ -46,6 +42,11 @@ impl<T: Store> Replica<T> {
     /// Whether a key's entry is cached.
     pub fn is_at_hand(&self, key: &[u8]) -> bool {
         self.state.borrow().records.has(key)
+    }
+
+    /// Whether loads take about as long as a message between servers, as far as the recent ones tell.
+    pub fn loads_quickly(&self) -> bool {
+        self.state.borrow().loading.is_quick(self.store.gets_per_disk_read())
     }
 
     /// Loads a key's entry into the cache. The caller must use it before its next await.
@@ -108,55 +109,47 @@ impl<T: Store> Replica<T> {
             if waiting.len() == 1 {
                 loading.next.push_back(place);
             }
-            !std::mem::replace(&mut loading.is_under_way, true)
+            !std::mem::replace(&mut loading.is_scheduled, true)
         };
         if must_begin {
-            tokio::task::spawn_local(self.clone().read_wanted());
+            // The task runs after the others of this tick, whose misses share its reads.
+            let replica = self.clone();
+            tokio::task::spawn_local(async move { replica.begin_reads() });
         }
         read.await.unwrap_or(Err(ReplicaError::Refused(Refusal::Stopping)))
     }
 
-    /// Serves cache misses until none is left. Misses that arrive during a read form the next batch.
-    async fn read_wanted(self: Rc<Self>) {
-        loop {
-            let mut places: Vec<LoadTarget> = {
-                let loading = &mut self.state.borrow_mut().loading;
-                let len = loading.next.len().min(READS_MAX);
-                loading.is_under_way = len > 0;
-                loading.next.drain(..len).collect()
-            };
-            if places.is_empty() {
-                return;
-            }
-            let looked_for = places.clone();
-            let read = self.store.read(move |contents| {
-                let (mut all, mut len) = (Vec::new(), 0);
-                for place in &looked_for {
-                    let found = Found::look_up(contents, place);
-                    len += found.as_ref().map_or(0, Found::len);
-                    all.push(found);
-                    if len >= READ_LEN_MAX {
-                        break;
-                    }
-                }
-                Ok(all)
-            });
-            let found = match read.await {
-                Ok(found) => found,
-                Err(error) => places.iter().map(|_| Err(error.clone())).collect(),
-            };
-            for place in places.drain(found.len()..).rev() {
-                self.state.borrow_mut().loading.next.push_front(place);
-            }
-            for (place, found) in places.into_iter().zip(found) {
-                let read = found.map(|found| self.arrived(&place, found)).map_err(ReplicaError::from);
-                let waiting = self.state.borrow_mut().loading.waiting.remove(&place);
-                for done in waiting.into_iter().flatten() {
-                    // The caller may have stopped waiting.
-                    let _ = done.send(read.clone());
-                }
+    /// Begins as many reads as may run.
+    fn begin_reads(self: &Rc<Self>) {
+        let loading = &mut self.state.borrow_mut().loading;
+        loading.is_scheduled = false;
+        while let Some(places) = loading.begin_read(self.store.gets_per_disk_read()) {
+            tokio::task::spawn_local(self.clone().read_batch(places));
+        }
+    }
+
+    async fn read_batch(self: Rc<Self>, mut places: Vec<LoadTarget>) {
+        let looked_for = places.clone();
+        let found = match self.store.read(move |contents| Ok(Found::look_up_all(contents, &looked_for))).await
+        {
+            Ok(found) => found,
+            Err(error) => places.iter().map(|_| Err(error.clone())).collect(),
+        };
+        {
+            let loading = &mut self.state.borrow_mut().loading;
+            loading.end_read(places.len());
+            loading.len.saw(found.iter().flatten().map(Found::len).sum::<usize>() / found.len());
+            places.drain(found.len()..).rev().for_each(|place| loading.next.push_front(place));
+        }
+        for (place, found) in places.into_iter().zip(found) {
+            let read = found.map(|found| self.arrived(&place, found)).map_err(ReplicaError::from);
+            let waiting = self.state.borrow_mut().loading.waiting.remove(&place);
+            for done in waiting.into_iter().flatten() {
+                // The caller may have stopped waiting.
+                let _ = done.send(read.clone());
             }
         }
+        self.begin_reads();
     }
 
     fn arrived(&self, (_, key): &LoadTarget, found: Found) {
@@ -225,7 +218,7 @@ impl<T: Store> Replica<T> {
         Ok((!value.is_empty()).then(|| (Hint::decode(&value).ok(), len)))
     }
 
-    /// Runs `reading` on the store's read thread.
+    /// Runs `reading` on one of the store's read threads.
     pub(crate) async fn read<A: Send + 'static>(
         &self,
         reading: impl FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,

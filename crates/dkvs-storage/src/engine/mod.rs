@@ -30,6 +30,8 @@ pub(crate) mod compaction;
 
 pub(crate) mod check;
 
+pub(crate) mod hit_rate;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -38,6 +40,7 @@ use bytes::Bytes;
 use lsm_tree::{Cache, DescriptorTable};
 
 use self::blob::Blobs;
+use self::hit_rate::HitRate;
 use self::manifest::Manifest;
 use self::tree::{Caches, Tree, tree_of, trees_of};
 use self::value::Value;
@@ -57,6 +60,7 @@ pub(crate) struct Engine {
     blob_bytes: AtomicU64,
     /// Readers hold it from finding a pointer to reading its value. A blob file is deleted only in between.
     pointers: RwLock<()>,
+    pub(crate) hit_rate: Arc<HitRate>,
 }
 
 impl Engine {
@@ -89,7 +93,14 @@ impl Engine {
         files::create_dir(&blobs_dir).map_err(|e| StoreError::io("create", blobs_dir, e))?;
         blobs.remove_unlisted(&manifest.blobs)?;
         let blob_bytes = AtomicU64::new(manifest.blobs.values().map(|file| file.len).sum());
-        Ok(Self { dir: dir.into(), trees, blobs, blob_bytes, pointers: RwLock::new(()) })
+        Ok(Self {
+            dir: dir.into(),
+            trees,
+            blobs,
+            blob_bytes,
+            pointers: RwLock::new(()),
+            hit_rate: Arc::default(),
+        })
     }
 
     /// Begins to read the newest state.

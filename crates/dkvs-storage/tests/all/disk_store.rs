@@ -78,6 +78,32 @@ async fn a_slow_read_holds_back_neither_its_caller_nor_a_commit() {
 }
 
 #[tokio::test]
+async fn a_slow_read_holds_back_no_other_read_and_sees_no_later_commit_that_is_flushed() {
+    let dir = temporary();
+    let store =
+        DiskStore::open(dir.path(), &DiskConfig { log_bytes_max: 1, ..DiskConfig::default() }).unwrap();
+    let (go_on, wait) = mpsc::channel();
+    let reading = store.read(move |contents| {
+        wait.recv_timeout(PATIENCE).expect("the other reads are done meanwhile");
+        contents.get(Records, b"k")
+    });
+    let meanwhile = async {
+        // The second commit ends the segment of the first.
+        for key in ["k", "other"] {
+            store.commit(pair(key, "v"), Durability::Fsync).await.unwrap();
+        }
+        // A flush would be done long before these reads.
+        for _ in 0..5_000 {
+            assert_eq!(store.read(|contents| contents.get(Records, b"k")).await.unwrap().unwrap(), "v");
+        }
+        go_on.send(()).unwrap();
+    };
+    let (read, ()) = tokio::join!(biased; reading, meanwhile);
+    assert_eq!(read.unwrap(), None);
+    eventually("the flush", || dir.path().join("trees/meta").exists());
+}
+
+#[tokio::test]
 async fn a_commit_whose_caller_hears_of_it_late_does_not_hide_a_later_one() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());

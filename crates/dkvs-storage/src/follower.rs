@@ -1,8 +1,9 @@
-//! The read thread: it follows the WAL into memtables, and runs the closures of [`Store::read`](crate::Store::read).
+//! The follower thread: it follows the WAL into memtables, and hands each read a snapshot of them.
 //!
-//! When a segment is full, it hands its memtable to the [flush](crate::flush) thread. Readers find these writes in
-//! memory until the engine has them.
+//! Reads run in the [pool](crate::read_pool), so this thread never waits for the engine. When a segment is full, it
+//! hands its memtable to the [flush](crate::flush) thread. Readers find these writes in memory until the engine has them.
 
+use std::convert::Infallible;
 use std::sync::{Arc, mpsc};
 
 use dkvs_metrics::Permit;
@@ -10,13 +11,14 @@ use dkvs_metrics::Permit;
 use crate::condition::Condition;
 use crate::contents::DiskContents;
 use crate::memtable::Memtable;
+use crate::read_pool::ReadPool;
 use crate::wal::{EMPTY_LEN, Segment};
 use crate::{Batch, StoreError};
 
-/// A closure for the read thread.
+/// The closure of a [`Store::read`](crate::Store::read).
 pub(crate) type Reading = Box<dyn FnOnce(&DiskContents) + Send>;
 
-/// The work of the read thread, in this order.
+/// The work of the follower, in this order.
 pub(crate) enum Step {
     /// Follows the active segment to this length.
     Follow(u64),
@@ -40,7 +42,10 @@ pub(crate) enum Step {
 pub(crate) struct Full {
     pub(crate) segment: Arc<Segment>,
     pub(crate) memtable: Arc<Memtable>,
-    /// Tells the read thread of the flush.
+    /// Disconnects when the reads that began while the segment was active have ended. Their snapshots lack its later
+    /// commits, so these must not show in the engine before.
+    pub(crate) early_reads: mpsc::Receiver<Infallible>,
+    /// Tells the follower of the flush.
     pub(crate) flushed: mpsc::Sender<Vec<Step>>,
 }
 
@@ -52,6 +57,8 @@ pub(crate) fn run(
     flushes: mpsc::Sender<Full>,
     condition: &Condition,
 ) {
+    let mut pool = ReadPool::default();
+    let (mut early_read, mut early_reads) = mpsc::channel();
     for step in steps.into_iter().flatten() {
         match step {
             Step::Apply { batch, end, .. } => {
@@ -68,14 +75,23 @@ pub(crate) fn run(
                 at = EMPTY_LEN;
                 // After a failure the segment stays for the next start.
                 if contents.failure.is_none() {
-                    let memtable = Arc::new(std::mem::take(&mut contents.active));
+                    let memtable = std::mem::take(&mut contents.active).into_memtable();
+                    let ended = early_reads;
+                    (early_read, early_reads) = mpsc::channel();
                     contents.full.push_back(Arc::clone(&memtable));
                     condition.backpressure.segment_is_full();
-                    let _ = flushes.send(Full { segment: full, memtable, flushed });
+                    let _ = flushes.send(Full { segment: full, memtable, early_reads: ended, flushed });
                 }
             }
             Step::Flushed => drop(contents.full.pop_front()),
-            Step::Read(reading) => reading(&contents),
+            Step::Read(reading) => {
+                let snapshot = contents.clone();
+                let under_way = early_read.clone();
+                pool.run(move || {
+                    reading(&snapshot);
+                    drop(under_way);
+                });
+            }
         }
     }
 }

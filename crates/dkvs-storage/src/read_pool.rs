@@ -1,0 +1,89 @@
+//! The threads that run reads.
+//!
+//! A read blocks its thread while it waits for the disk, and a disk serves many reads at once. So each read gets a
+//! thread, up to [`THREADS_MAX`]. Threads start when they are first needed.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use crate::threads::spawn;
+
+/// The queue depth that the disk sees at most. Each read may hold a descriptor.
+const THREADS_MAX: usize = 32;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Dropping it waits for all reads.
+#[derive(Default)]
+pub(crate) struct ReadPool {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    queue: Mutex<JobQueue>,
+    news: Condvar,
+}
+
+#[derive(Default)]
+struct JobQueue {
+    jobs: VecDeque<Job>,
+    idle_threads: usize,
+    is_closed: bool,
+}
+
+impl ReadPool {
+    pub(crate) fn run(&mut self, job: impl FnOnce() + Send + 'static) {
+        let mut queue = self.shared.lock();
+        queue.jobs.push_back(Box::new(job));
+        let has_thread = queue.jobs.len() <= queue.idle_threads;
+        drop(queue);
+        if has_thread {
+            self.shared.news.notify_one();
+        } else if self.threads.len() < THREADS_MAX {
+            self.grow();
+        }
+    }
+
+    /// If the system has no more threads, the job waits for a busy one. Without any, the caller runs it.
+    fn grow(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        self.threads.extend(spawn("dkvs-read", move || shared.work()));
+        if self.threads.is_empty() {
+            let jobs = std::mem::take(&mut self.shared.lock().jobs);
+            jobs.into_iter().for_each(|job| job());
+        }
+    }
+}
+
+impl Drop for ReadPool {
+    fn drop(&mut self) {
+        self.shared.lock().is_closed = true;
+        self.shared.news.notify_all();
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl Shared {
+    fn work(&self) {
+        while let Some(job) = self.next() {
+            job();
+        }
+    }
+
+    /// Waits for a job. `None` once the pool is closed and empty.
+    fn next(&self) -> Option<Job> {
+        let mut queue = self.lock();
+        queue.idle_threads += 1;
+        let waited = self.news.wait_while(queue, |queue| queue.jobs.is_empty() && !queue.is_closed);
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        queue.idle_threads -= 1;
+        queue.jobs.pop_front()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, JobQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
