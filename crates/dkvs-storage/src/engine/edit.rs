@@ -25,6 +25,9 @@ use super::value::{BLOB_LEN_MIN, Value};
 use crate::memtable::Memtable;
 use crate::{HEAD_LEN, Keyspace, StoreError};
 
+/// A flush looks up about this many of the entries that its short values replace, if no blob file is in use.
+const SAMPLES: usize = 2_048;
+
 pub(crate) struct Edit<'a> {
     engine: &'a Engine,
     pub(super) blobs: BlobWriter<'a>,
@@ -45,9 +48,21 @@ impl Engine {
         next_commit: u64,
     ) -> Result<(), StoreError> {
         let mut edit = Edit::new(self);
+        // Compactions count the garbage in trees anew, so an estimate will do. Nothing corrects that of blob files.
+        let has_blobs = manifest.blobs.values().any(|file| file.live > 0);
+        let stride = if has_blobs { 1 } else { (memtable.len() / SAMPLES).max(1) as u64 };
         for keyspace in Keyspace::ALL {
-            for (key, value) in memtable.after(keyspace, None) {
-                edit.write(tree_of(keyspace, key), key, value.as_ref())?;
+            for (number, (key, value)) in
+                (xxh3_64(&next_commit.to_le_bytes()) % stride..).zip(memtable.after(keyspace, None))
+            {
+                let tree = tree_of(keyspace, key);
+                match value {
+                    Some(value) if stride > 1 && value.len() < BLOB_LEN_MIN => {
+                        let weight = if number % stride == 0 { stride } else { 0 };
+                        edit.write_sampled(tree, key, value, weight)?;
+                    }
+                    value => edit.write(tree, key, value.as_ref())?,
+                }
             }
         }
         edit.apply(manifest, next_commit)
@@ -90,6 +105,25 @@ impl<'a> Edit<'a> {
         };
         let new = value.map(|value| self.separate(tree, key, value)).transpose()?;
         self.replace(tree, key.clone(), old.as_ref(), new);
+        Ok(())
+    }
+
+    /// Writes a short value. The entry that it replaces stands for `weight` entries, and is not looked up for 0.
+    fn write_sampled(
+        &mut self,
+        tree: usize,
+        key: &Bytes,
+        value: &Bytes,
+        weight: u64,
+    ) -> Result<(), StoreError> {
+        if weight > 0 {
+            match self.engine.trees[tree].get(key) {
+                Ok(Some(old)) => self.replaced[tree] += weight * tree::share(key, Some(&old)),
+                Ok(None) | Err(StoreError::Corrupt { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.replace(tree, key.clone(), None, Some(Value::inline(value.clone())));
         Ok(())
     }
 

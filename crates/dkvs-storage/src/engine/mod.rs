@@ -7,7 +7,7 @@
 //!   blobs/17.blob       the rest of long values                                              [blob]
 //! ```
 //! One thread changes what the engine holds, by [`edit`]s: flushes of the WAL, and steps of [`blob_gc`]. Each edit
-//! looks up the entries that it replaces. So the engine knows its garbage at once, and [`budget`] says when there is
+//! looks up the entries that it replaces, or a sample of them. So the engine knows its garbage at once, and [`budget`] says when there is
 //! too much. [`compaction`] has threads of its own.
 //!
 //! Any call may wait for the disk. Only the store's threads make them.
