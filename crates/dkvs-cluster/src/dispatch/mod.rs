@@ -19,6 +19,7 @@
 pub(crate) mod current;
 mod front_end;
 mod merge;
+mod read;
 mod register;
 
 use std::net::SocketAddr;
@@ -31,19 +32,15 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Arrived, Lease, Reach, Responder, Socket};
-use dkvs_proto::limits::LONG_COPY_LEN_MAX;
+use dkvs_net::{Arrived, Lease, Responder, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use dkvs_proto::message::client::{
-    ClientAnswer, ClientRequest, Failure, Get, List, OwnCopy, Put, Read, ReadMany,
-};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
 use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::client_view::own_copy;
 use dkvs_replica::{ReplicaError, Stored, Target, Terms};
 use dkvs_storage::Store;
 
@@ -205,26 +202,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             {
                 refuse(reply, Refusal::AnotherServer);
             }
-            ClientRequest::Read(read) => {
-                if let Some(stored) = self.owners.replica.committed_at_hand(&read.key) {
-                    return reply.send(self.read(&read, &stored));
-                }
-                let dispatcher = self.clone();
-                self.spawn(async move {
-                    let answer = match dispatcher.owners.replica.fetch(&read.key).await {
-                        Ok(stored) => match dispatcher.owners.peers.check() {
-                            Ok(()) => dispatcher.read(&read, &stored),
-                            Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
-                        },
-                        Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
-                    };
-                    reply.send(answer);
-                });
-            }
-            ClientRequest::ReadMany(read) => {
-                let copies = self.copies(&read, reply.reach());
-                reply.send(ClientAnswer::Copies(copies));
-            }
+            ClientRequest::Read(read) => self.read(read, reply),
+            ClientRequest::ReadMany(read) => self.read_many(read, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::List(list) => self.list(list, None, reply),
             ClientRequest::ListRegisters { list, db } => self.list(list, Some(db), reply),
@@ -243,50 +222,6 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                     .propose(propose, lease, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
             }
         }
-    }
-
-    fn list(&self, list: List, db: Option<u8>, reply: ClientReply) {
-        let replica = self.owners.replica.clone();
-        self.spawn(async move {
-            reply.send(match replica.list(list, db).await {
-                Ok(listed) => ClientAnswer::List(listed),
-                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
-            });
-        });
-    }
-
-    fn read(&self, Read { key, with_values, .. }: &Read, stored: &Stored) -> ClientAnswer {
-        if stored.is_incomplete() {
-            return ClientAnswer::Failed(Failure::Refused(Refusal::Damaged));
-        }
-        let contexts = self.owners.peers.endpoint.keys().contexts();
-        ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
-    }
-
-    /// A batch read from the cache. A miss yields `None`. Over a network the reply ends where the datagram is full, and
-    /// a long first copy travels alone, so that no short one waits for it.
-    fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany, reach: Reach) -> Vec<Option<OwnCopy>> {
-        let now = self.owners.clock.now();
-        let len_max = self.owners.peers.endpoint.batch_capacity().bytes;
-        let mut copies = Vec::with_capacity(keys.len());
-        let mut len = 0;
-        let contexts = self.owners.peers.endpoint.keys().contexts();
-        for (key, stored) in keys.iter().zip(self.owners.replica.all_committed_at_hand(keys)) {
-            let stored = stored.filter(|stored| check_key(key).is_ok() && !stored.is_incomplete());
-            let copy = stored.map(|stored| own_copy(key, &stored, *with_values, now, &contexts));
-            let copy = copy.filter(|copy| copy.len_max() <= LONG_COPY_LEN_MAX);
-            len += copy.as_ref().map_or(1, OwnCopy::len_max);
-            let fits = match reach {
-                Reach::Datagram => len <= len_max,
-                Reach::Link => len <= len_max || copies.is_empty(),
-                Reach::Process => true,
-            };
-            if !fits {
-                break;
-            }
-            copies.push(copy);
-        }
-        copies
     }
 
     // ---------------------------------------------------------------------------------------------- servers

@@ -1,0 +1,82 @@
+//! Answers clients' direct reads and listings from this server's own copies. The caller has checked role and ring.
+
+use std::rc::Rc;
+
+use dkvs_net::{Reach, Socket};
+use dkvs_proto::limits::LONG_COPY_LEN_MAX;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::client::{ClientAnswer, Failure, List, OwnCopy, Read, ReadMany};
+use dkvs_replica::Stored;
+use dkvs_replica::client_view::own_copy;
+use dkvs_storage::Store;
+
+use super::{Dispatcher, check_key};
+use crate::metrics::ClientReply;
+
+impl<S: Socket, T: Store> Dispatcher<S, T> {
+    pub(super) fn read(self: &Rc<Self>, read: Read, reply: ClientReply) {
+        if let Some(stored) = self.owners.replica.committed_at_hand(&read.key) {
+            return reply.send(self.copy(&read, &stored));
+        }
+        let dispatcher = self.clone();
+        self.spawn(async move {
+            let answer = match dispatcher.owners.replica.fetch(&read.key).await {
+                Ok(stored) => match dispatcher.owners.peers.check() {
+                    Ok(()) => dispatcher.copy(&read, &stored),
+                    Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
+                },
+                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
+            };
+            reply.send(answer);
+        });
+    }
+
+    pub(super) fn read_many(self: &Rc<Self>, read: ReadMany, reply: ClientReply) {
+        let copies = self.copies(&read, reply.reach());
+        reply.send(ClientAnswer::Copies(copies));
+    }
+
+    pub(super) fn list(&self, list: List, db: Option<u8>, reply: ClientReply) {
+        let replica = self.owners.replica.clone();
+        self.spawn(async move {
+            reply.send(match replica.list(list, db).await {
+                Ok(listed) => ClientAnswer::List(listed),
+                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
+            });
+        });
+    }
+
+    fn copy(&self, Read { key, with_values, .. }: &Read, stored: &Stored) -> ClientAnswer {
+        if stored.is_incomplete() {
+            return ClientAnswer::Failed(Failure::Refused(Refusal::Damaged));
+        }
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
+    }
+
+    /// A batch read from the cache. A miss yields `None`. Over a network the reply ends where the datagram is full, and
+    /// a long first copy travels alone, so that no short one waits for it.
+    fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany, reach: Reach) -> Vec<Option<OwnCopy>> {
+        let now = self.owners.clock.now();
+        let len_max = self.owners.peers.endpoint.batch_capacity().bytes;
+        let mut copies = Vec::with_capacity(keys.len());
+        let mut len = 0;
+        let contexts = self.owners.peers.endpoint.keys().contexts();
+        for (key, stored) in keys.iter().zip(self.owners.replica.all_committed_at_hand(keys)) {
+            let stored = stored.filter(|stored| check_key(key).is_ok() && !stored.is_incomplete());
+            let copy = stored.map(|stored| own_copy(key, &stored, *with_values, now, &contexts));
+            let copy = copy.filter(|copy| copy.len_max() <= LONG_COPY_LEN_MAX);
+            len += copy.as_ref().map_or(1, OwnCopy::len_max);
+            let fits = match reach {
+                Reach::Datagram => len <= len_max,
+                Reach::Link => len <= len_max || copies.is_empty(),
+                Reach::Process => true,
+            };
+            if !fits {
+                break;
+            }
+            copies.push(copy);
+        }
+        copies
+    }
+}
