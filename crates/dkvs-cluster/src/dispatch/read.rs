@@ -1,7 +1,9 @@
 //! Answers clients' direct reads and listings from this server's own copies. The caller has checked role and ring.
 
 use std::rc::Rc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use dkvs_net::{Reach, Socket};
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
@@ -9,9 +11,15 @@ use dkvs_proto::message::client::{ClientAnswer, Failure, List, OwnCopy, Read, Re
 use dkvs_replica::Stored;
 use dkvs_replica::client_view::own_copy;
 use dkvs_storage::Store;
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use super::{Dispatcher, check_key};
 use crate::metrics::ClientReply;
+
+/// A batch waits this long for the keys that miss the cache, and for this many of them.
+const LOAD_TIME_MAX: Duration = Duration::from_millis(10);
+const LOADS_MAX: usize = 512;
 
 impl<S: Socket, T: Store> Dispatcher<S, T> {
     pub(super) fn read(self: &Rc<Self>, read: Read, reply: ClientReply) {
@@ -31,9 +39,27 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         });
     }
 
+    /// A key that is left out costs its client another round trip. So the batch waits for loads, while they are quick.
     pub(super) fn read_many(self: &Rc<Self>, read: ReadMany, reply: ClientReply) {
         let copies = self.copies(&read, reply.reach());
-        reply.send(ClientAnswer::Copies(copies));
+        let replica = &self.owners.replica;
+        let left_out = read.keys.iter().zip(&copies).filter(|(_, copy)| copy.is_none()).map(|(key, _)| key);
+        let missed = left_out.filter(|key| check_key(key).is_ok() && !replica.is_at_hand(key));
+        let missed: Vec<Bytes> = missed.take(LOADS_MAX).cloned().collect();
+        if missed.is_empty() || !replica.loads_quickly() {
+            return reply.send(ClientAnswer::Copies(copies));
+        }
+        let dispatcher = self.clone();
+        self.spawn(async move {
+            // A key whose load fails or is late is left out again.
+            let loads = missed.iter().map(|key| dispatcher.owners.replica.load(key));
+            let _ = timeout(LOAD_TIME_MAX, join_all(loads)).await;
+            let answer = match dispatcher.owners.peers.check() {
+                Ok(()) => ClientAnswer::Copies(dispatcher.copies(&read, reply.reach())),
+                Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
+            };
+            reply.send(answer);
+        });
     }
 
     pub(super) fn list(&self, list: List, db: Option<u8>, reply: ClientReply) {

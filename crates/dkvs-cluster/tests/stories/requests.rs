@@ -1,12 +1,14 @@
 //! The rules for requests on a server's one thread (docs/decisions/0014).
 
 use dkvs::ClientConfig;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, ReadMany};
+use dkvs_proto::message::{Answer, Request};
 use dkvs_storage::Keyspace;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::network::Link;
-use crate::stage::{A_MOMENT, CALLER, CLIENT, LONG, key_of, layout, merge, name, play, play_with};
+use crate::stage::{A_MOMENT, CALLER, CLIENT, LONG, index, key_of, layout, merge, name, play, play_with};
 
 #[test]
 fn a_get_does_not_believe_an_owner_that_differs_from_the_others() {
@@ -16,6 +18,28 @@ fn a_get_does_not_believe_an_owner_that_differs_from_the_others() {
         stage.put('B', &key, 3, 2).await.unwrap();
         assert_eq!(stage.holders("ABC", &key).await, "BC");
         assert!(stage.client().get(key).await.unwrap().latest().is_some());
+    });
+}
+
+#[test]
+fn a_batch_waits_for_the_keys_that_miss_the_cache_unless_their_read_is_slow() {
+    play(layout(3, "ABC"), async |stage| {
+        let keys = ["ABC", "BCA", "CAB"].map(key_of);
+        for key in &keys {
+            stage.put('A', key, 3, 3).await.unwrap();
+        }
+        stage.restart('A').await;
+        let ring = stage.ring('A').await;
+        let told = async |count: usize| {
+            let keys = keys[..count].into();
+            let read = ReadMany { ring: ring.id(), owner: index(&ring, 'A'), keys, with_values: true };
+            let answer = stage.call('A', Request::Client(ClientRequest::ReadMany(read))).await;
+            let Some(Answer::Client(ClientAnswer::Copies(copies))) = answer else { panic!("{answer:?}") };
+            copies.iter().map(Option::is_some).collect::<Vec<_>>()
+        };
+        assert_eq!(told(2).await, [true, true]);
+        stage.disk('A').hold(Some(Keyspace::Records));
+        assert_eq!(told(3).await, [true, true, false]);
     });
 }
 

@@ -130,7 +130,7 @@ impl Rules for QuorumRules<'_> {
         mut keys: impl Iterator<Item = Bytes>,
     ) -> ClientRequest {
         let ring = self.snapshot.ring.id();
-        // An owner answers a batch from its cache alone, and goes to its disk for a single key.
+        // An owner waits for a slow disk only for a single key.
         if !self.is_batch
             && let Some(key) = keys.next()
         {
