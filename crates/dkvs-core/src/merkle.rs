@@ -126,6 +126,11 @@ impl PartitionSet {
         words_of(run).for_each(|(word, bits)| self.0[word] |= bits);
     }
 
+    /// Removes a run of partitions.
+    pub fn remove_run(&mut self, run: &RangeInclusive<u16>) {
+        words_of(run).for_each(|(word, bits)| self.0[word] &= !bits);
+    }
+
     /// Whether it has the partition.
     #[must_use]
     pub fn contains(&self, partition: Partition) -> bool {

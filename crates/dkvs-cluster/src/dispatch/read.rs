@@ -64,8 +64,13 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
 
     pub(super) fn list(&self, list: List, db: Option<u8>, reply: ClientReply) {
         let replica = self.owners.replica.clone();
+        let registers = db.map(|db| (db, self.registers.expired_before()));
         self.spawn(async move {
-            reply.send(match replica.list(list, db).await {
+            let listed = match registers {
+                Some((db, expired_before)) => replica.list_registers(list, db, expired_before).await,
+                None => replica.list(list, None).await,
+            };
+            reply.send(match listed {
                 Ok(listed) => ClientAnswer::List(listed),
                 Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
             });

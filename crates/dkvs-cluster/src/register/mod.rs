@@ -38,10 +38,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::register::clocks::Time;
 use dkvs_core::register::proposer::Rounds;
+use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::register::{DATABASES, partition_of};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
@@ -118,6 +120,11 @@ impl<S: Socket, T: Store> Registers<S, T> {
     /// The cluster's time. `None` while other servers have yet to tell their clocks.
     fn confirmed_time(&self) -> Option<Time> {
         self.clock.confirmed_time(&self.owners.peers)
+    }
+
+    /// Every proposer takes a value that expires before this time for expired. 0 while the time is not known.
+    pub(crate) fn expired_before(&self) -> WallMs {
+        self.confirmed_time().map_or(0, |time| time.earliest.saturating_sub(EXPIRY_GRACE_MS))
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> &Group {

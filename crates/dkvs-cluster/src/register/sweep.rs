@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::state::{EXPIRY_GRACE_MS, time_at};
+use dkvs_core::register::state::time_at;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
@@ -70,7 +70,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             let Some(now) = self.confirmed_time().map(|time| time.earliest) else { continue };
             let is_proposer = |name: &Bytes| self.proposer(self.group(name)) == Some(peers.me);
             let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
-            self.for_each_due(Due::Expiring, now.saturating_sub(EXPIRY_GRACE_MS), is_proposer, expire).await;
+            self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
             if interval.is_zero()
                 || peers.ring.is_changing()
                 || !peers.others().all(|other| peers.is_up(other))

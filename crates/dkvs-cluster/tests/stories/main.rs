@@ -9,6 +9,7 @@ mod changes;
 mod clusters;
 
 mod health;
+mod listings;
 mod register_clocks;
 mod register_disks;
 mod register_stage;

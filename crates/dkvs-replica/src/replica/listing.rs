@@ -12,23 +12,22 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, ListedKey, Token};
-use dkvs_proto::register::Head;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 
 use super::{Replica, ReplicaError};
 use crate::disk::entry::Stored;
-use crate::disk::{key_at, pages, partition_at, place_of, register, start_of};
+use crate::disk::{key_at, pages, partition_at, place_of, start_of};
 
 /// Limits per request: records scanned, and bytes of keys returned.
-const RECORDS_MAX: usize = 4_096;
-const KEYS_LEN_MAX: usize = 256 * 1024;
+pub(super) const RECORDS_MAX: usize = 4_096;
+pub(super) const KEYS_LEN_MAX: usize = 256 * 1024;
 
 /// Bytes after which a request reads no more. Long values count only if their key has siblings.
 const READ_LEN_MAX: usize = 8 << 20;
 
 /// Limits per scan of the store.
-const AT_ONCE_MAX: usize = 256;
-const AT_ONCE_LEN_MAX: usize = 1 << 20;
+pub(super) const AT_ONCE_MAX: usize = 256;
+pub(super) const AT_ONCE_LEN_MAX: usize = 1 << 20;
 
 /// Hard limits for a page of values.
 const PAGE_ENTRIES_MAX: usize = 4_096;
@@ -48,18 +47,17 @@ impl<T: Store> Replica<T> {
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
     pub async fn list(self: &Rc<Self>, request: List, db: Option<u8>) -> Result<Listed, ReplicaError> {
+        if let Some(db) = db {
+            return self.list_registers(request, db, 0).await;
+        }
         let now = self.clock.now();
         let List { from, after, last, records_max, .. } = request;
-        let after = match db {
-            _ if after.is_empty() => start_of(from),
-            Some(_) => register::place_of(&after),
-            None => place_of(&after),
-        };
+        let after = if after.is_empty() { start_of(from) } else { place_of(&after) };
         let records_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
-        let read = self.read(move |contents| Found::read(contents, db, after, last, records_max, now));
+        let read = self.read(move |contents| Found::read(contents, after, last, records_max, now));
         let (found, reached) = read.await?;
         for place in &found.corrupt {
-            self.check_for_corruption_in(keyspace_of(db), place);
+            self.check_for_corruption(place);
         }
         if found.looked_at == 0 && reached.is_some() {
             return Err(ReplicaError::Damaged);
@@ -110,7 +108,6 @@ impl Found {
     /// Reads records after the storage key `after`. Also returns the last key, unless the range is done.
     fn read(
         contents: &dyn Contents,
-        db: Option<u8>,
         mut after: Bytes,
         last: Partition,
         records_max: usize,
@@ -120,7 +117,7 @@ impl Found {
         while found.looked_at < records_max && found.keys_len < KEYS_LEN_MAX && read_len < READ_LEN_MAX {
             let entries_max = AT_ONCE_MAX.min(records_max - found.looked_at);
             let limit = ScanLimit { entries_max, bytes_max: AT_ONCE_LEN_MAX };
-            let page = pages::outlines(contents, keyspace_of(db), &after, limit)?;
+            let page = pages::outlines(contents, Keyspace::Records, &after, limit)?;
             read_len += page.byte_len();
             if page.entries.is_empty() && page.corruption.is_none() {
                 return Ok((found, None));
@@ -129,10 +126,7 @@ impl Found {
                 if partition_at(&place) > last {
                     return Ok((found, None));
                 }
-                match db {
-                    Some(db) => found.add_register(db, &place, &bytes, now),
-                    None => found.add(&place, bytes, now),
-                }
+                found.add(&place, bytes, now);
                 after = place;
             }
             if page.corruption.is_some() {
@@ -161,28 +155,6 @@ impl Found {
         self.keys_len += key.len();
         self.keys.push(ListedKey { key, fingerprint });
     }
-
-    fn add_register(&mut self, db: u8, place: &Bytes, bytes: &[u8], now: WallMs) {
-        self.looked_at += 1;
-        let Some(name) = key_at(place).filter(|name| name.first() == Some(&db)) else { return };
-        let fingerprint = match Head::read(bytes) {
-            Ok(Head { is_damaged: true, .. }) => EntryHash::ZERO,
-            Ok(Head { kind: None, .. }) => return,
-            // Only its proposer can tell whether it has expired.
-            Ok(head) if head.expires.is_some_and(|expires| now > expires) => EntryHash::ZERO,
-            Ok(head) => register::digest(place, Some(head)),
-            Err(_) => {
-                self.corrupt.push(place.clone());
-                EntryHash::ZERO
-            }
-        };
-        self.keys_len += name.len();
-        self.keys.push(ListedKey { key: name, fingerprint });
-    }
-}
-
-fn keyspace_of(db: Option<u8>) -> Keyspace {
-    if db.is_some() { Keyspace::Registers } else { Keyspace::Records }
 }
 
 /// The values of a key that readers see.

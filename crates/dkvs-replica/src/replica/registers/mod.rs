@@ -1,13 +1,18 @@
 //! The acceptor's data: the states of registers, the promises, and the vote counter.
 //!
 //! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
-//! [`trust`] decides whether this disk may, and [`background`] handles corruption and removal.
+//! [`trust`] decides whether this disk may, and [`background`] handles corruption and removal. [`listing`] serves
+//! clients, with the help of [`occupancy`].
 
 pub(crate) mod acceptor;
 
 mod trust;
 
 mod background;
+
+mod listing;
+
+mod occupancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +24,7 @@ use dkvs_proto::message::register::Voting;
 use dkvs_proto::register::Head;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Start, StoreError};
 
+use self::occupancy::Occupancy;
 use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::merkle::{self, LeafChange, MerkleTree};
@@ -50,6 +56,7 @@ impl Left {
 pub(super) struct Registers {
     pub(super) cache: Cache,
     pub(super) tree: MerkleTree,
+    occupancy: Occupancy,
     promises: Promises,
     /// The epoch of the view whose groups `promises` has.
     epoch: Option<u64>,
@@ -116,6 +123,7 @@ impl Registers {
         Self {
             cache: Cache::new(config.table_bytes_max / 2, !left.has_states),
             tree: MerkleTree::new(Keyspace::Registers, left.leaves.as_ref(), tree_start, odd),
+            occupancy: Occupancy::new(left.has_states),
             promises: Promises::new(note.highest),
             epoch: None,
             voting,
@@ -165,6 +173,7 @@ impl Registers {
     pub(super) fn committed(&mut self) {
         let Some(UnderWay { totals, leaves, counter }) = self.under_way.take() else { return };
         self.cache.committed_all();
+        leaves.iter().for_each(|leaf| self.occupancy.committed(&leaf.place));
         self.tree.committed(leaves);
         (self.totals, self.counter) = (totals, counter);
     }

@@ -1,0 +1,114 @@
+//! Tracks in which partitions each database has registers, so that a listing skips all others.
+//!
+//! Storage keys sort by partition and then by database. So the registers of one database lie in up to 65,536 *slots*,
+//! between those of the other databases.
+//!
+//! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a start all do, and
+//! a removal changes nothing. Listings report the empty slots that they pass, so each is read once.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+
+use dkvs_core::merkle::PartitionSet;
+use dkvs_core::register::DATABASES;
+
+use crate::disk::{PARTITION_LEN, partition_at};
+
+/// A partition and a database, numbered in the order of storage keys.
+pub(super) type Slot = u32;
+
+const PER_PARTITION: Slot = DATABASES as Slot;
+pub(super) const SLOTS: Slot = PER_PARTITION << u16::BITS;
+
+/// The slot of a storage key.
+pub(super) fn slot_at(place: &[u8]) -> Slot {
+    let db = place.get(PARTITION_LEN).map_or(0, |&db| db.min(DATABASES - 1));
+    Slot::from(partition_at(place).number()) * PER_PARTITION + Slot::from(db)
+}
+
+/// The first slot that lies wholly behind a scan position.
+pub(super) fn slot_after(position: &[u8]) -> Slot {
+    slot_at(position) + Slot::from(position.len() > PARTITION_LEN)
+}
+
+pub(super) struct Occupancy {
+    /// Indexed by database.
+    partitions: Vec<PartitionSet>,
+    listings: Vec<Weak<RefCell<BTreeSet<Slot>>>>,
+}
+
+/// The slots that were written since a listing began. Its snapshot may show them as empty.
+#[derive(Default)]
+pub(super) struct WrittenSlots(Rc<RefCell<BTreeSet<Slot>>>);
+
+impl Occupancy {
+    pub(super) fn new(has_registers: bool) -> Self {
+        let mut partitions = PartitionSet::empty();
+        if has_registers {
+            partitions.add_run(&(0..=u16::MAX));
+        }
+        Self { partitions: vec![partitions; DATABASES.into()], listings: Vec::new() }
+    }
+
+    /// Notes that a commit has written this storage key.
+    pub(super) fn committed(&mut self, place: &[u8]) {
+        let slot = slot_at(place);
+        self.occupy(slot);
+        self.listings
+            .retain(|listing| listing.upgrade().map(|written| written.borrow_mut().insert(slot)).is_some());
+    }
+
+    /// Returns the partitions that a listing has to read. Its snapshot must be taken afterwards.
+    pub(super) fn begin_listing(&mut self, db: u8) -> (PartitionSet, WrittenSlots) {
+        let written = WrittenSlots::default();
+        self.listings.retain(|listing| listing.strong_count() > 0);
+        self.listings.push(Rc::downgrade(&written.0));
+        (self.partitions.get(usize::from(db)).cloned().unwrap_or_else(PartitionSet::empty), written)
+    }
+
+    /// Learns which slots were `empty` in a listing's snapshot.
+    pub(super) fn end_listing(&mut self, empty: &[Range<Slot>], written: &WrittenSlots) {
+        for (db, partitions) in (0..).zip(&mut self.partitions) {
+            let partition_from = |slot: Slot| slot.saturating_sub(db).div_ceil(PER_PARTITION);
+            for slots in empty {
+                let mut run = (partition_from(slots.start)..partition_from(slots.end)).map(number);
+                if let Some(first) = run.next() {
+                    partitions.remove_run(&(first..=run.next_back().unwrap_or(first)));
+                }
+            }
+        }
+        written.0.borrow().iter().for_each(|&slot| self.occupy(slot));
+    }
+
+    fn occupy(&mut self, slot: Slot) {
+        let partition = number(slot / PER_PARTITION);
+        self.partitions[(slot % PER_PARTITION) as usize].add_run(&(partition..=partition));
+    }
+}
+
+fn number(partition: Slot) -> u16 {
+    u16::try_from(partition).expect("a slot is in a partition")
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::ring::position::Partition;
+
+    use super::*;
+
+    #[test]
+    fn a_listing_frees_the_slots_that_it_found_empty_unless_they_were_written_meanwhile() {
+        let mut occupancy = Occupancy::new(true);
+        let (_, written) = occupancy.begin_listing(0);
+        occupancy.committed(&[0, 9, 3]);
+        let found = [0, 7, 3, b'k'];
+        occupancy.end_listing(&[slot_after(&[0, 0])..slot_at(&found), slot_after(&found)..SLOTS], &written);
+        for db in 0..=DATABASES {
+            let (partitions, _) = occupancy.begin_listing(db);
+            let has_both = [7, 9].into_iter().all(|number| partitions.contains(Partition::new(number)));
+            assert_eq!((partitions.len(), has_both), if db == 3 { (2, true) } else { (0, false) });
+        }
+    }
+}
