@@ -25,6 +25,10 @@ use crate::throttle::Pace;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 
+/// Short entries cost CPU time rather than reads, so they count as this long. But not below this many a second.
+const ENTRY_LEN_MIN: usize = 2 << 10;
+const ENTRIES_PER_S_MIN: u64 = 2_048;
+
 /// Pauses after a failed read and after a corrupt page. The latter is short: one block may span many sparse partitions.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const CORRUPTION_PAUSE: Duration = Duration::from_millis(2);
@@ -32,6 +36,7 @@ const CORRUPTION_PAUSE: Duration = Duration::from_millis(2);
 /// The findings on one page.
 struct Looked {
     last: Option<Bytes>,
+    entries: usize,
     bytes: usize,
     corruption: Option<Corrupt>,
     /// Corrupt entries, and registers that are missing from their index.
@@ -50,7 +55,14 @@ impl Looked {
         let page = pages::page(contents, keyspace, after, PAGE)?;
         let bytes = page.byte_len();
         let (last, corruption) = (page.last().cloned(), page.corruption.clone());
-        let mut looked = Self { last, bytes, corruption, corrupt: Vec::new(), reclaimable: Vec::new() };
+        let mut looked = Self {
+            last,
+            entries: page.entries.len(),
+            bytes,
+            corruption,
+            corrupt: Vec::new(),
+            reclaimable: Vec::new(),
+        };
         for (place, bytes) in page.entries {
             if keyspace == Keyspace::Registers {
                 looked.corrupt.extend((!is_sound_register(contents, &place, bytes)?).then_some(place));
@@ -86,17 +98,19 @@ pub async fn run<T: Store>(
     if bytes_per_s == 0 {
         return;
     }
-    let pace = Pace::new(bytes_per_s);
     loop {
         for keyspace in [Keyspace::Records, Keyspace::Registers] {
-            pass(&replica, keyspace, &clock, &pace).await;
+            pass(&replica, keyspace, &clock, bytes_per_s).await;
         }
         passes.set(passes.get() + 1);
         sleep(pause).await;
     }
 }
 
-async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Clock, pace: &Pace) {
+async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Clock, bytes_per_s: u64) {
+    let pace = Pace::new(bytes_per_s);
+    let entry_len_min =
+        usize::try_from(bytes_per_s / ENTRIES_PER_S_MIN).unwrap_or(usize::MAX).min(ENTRY_LEN_MIN);
     let mut after: Option<Bytes> = None;
     let mut is_told = false;
     loop {
@@ -105,14 +119,14 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Cl
             replica.read(move |contents| Looked::at(contents, keyspace, start.as_deref(), long_ago)).await;
         let (reason, pause) = match looked {
             Ok(Looked { last: None, corruption: None, .. }) => break,
-            Ok(Looked { last, bytes, corruption, corrupt, reclaimable }) => {
+            Ok(Looked { last, entries, bytes, corruption, corrupt, reclaimable }) => {
                 is_told &= last.is_none();
                 after = last.or(after);
                 corrupt.iter().for_each(|place| replica.check_for_corruption_in(keyspace, place));
                 for key in reclaimable.iter().filter_map(key_at) {
                     reclaim(replica, &key).await;
                 }
-                pace.spend(bytes).await;
+                pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some(Corrupt(reason)) = corruption else { continue };
                 replica.invalidate(keyspace, partition_at(after.as_deref().unwrap_or_default()));
                 (reason, CORRUPTION_PAUSE)
@@ -142,11 +156,36 @@ mod tests {
     use std::sync::Arc;
 
     use dkvs_fake_disk::Disk;
+    use dkvs_net::Lease;
     use tokio::task::spawn_local;
+    use tokio::time::Instant;
 
     use super::*;
     use crate::replica::ReplicaConfig;
-    use crate::replica::tests::{KEY, open, open_with, play, read_record, value};
+    use crate::replica::tests::{KEY, PUT, client_write, open, open_with, play, read_record, value};
+
+    #[test]
+    fn short_records_are_paced_by_their_number() {
+        play(async {
+            let life = open_with(&Disk::new(1), |config| {
+                (config.table_bytes_max, config.change_bytes_max) = (1 << 30, 1 << 30);
+            })
+            .await;
+            for number in 0..4 * ENTRIES_PER_S_MIN {
+                life.put(
+                    &number.to_string().into(),
+                    client_write(number, value("v")),
+                    PUT,
+                    &Lease::unlimited(),
+                )
+                .unwrap();
+            }
+            life.all_done(false).await.unwrap();
+            let start = Instant::now();
+            pass(&life.replica, Keyspace::Records, &Clock::new(Arc::new(|| 1_000), 1_000), 4 << 20).await;
+            assert_eq!(start.elapsed().as_secs_f64().round(), 4.0);
+        });
+    }
 
     #[test]
     fn corruption_on_the_disk_is_repaired_from_memory_if_memory_has_the_record() {

@@ -150,7 +150,7 @@ impl Life {
     }
 }
 
-fn client_write(sequence: u64, body: Body) -> ClientWrite {
+pub(crate) fn client_write(sequence: u64, body: Body) -> ClientWrite {
     ClientWrite { op: op(sequence), body, context: None, expires: None, written: None }
 }
 
