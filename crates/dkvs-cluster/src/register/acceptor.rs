@@ -68,6 +68,15 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let replica = &self.owners.replica;
         let cast = || {
             let group = self.check().and_then(|()| self.own_group(name)).map_err(Voted::Refused)?.id;
+            let accept = |purpose, state: &Bytes| {
+                let malformed =
+                    || Voted::Refused(Refusal::Invalid("the proposed state cannot be read".into()));
+                let state = Accepted::read(state.clone()).ok().filter(|state| !state.head().is_damaged);
+                Ok((
+                    Voted::Accepted,
+                    replica.accept_for(purpose, group, name, &state.ok_or_else(malformed)?)?,
+                ))
+            };
             match phase {
                 Phase::Prepare { .. } if len.get() > STATES_LEN_MAX => {
                     Err(Voted::Refused(Refusal::Overloaded))
@@ -80,12 +89,8 @@ impl<S: Socket, T: Store> Registers<S, T> {
                     len.set(len.get() + state.len());
                     Ok((Voted::Promised { ballot, state, floor: promised.floor }, promised.commit))
                 }
-                Phase::Accept(state) => {
-                    let malformed =
-                        || Voted::Refused(Refusal::Invalid("the proposed state cannot be read".into()));
-                    let state = Accepted::read(state.clone()).ok().filter(|state| !state.head().is_damaged);
-                    Ok((Voted::Accepted, replica.accept(group, name, &state.ok_or_else(malformed)?)?))
-                }
+                Phase::Accept(state) => accept(None, state),
+                Phase::AcceptFor(purpose, state) => accept(Some(*purpose), state),
             }
         };
         cast().unwrap_or_else(|refused| (refused, 0))

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use dkvs_commands::{Command, Slot};
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::Value;
 use dkvs_core::register::state::{Answer, Applied, NO_TIMEKEEPER, Now, Proposal, Ran, State};
-use dkvs_proto::message::register::Outcome;
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::message::register::{Outcome, Purpose};
 
 use super::queue::{Job, QueuedCommand};
 
@@ -14,6 +14,7 @@ use super::queue::{Job, QueuedCommand};
 pub(super) struct Run {
     pub(super) state: State,
     pub(super) must_write: bool,
+    pub(super) purpose: Option<Purpose>,
     entries: Vec<Entry>,
 }
 
@@ -25,9 +26,18 @@ struct Entry {
 
 impl Run {
     pub(super) fn of(commands: &[QueuedCommand], mut proposal: Proposal, now: Now) -> Self {
-        let entries = commands.iter().map(|command| apply(&mut proposal, command, now)).collect();
+        let len_before = collection_len(&proposal.state);
+        let entries: Vec<_> = commands.iter().map(|command| apply(&mut proposal, command, now)).collect();
         let must_write = proposal.is_changed || commands.iter().any(QueuedCommand::is_reproposal);
-        Self { state: proposal.state, must_write, entries }
+        let purpose = if entries.iter().any(|entry| entry.is_listed) {
+            let has_shrunk = collection_len(&proposal.state).is_some_and(|len| Some(len) < len_before);
+            has_shrunk.then_some(Purpose::Background)
+        } else if commands.iter().any(|command| matches!(command.job, Job::Read(_) | Job::Reserve(..))) {
+            Some(Purpose::Read)
+        } else {
+            commands.iter().any(QueuedCommand::is_reproposal).then_some(Purpose::Background)
+        };
+        Self { state: proposal.state, must_write, purpose, entries }
     }
 
     /// Marks the commands that are in the state, once that was proposed. They may take effect from now on, so another
@@ -46,6 +56,10 @@ impl Run {
     pub(super) fn into_outcomes(self) -> impl Iterator<Item = Outcome> {
         self.entries.into_iter().map(|entry| entry.outcome)
     }
+}
+
+fn collection_len(state: &State) -> Option<usize> {
+    state.value.as_ref().filter(|value| value.kind != Kind::STRING).map(|value| value.bytes.len())
 }
 
 fn apply(

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::membership::features::THIRD_PROTOCOL;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep, Tally};
 use dkvs_core::register::state::{NO_TIMEKEEPER, Now, Proposal, State};
 use dkvs_core::register::{Ballot, Round};
@@ -14,7 +15,7 @@ use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Outcome, Phase, Settled, Voted};
+use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Voted};
 use dkvs_proto::register::Accepted;
 use dkvs_storage::Store;
 use futures::StreamExt;
@@ -62,16 +63,23 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 self.end(command, missed.clone());
             }
             let deadline = commands.iter().map(QueuedCommand::deadline).min()?;
-            missed = match self.attempt(name, &mut commands, deadline).await {
+            let outcome = match self.attempt(name, &mut commands, deadline).await {
                 Ok(hold) => return hold,
-                Err(Failure::Outbid) => missed,
-                Err(Failure::NoQuorum { outcome, is_final: false }) => outcome,
-                Err(Failure::NoQuorum { outcome, is_final: true }) => break missed = outcome,
-                Err(Failure::Refused(refusal)) => break missed = Outcome::Refused(refusal),
+                Err(Failure::Outbid) => continue,
+                Err(Failure::NoQuorum { outcome, is_final: false }) => {
+                    missed = outcome;
+                    continue;
+                }
+                Err(Failure::NoQuorum { outcome, is_final: true }) => outcome,
+                Err(Failure::Refused(refusal)) => Outcome::Refused(refusal),
             };
+            // A full disk that refuses the changes may still serve the reads beside them.
+            let is_change = |command: &QueuedCommand| matches!(command.job, Job::Change(_));
+            let spares_reads = has_full_disk(&outcome) && commands.iter().any(is_change);
+            for command in commands.extract_if(.., |command| !spares_reads || is_change(command)) {
+                self.end(command, outcome.clone());
+            }
         }
-        commands.into_iter().for_each(|command| self.end(command, missed.clone()));
-        None
     }
 
     /// Takes out and answers all `commands`, or none.
@@ -110,14 +118,17 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 }
                 ProposerStep::Accept(ballot) => {
                     let proposal = Accepted::new(ballot, &run.state);
-                    let own_vote = self.accept_here(group, name, &proposal)?;
+                    let own_vote = self.accept_here(run.purpose, group, name, &proposal)?;
                     run.mark_proposed(commands);
                     settled = Some(summary(ballot, &run.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
                         timer.as_mut().reset(deadline);
                     }
-                    let phase = Phase::Accept(proposal.bytes().clone());
+                    let phase = match run.purpose.filter(|_| peers.ring.features().speaks(THIRD_PROTOCOL)) {
+                        Some(purpose) => Phase::AcceptFor(purpose, proposal.bytes().clone()),
+                        None => Phase::Accept(proposal.bytes().clone()),
+                    };
                     votes = self.ask_owners(group, name, &phase, Some(own_vote));
                 }
                 ProposerStep::Wait => tokio::select! {
@@ -199,11 +210,18 @@ impl<S: Socket, T: Store> Registers<S, T> {
         Ok(Some((promise, OwnVote { voted, commit: promised.commit })))
     }
 
-    fn accept_here(&self, group: &Group, name: &Bytes, proposal: &Accepted) -> Result<OwnVote, Failure> {
+    fn accept_here(
+        &self,
+        purpose: Option<Purpose>,
+        group: &Group,
+        name: &Bytes,
+        proposal: &Accepted,
+    ) -> Result<OwnVote, Failure> {
         let replica = &self.owners.replica;
         replica.admit_client().map_err(|error| Failure::Refused(error.refusal()))?;
-        let commit =
-            replica.accept(group.id, name, proposal).map_err(|voted| self.own_failure(group, voted))?;
+        let commit = replica
+            .accept_for(purpose, group.id, name, proposal)
+            .map_err(|voted| self.own_failure(group, voted))?;
         Ok(OwnVote { voted: Voted::Accepted, commit })
     }
 
@@ -310,6 +328,12 @@ fn report(proposer: &mut Proposer<'_, Accepted>, owner: ServerIndex, voted: Vote
         Voted::TooLate(_) => proposer.outbid(),
         Voted::Refused(_) => proposer.failed(owner),
     }
+}
+
+fn has_full_disk(outcome: &Outcome) -> bool {
+    let is_full = |refusal: &Refusal| matches!(refusal, Refusal::DiskFull { .. });
+    matches!(outcome, Outcome::Refused(refusal) if is_full(refusal))
+        || matches!(outcome, Outcome::NoQuorum { refusals, .. } if refusals.iter().any(|(_, refusal)| is_full(refusal)))
 }
 
 /// Describes a proposal that nobody holds yet.

@@ -30,7 +30,7 @@ pub(super) const VOTES_MAX: usize = 128;
 
 /// Bytes of a question or its answer beside the name and the state.
 const PREPARE_LEN: usize = 42;
-const ACCEPT_LEN: usize = 6;
+const ACCEPT_LEN: usize = 7;
 
 /// Limits for the messages under way to one acceptor. One that is down gets a few, to notice its return.
 pub(super) const BYTES_MAX: usize = 64 << 20;
@@ -74,7 +74,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let outbox = &self.outboxes[to.as_usize()];
         let (is_accept, len) = match &vote.phase {
             Phase::Prepare { .. } => (false, vote.name.len() + PREPARE_LEN),
-            Phase::Accept(state) => (true, vote.name.len() + state.len() + ACCEPT_LEN),
+            Phase::Accept(state) | Phase::AcceptFor(_, state) => {
+                (true, vote.name.len() + state.len() + ACCEPT_LEN)
+            }
         };
         let messages_max = if self.owners.peers.is_up(to) { MESSAGES_MAX } else { MESSAGES_WHILE_DOWN_MAX };
         if outbox.messages.get() >= messages_max || outbox.bytes.get() + len > BYTES_MAX {

@@ -8,6 +8,7 @@
 mod changes;
 mod clusters;
 
+mod full_disks;
 mod health;
 mod listings;
 mod register_clocks;

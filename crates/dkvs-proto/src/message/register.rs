@@ -274,6 +274,17 @@ pub enum Phase {
     },
     /// Store this state, in the format of [`crate::register`].
     Accept(#[serde(with = "wire::bytes")] Bytes),
+    /// Like `Accept`, for a state that may use the reserved space of a full disk. Protocol 3.
+    AcceptFor(Purpose, #[serde(with = "wire::bytes")] Bytes),
+}
+
+/// Why a state is proposed, if not for a client's new value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// It removes elements, or repairs the register. Owners take it as long as they take deletes.
+    Background,
+    /// A read has found it undecided or expired. Owners take it as long as they can.
+    Read,
 }
 
 /// An acceptor's answer. It is on disk.

@@ -7,8 +7,8 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_proto::message::register::{
-    Action, Held, Order, Outcome, Phase, Propose, ReadRegisters, RefusedCommand, RegisterAsk, RegisterReport,
-    RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
+    Action, Held, Order, Outcome, Phase, Propose, Purpose, ReadRegisters, RefusedCommand, RegisterAsk,
+    RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
 };
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Request};
@@ -134,6 +134,8 @@ fn ask() -> impl Strategy<Value = RegisterAsk> {
     let phase = prop_oneof![
         (round(), option::of(ballot())).prop_map(|(round, known)| Phase::Prepare { round, known }),
         bytes().prop_map(Phase::Accept),
+        (select(vec![Purpose::Background, Purpose::Read]), bytes())
+            .prop_map(|(purpose, state)| Phase::AcceptFor(purpose, state)),
     ];
     let vote = (bytes(), phase).prop_map(|(name, phase)| Vote { name, phase });
     let tombstone = (bytes(), ballot()).prop_map(|(name, ballot)| Tombstone { name, ballot });

@@ -33,7 +33,7 @@ pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions t
 const BACKGROUND_SHARE: u64 = 4;
 
 /// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
-const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
+pub(super) const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for.
 const CLIENTS_SHARE: usize = 2;

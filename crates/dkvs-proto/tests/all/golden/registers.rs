@@ -10,8 +10,8 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List};
 use dkvs_proto::message::register::{
-    Action, Held, Order, Outcome, Phase, Propose, ReadRegisters, RefusedCommand, RegisterAsk, RegisterReport,
-    RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
+    Action, Held, Order, Outcome, Phase, Propose, Purpose, ReadRegisters, RefusedCommand, RegisterAsk,
+    RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
 };
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
@@ -151,6 +151,7 @@ fn of_servers() -> Vec<Golden> {
     let asks = |name, ask| replica_request(name, Ask::Register(ask));
     let phases = [Phase::Prepare { round: ROUND, known: Some(BALLOT) }, Phase::Accept(tombstone())];
     let votes = phases.map(|phase| Vote { name: name(), phase }).into();
+    let for_read = vec![Vote { name: name(), phase: Phase::AcceptFor(Purpose::Read, tombstone()) }];
     let voted = vec![
         Voted::Promised { ballot: Some(BALLOT), state: tombstone(), floor: 6 },
         Voted::Accepted,
@@ -161,6 +162,7 @@ fn of_servers() -> Vec<Golden> {
     let forgotten = vec![Tombstone { name: name(), ballot: BALLOT }];
     vec![
         asks("replica_request/register_votes", RegisterAsk::Votes { count: COUNT, votes }),
+        asks("replica_request/register_vote_for", RegisterAsk::Votes { count: COUNT, votes: for_read }),
         asks("replica_request/register_compare", RegisterAsk::Compare(compare)),
         asks("replica_request/register_count", RegisterAsk::Count(COUNT)),
         asks("replica_request/register_count_of", RegisterAsk::CountOf(COUNT.disk)),

@@ -9,7 +9,7 @@ use dkvs_core::register::Round;
 use dkvs_core::register::acceptor::{Highest, Promises};
 use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
-use dkvs_proto::message::register::{RegisterReport, Voted, Voting};
+use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_proto::register::Accepted;
@@ -17,11 +17,14 @@ use dkvs_storage::Store;
 
 use super::Registers;
 use crate::replica::metadata::totals::Totals;
-use crate::replica::write::Terms;
+use crate::replica::write::{NOTE_FREE_BYTES_MIN, Terms};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
 /// Votes are synced at every durability.
 const SYNCED: Terms = Terms { durability: Durability::Fsync, ..Terms::BACKGROUND };
+
+/// A value that a read writes back leaves this part of `disk_free_bytes_min` to the engine. A tombstone leaves none.
+const READS_SHARE: u64 = 8;
 
 /// A promise.
 #[derive(Clone, Debug)]
@@ -112,12 +115,30 @@ impl<T: Store> Replica<T> {
     /// # Errors
     /// The answer of an acceptor that does not accept.
     pub fn accept(&self, group: GroupId, name: &Bytes, proposed: &Accepted) -> Result<u64, Voted> {
+        self.accept_for(None, group, name, proposed)
+    }
+
+    /// Like [`Replica::accept`]. A state with a purpose may use the reserved disk space.
+    ///
+    /// # Errors
+    /// The answer of an acceptor that does not accept.
+    pub fn accept_for(
+        &self,
+        purpose: Option<Purpose>,
+        group: GroupId,
+        name: &Bytes,
+        proposed: &Accepted,
+    ) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let held = Accepted::trusted(self.state.borrow_mut().registers.cache.newest(name));
         let (held, head) = (held.map(|held| held.head()).filter(|held| !held.is_damaged), proposed.head());
         let is_new_value = head.kind.is_some() && held.is_none_or(|held| held.version != head.version);
-        let cause = if is_new_value { Cause::Put } else { Cause::Background };
-        self.admit(&Lease::unlimited(), cause).map_err(|error| Voted::Refused(error.refusal()))?;
+        let cause = if is_new_value && purpose.is_none() { Cause::Put } else { Cause::Background };
+        match self.admit(&Lease::unlimited(), cause) {
+            Err(ReplicaError::Refused(Refusal::DiskFull { .. }))
+                if purpose == Some(Purpose::Read) && self.has_space_for_read(proposed) => {}
+            admitted => admitted.map_err(|error| Voted::Refused(error.refusal()))?,
+        }
         let (state, held) = (&mut *self.state.borrow_mut(), held.map(|held| held.ballot));
         self.change_promises(state, |promises| promises.accept(group, head.ballot, held))
             .map_err(too_late)?;
@@ -125,6 +146,17 @@ impl<T: Store> Replica<T> {
             self.stage_register(state, name, proposed.bytes().clone());
         }
         Ok(state.registers.note_commit.max(state.registers.cache.commit_of(name)))
+    }
+
+    /// Whether a disk that refuses deletes can still take a state for a read. Little space is left, so it measures anew.
+    fn has_space_for_read(&self, proposed: &Accepted) -> bool {
+        let state = self.state.borrow();
+        let unwritten = state.change_bytes + state.under_way.change_bytes + proposed.bytes().len();
+        let kept =
+            if proposed.head().kind.is_some() { self.config.disk_free_bytes_min / READS_SHARE } else { 0 };
+        // A commit also has the state's entries in the index.
+        let needed = kept + NOTE_FREE_BYTES_MIN + 2 * unwritten as u64;
+        self.store.free_bytes().is_none_or(|free| free >= needed)
     }
 
     /// Takes over the numbers of a server of the old layout. Returns the commit.
