@@ -36,6 +36,9 @@ const ENTRY_OVERHEAD: usize = 10;
 /// Level 0 is merged into level 1 when it has this many tables.
 const L0_TABLES: u8 = 8;
 
+/// A merge writes tables as long as this many flushes.
+const INGESTIONS_PER_TABLE: u64 = 4;
+
 const TABLE_LEN_MIN: u64 = 512 << 10;
 const TABLE_LEN_MAX: u64 = 64 << 20;
 
@@ -107,6 +110,9 @@ impl Tree {
             compacting: Mutex::new(()),
         };
         let lsm = live.map(|_| check_tree(&tree.dir).and_then(|()| tree.open_lsm())).transpose()?;
+        // Short tables after a start would add a level, and outnumber the descriptors.
+        let mean_len = lsm.as_ref().and_then(|lsm| lsm.disk_space().checked_div(lsm.table_count() as u64));
+        tree.sizes().per_ingestion = mean_len.unwrap_or(0) / INGESTIONS_PER_TABLE;
         Ok(Self { lsm: RwLock::new(lsm), ..tree })
     }
 
@@ -224,7 +230,9 @@ impl Tree {
     /// it must not be much larger than that. Flushes of long values bring only little for the trees.
     fn table_len(&self) -> u64 {
         let per_ingestion = self.sizes().per_ingestion;
-        (4 * per_ingestion).max(self.disk_bytes() / TABLES).clamp(TABLE_LEN_MIN, TABLE_LEN_MAX)
+        (INGESTIONS_PER_TABLE * per_ingestion)
+            .max(self.disk_bytes() / TABLES)
+            .clamp(TABLE_LEN_MIN, TABLE_LEN_MAX)
     }
 
     /// The live bytes; `None` if the tree does not exist.
@@ -281,4 +289,24 @@ pub(crate) fn read_error(dir: &Path, error: lsm_tree::Error) -> StoreError {
         return StoreError::of_read(dir, error);
     }
     StoreError::corrupt("reading", dir, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_keep_their_length_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let blocks = Arc::new(Cache::with_capacity_bytes(0));
+        let caches = Caches { blocks, descriptors: Arc::new(DescriptorTable::new(8)) };
+        let tree = Tree::open(dir.path().join("tree"), caches.clone(), None).unwrap();
+        tree.create().unwrap();
+        let entry =
+            |number: u32| (number.to_be_bytes().to_vec().into(), Some(Value::inline(vec![0; 512].into())));
+        tree.ingest(&(0..4_096).map(entry).collect::<Vec<_>>(), 0).unwrap();
+        let live = tree.live_bytes();
+        drop(tree);
+        assert!(Tree::open(dir.path().join("tree"), caches, live).unwrap().table_len() >= 2 << 20);
+    }
 }
