@@ -39,8 +39,7 @@ const LAGGING: usize = 2;
 const PLACES: usize = 3;
 /// With short WAL files, little data makes many SSTables.
 const SHORT_LOGS: &str = "log_bytes_max = 65536";
-/// With these WAL files there are only a few SSTables. The engine compacts eight, and a compaction that meets the
-/// corruption would end all writes.
+/// With these WAL files there are only a few SSTables.
 const LONGER_LOGS: &str = "log_bytes_max = 200000";
 /// Number of keys that are in SSTables when the servers stop, and of keys whose latest value only two servers
 /// have.
@@ -71,18 +70,16 @@ const KINDS: [(&str, &str); 14] = [
     ("store/log/SYNCED", ""),
     ("store/MANIFEST", ""),
     BLOBS,
-    ("store/trees/", "/current"),
-    ("store/trees/", "/v"),
     TABLES,
+    ("store/tables/", ".meta"),
+    ("store/tables/", ".tombstones"),
 ];
 
 const BLOBS: (&str, &str) = ("store/blobs/", ".blob");
-const TABLES: (&str, &str) = ("store/trees/", "/tables/");
+const TABLES: (&str, &str) = ("store/tables/", ".records");
 
 fn is_of(path: &str, (start, end): (&str, &str)) -> bool {
-    // Names of versions and tables end with a number.
-    let numberless = path.trim_end_matches(|c: char| c.is_ascii_digit());
-    let ends = if end.is_empty() { path == start } else { path.ends_with(end) || numberless.ends_with(end) };
+    let ends = if end.is_empty() { path == start } else { path.ends_with(end) };
     path.starts_with(start) && ends
 }
 
@@ -175,6 +172,12 @@ async fn damage_a_value(clean: bool, read_first: bool, settings: &str) {
         (status.damaged_found == hidden && status.damaged_waiting == 0).then_some(())
     })
     .await;
+    // This causes compactions, which must not stop at the corruption.
+    for round in 0..8 {
+        let filler =
+            (0..KEYS).map(|number| (format!("filler {number}"), Some(Bytes::from(vec![round; 800]))));
+        write(&world.beside, &filler.collect(), SERVERS).await;
+    }
     // Now the server must answer alone.
     fleet.kill(&[BESIDE, LAGGING]);
     read(&world.damaged, &all, 1, &what).await;

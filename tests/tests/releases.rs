@@ -61,14 +61,14 @@ async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     assert_eq!(values("session").await, ["abc"], "{golden}");
     assert_eq!(values("gone").await, [""; 0], "{golden}");
     assert_eq!(values("siblings").await, ["two", "one"], "{golden}");
-    let has_more = has_both || golden.starts_with("store-2");
+    let has_more = has_both || golden.starts_with("store-2") || golden.starts_with("store-4");
     if has_more {
         assert_eq!(values("long").await, ["0123456789".repeat(7_000)], "{golden}");
         assert_eq!(values("size").await, ["XL"], "{golden}");
     }
     let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
     assert_eq!((status.keys, status.tombstones), (if has_more { 5 } else { 3 }, 1), "{golden}");
-    if golden.starts_with("store-3") {
+    if golden >= "store-3" {
         has_registers(&client).await;
     }
     let starts = client.register(1, "starts").add(1).await.unwrap().result;
@@ -98,19 +98,21 @@ fn format_of(fleet: &Fleet) -> String {
 
 #[tokio::test]
 async fn data_of_every_format_opens_whole() {
-    let layouts = ["store-1-first", "store-1", "store-2", "store-3"];
+    let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
     for golden in goldens.chain(["store-1-both/stopped".into()]) {
         let (_directory, mut fleet) = server_on(&golden);
         let before = format_of(&fleet);
+        let had_trees = fleet.data(0).join("store/trees").exists();
         check(&fleet);
         assert_eq!(format_of(&fleet), before, "a check migrates nothing");
+        assert_eq!(fleet.data(0).join("store/trees").exists(), had_trees);
         for start in 1..=2 {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "3\n");
+        assert_eq!(format_of(&fleet), "4\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
@@ -151,6 +153,27 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
 }
 
 #[tokio::test]
+async fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
+    const GOLDEN: &str = "store-3/killed";
+    let (_directory, migrated) = server_on(GOLDEN);
+    drop(dkvs_storage::DataDir::open(&migrated.data(0), &migrated.owner(0)).unwrap());
+    let migrated = migrated.data(0).join("store");
+    for step in 0..3 {
+        let (_directory, mut fleet) = server_on(GOLDEN);
+        let store = fleet.data(0).join("store");
+        copy(&migrated.join("tables"), &store.join("tables"), 0);
+        if step >= 1 {
+            fs::copy(migrated.join("MANIFEST"), store.join("MANIFEST")).unwrap();
+        }
+        if step >= 2 {
+            fs::remove_dir_all(store.join("trees/meta")).unwrap();
+        }
+        has_all(&mut fleet, GOLDEN).await;
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "4\n", "step {step}");
+    }
+}
+
+#[tokio::test]
 async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
     let remove: fn(&Path) = |file| fs::remove_file(file).unwrap();
     let empty: fn(&Path) = |file| fs::write(file, "").unwrap();
@@ -170,8 +193,11 @@ async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
         ("store-1/killed", "log/1.log", hole, false),
         ("store-1/killed", "engine/keyspaces/1/current", remove, false),
         ("store-1/killed", "unknown.sst", empty, false),
+        ("store-2/killed", "trees/records-5/current", remove, false),
+        ("store-3/stopped", "trees/registers-14/tables/0", hole, false),
     ] {
         let (_directory, mut fleet) = server_on(golden);
+        let before = format_of(&fleet);
         harm(&fleet.data(0).join("store").join(file));
         if opens {
             has_all(&mut fleet, golden).await;
@@ -180,7 +206,7 @@ async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
         fleet.launch(0);
         assert_eq!(fleet.wait_ready(0).map_err(|status| status.code()), Err(Some(1)), "{golden}: {file}");
         assert!(fleet.log_since(0, 0).contains(" is corrupt, "), "{}", fleet.log_since(0, 0));
-        assert_eq!(format_of(&fleet), "1\n");
+        assert_eq!(format_of(&fleet), before);
     }
 }
 

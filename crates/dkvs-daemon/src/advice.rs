@@ -31,7 +31,7 @@ pub(crate) fn store_advice(error: &StoreError) -> &'static str {
         StoreError::Io { .. } if error.is_shortage() => "; make space on the disk, or allow more open files",
         StoreError::Io { .. } => "; check the path and its permissions",
         StoreError::InUse { .. } => "; stop the other process",
-        // A compaction can meet a corrupt block while the server starts.
+        // A compaction can fail while the server starts.
         StoreError::Poisoned { .. } | StoreError::Unknown { .. } => {
             "; if it fails again, start with an empty directory: other servers have copies"
         }

@@ -32,7 +32,10 @@ fn look(path: &Path) -> anyhow::Result<Summary> {
     let began = Instant::now();
     let (dir, start, owner) = DataDir::open_existing(path).map_err(with_advice)?;
     // An older format is checked in a migrated copy, so that its release can still open the directory.
-    let copy = migrate::open(&dir)?.map(|old| migrate::stage(&dir, old)).transpose()?;
+    let copy = match migrate::open(&dir)? {
+        Some(old) => Some(migrate::stage(&dir, old)?),
+        None => dir.stage_migrated_copy().map_err(with_advice)?,
+    };
     let store = DiskStore::open(copy.as_ref().unwrap_or(&dir.store_path()), &DiskConfig::default());
     let store = store.map_err(with_store_advice)?;
     let mut out = io::stdout().lock();

@@ -51,7 +51,7 @@ impl DiskContents {
     ) -> Result<Vec<(Bytes, Value)>, StoreError> {
         let in_memory = self.memtables().map(|memtable| -> Layer<'_, Value> {
             let writes = memtable.after(keyspace, after);
-            Box::new(writes.map(|(key, value)| Ok((key.clone(), value.clone().map(Value::inline)))))
+            Box::new(writes.map(|(key, value)| Ok((key.clone(), value.clone().map(Value::Inline)))))
         });
         let on_disk = reader.after(keyspace, after).map(|entry| entry.map(|(key, value)| (key, Some(value))));
         let on_disk: Layer<'_, Value> = Box::new(on_disk);
@@ -70,7 +70,7 @@ impl DiskContents {
     }
 }
 
-// Keys and values of memtables are copied, because each shares its memory with a whole portion of the WAL.
+// Keys and values are copied where they share their memory with a whole portion of the WAL or of a table.
 impl Contents for DiskContents {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let reader = self.reader()?;
@@ -92,9 +92,9 @@ impl Contents for DiskContents {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         let reader = self.reader()?;
-        let whole = |value: Value| match value.rest {
-            Some(_) => reader.load(value),
-            None => Ok(Bytes::copy_from_slice(&value.head)),
+        let whole = |value: Value| match value {
+            Value::Inline(value) => Ok(Bytes::copy_from_slice(&value)),
+            Value::Separated { .. } | Value::Lost => reader.load(value),
         };
         let page = self.page(&reader, (keyspace, after), limit, Value::len)?;
         page.into_iter().map(|(key, value)| Ok((key, whole(value)?))).collect()
@@ -106,7 +106,7 @@ impl Contents for DiskContents {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
-        let page = self.page(&self.reader()?, (keyspace, after), limit, Value::head_len)?;
+        let page = self.page(&self.reader()?, (keyspace, after), limit, |value| value.head().len())?;
         Ok(page.into_iter().map(|(key, value)| (key, value.to_head())).collect())
     }
 }

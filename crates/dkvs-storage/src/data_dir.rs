@@ -27,7 +27,7 @@
 //! a false alarm stops the server's votes while any other server is down. So `RUN` leaves out what changes without a
 //! copy: the device number, which a new mount may change, and the ctime, which `chown -R` does.
 //!
-//! **Format 2** lacks only the keyspaces of registers, so `open` just raises its number.
+//! **Formats 2 and 3** have other tables. `open` migrates them inside `store/`, and then raises the number.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -42,12 +42,13 @@ use std::path::{Path, PathBuf};
 
 use crate::file_identity::{identity, inode_and_ctime, origin};
 use crate::files::{self, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
+use crate::legacy::trees::{self, OldStore};
 use crate::{LegacyStore, StoreError, disk_store};
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
-/// The version that this program migrates.
+/// The version whose store is replaced as a whole.
 const FORMAT_LEGACY: u32 = 1;
 
 /// Where an operator keeps the old data of a server that is refilled, on the same disk.
@@ -211,6 +212,8 @@ impl DataDir {
             dir.check_owner(owner)?;
             let start = dir.resume()?;
             if !dir.is_legacy && format < FORMAT_VERSION {
+                dir.discard_staging()?;
+                trees::migrate(&dir.store_path())?;
                 dir.write(FORMAT, &format!("{FORMAT_VERSION}\n"))?;
             }
             start
@@ -247,6 +250,17 @@ impl DataDir {
         // Even a copied marker shows that no crash has torn the files.
         let open = || Ok(LegacyStore::open(&self.store_path(), exists(&self.path.join(CLEAN))?)?);
         self.is_legacy.then(open).transpose()
+    }
+
+    /// Stages a migrated copy of a store of format 2 or 3, and returns its path. To open the store itself would
+    /// migrate it. `None` for other formats.
+    pub fn stage_migrated_copy(&self) -> Result<Option<PathBuf>, DataDirError> {
+        let store = self.store_path();
+        let old = if self.is_legacy { None } else { OldStore::find(&store)? };
+        let Some(old) = old else { return Ok(None) };
+        let staging = self.begin_staging()?;
+        old.copy_into(&staging).inspect_err(|_| drop(self.discard_staging()))?;
+        Ok(Some(staging))
     }
 
     /// Returns an empty directory for a store that is to replace the present one.

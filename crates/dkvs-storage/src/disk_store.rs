@@ -6,7 +6,7 @@
 //!   follower thread            └──> memtable                                                       [follower]
 //!   read threads                      ├──> snapshots, for the closures of Store::read              [read_pool]
 //!   flush thread                      └──> tables and blob files; then the segment is deleted      [flush]
-//!   2 compaction threads                     └──> fewer tables, less garbage                       [engine]
+//!   compaction thread                        └──> fewer tables, less garbage                       [engine]
 //!   throttle thread   delays "done" while flushes are behind                                      [throttle]
 //!   watchdog       once a second                                                                   [watchdog]
 //! ```
@@ -45,15 +45,14 @@ use crate::wal::sync::Syncer;
 use crate::wal::{self};
 use crate::watchdog::{Watchdog, measure};
 use crate::writer::{SharedWriter, Writer};
-use crate::{Batch, Contents, Durability, Store, StoreError, Usage, files};
+use crate::{Batch, Contents, Durability, Store, StoreError, Usage, files, legacy};
 
 const FIRST_COMMIT: u64 = 1;
 
 /// An operator's choices about a [`DiskStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskConfig {
-    /// Memory for blocks of tables that were read. The kernel's page cache already saves disk reads; this
-    /// cache saves the decoding of hot blocks. Default 32 MiB.
+    /// Memory for the filters and indexes of tables. They take about 2.5 bytes for a short record. Default 32 MiB.
     pub cache_bytes_max: u64,
     /// `Interval` commits are on the disk after at most this time. Default 100 ms: ten syncs a second do not
     /// wear out a disk.
@@ -101,7 +100,8 @@ struct Background {
 }
 
 impl DiskStore {
-    /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one.
+    /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one. It
+    /// migrates a store of format 2 or 3.
     ///
     /// This blocks. The store needs `dir` for itself; [`DataDir`](crate::DataDir) makes sure that it is the
     /// right directory.
@@ -114,12 +114,13 @@ impl DiskStore {
         if files::names(dir)?.is_empty() {
             create(dir)?;
         }
+        legacy::trees::migrate(dir)?;
         let manifest = Manifest::read(dir)?;
         // Recovery deletes files based on this manifest, so a power cut must not bring back an older one.
         lock.sync_all().map_err(|e| StoreError::io("sync", dir, e))?;
         let mark = SyncMark::open(&dir.join(wal::DIR))?;
         let wal = recover(&dir.join(wal::DIR), manifest.next_commit, &mark)?;
-        let engine = Engine::open(dir, &manifest, config.cache_bytes_max)?;
+        let engine = Engine::open(dir, manifest, config.cache_bytes_max)?;
 
         let (ended, end) = watch::channel(None);
         let mut store = Self {
@@ -139,7 +140,7 @@ impl DiskStore {
             condition: Arc::clone(&store.condition),
         };
         let failed = |e| StoreError::io("start the threads of", dir, e);
-        let threads = Arc::new(background).start(wal, manifest, config).map_err(failed)?;
+        let threads = Arc::new(background).start(wal, config).map_err(failed)?;
         let condition = Arc::clone(&store.condition);
         let wait = move || {
             threads.into_iter().for_each(|thread| drop(thread.join()));
@@ -197,12 +198,7 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
 
 impl Background {
     /// Starts the threads, and opens the store for commits.
-    fn start(
-        self: Arc<Self>,
-        wal: Wal,
-        manifest: Manifest,
-        config: &DiskConfig,
-    ) -> io::Result<Vec<JoinHandle<()>>> {
+    fn start(self: Arc<Self>, wal: Wal, config: &DiskConfig) -> io::Result<Vec<JoinHandle<()>>> {
         let Self { engine, mark, condition, .. } = &*self;
         let ((readings, steps), (flushes, segments)) = (mpsc::channel(), mpsc::channel());
         let Wal { full, active: Recovered { segment: active, memtable } } = wal;
@@ -245,12 +241,6 @@ impl Background {
             throttle,
         );
         *self.writer.lock() = Some(writer);
-        let compact = |name, step| {
-            self.spawn(name, move |Self { engine, planner, condition, .. }| {
-                give_way();
-                compaction::run(engine, planner, condition, step);
-            })
-        };
         Ok(vec![
             spawn("dkvs-sync", move || syncer.run(&requests))?,
             spawn("dkvs-throttle", hold)?,
@@ -260,10 +250,12 @@ impl Background {
             self.spawn("dkvs-flush", move |Self { engine, planner, mark, condition, .. }| {
                 give_way();
                 let gc = BlobGc::default();
-                Flusher { engine, manifest, planner, mark, condition, gc, is_told: false }.run(&segments);
+                Flusher { engine, planner, mark, condition, gc, is_told: false }.run(&segments);
             })?,
-            compact("dkvs-level", compaction::levelled)?,
-            compact("dkvs-major", compaction::major)?,
+            self.spawn("dkvs-compact", move |Self { engine, planner, condition, .. }| {
+                give_way();
+                compaction::run(engine, planner, condition);
+            })?,
             self.spawn("dkvs-watchdog", move |Self { engine, writer, mark, condition, .. }| {
                 Watchdog { engine, writer, mark, condition, segment_age_max }.run();
             })?,

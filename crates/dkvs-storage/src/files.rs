@@ -99,6 +99,16 @@ pub(crate) fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     }
 }
 
+/// Checks that a file is there, with the length that it was written with.
+pub(crate) fn check_len(path: &Path, written: u64) -> Result<(), StoreError> {
+    let len = fs::metadata(path).map_err(unreadable(path))?.len();
+    if len != written {
+        let detail = format!("it has {len} bytes, and was written with {written}");
+        return Err(StoreError::corrupt("opening", path, detail));
+    }
+    Ok(())
+}
+
 /// Appends a checksum of the bytes.
 pub(crate) fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     let checksum = xxh3_64(&bytes);

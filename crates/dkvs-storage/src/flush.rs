@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use rustix::io::Errno;
@@ -15,8 +15,6 @@ use crate::condition::{Condition, RETRY_PAUSE};
 use crate::engine::Engine;
 use crate::engine::blob_gc::{BlobGc, STEP_BYTES};
 use crate::engine::budget::{GarbageBudget, Planner};
-use crate::engine::compaction::edit_delay;
-use crate::engine::manifest::Manifest;
 use crate::follower::{Full, Step};
 use crate::memtable::Memtable;
 use crate::wal::Segment;
@@ -31,7 +29,6 @@ const POLL: Duration = Duration::from_millis(2);
 
 pub(crate) struct Flusher<'a> {
     pub(crate) engine: &'a Engine,
-    pub(crate) manifest: Manifest,
     pub(crate) planner: &'a Planner,
     pub(crate) mark: &'a SyncMark,
     pub(crate) condition: &'a Condition,
@@ -65,8 +62,7 @@ impl Flusher<'_> {
             thread::sleep(POLL);
         }
         let Err(mpsc::RecvError) = early_reads.recv();
-        let began = Instant::now();
-        while began.elapsed() < edit_delay(self.engine) {
+        while self.engine.debt.is_too_high() {
             if !condition.pause(POLL) {
                 return false;
             }
@@ -89,12 +85,12 @@ impl Flusher<'_> {
 
     fn try_flush(&mut self, segment: &Segment, memtable: &Memtable) -> Option<()> {
         let free_bytes = self.budget().free_bytes;
-        let Self { engine, manifest, is_told, .. } = self;
+        let Self { engine, is_told, .. } = self;
         self.condition.attempt("a flush of the log", is_told, || {
             if segment.len() > free_bytes {
                 return Err(StoreError::io("flush", &segment.path, Errno::NOSPC.into()));
             }
-            engine.flush(manifest, memtable, segment.next())?;
+            engine.flush(memtable, segment.next())?;
             // If a power cut brings it back, the manifest says that it is flushed.
             fs::remove_file(&segment.path).map_err(|e| StoreError::io("delete", &segment.path, e))
         })
@@ -102,13 +98,13 @@ impl Flusher<'_> {
 
     /// Takes a step of garbage collection, if one is due and compactions keep up. Returns whether it did.
     fn collect(&mut self) -> bool {
-        if !self.condition.pause(Duration::ZERO) || !edit_delay(self.engine).is_zero() {
+        if !self.condition.pause(Duration::ZERO) || self.engine.debt.is_too_high() {
             return false;
         }
         let budget = self.budget();
-        let Self { engine, manifest, gc, .. } = self;
+        let Self { engine, gc, .. } = self;
         let mut is_told = self.is_told;
-        let step = || engine.save_sizes(manifest).and_then(|()| gc.step(engine, manifest, budget));
+        let step = || gc.step(engine, budget);
         let has_collected = self.condition.attempt("garbage collection", &mut is_told, step) == Some(true);
         self.is_told |= is_told;
         if has_collected {

@@ -63,6 +63,10 @@ mod throttle;
 
 mod engine;
 
+mod table;
+
+mod page_cache;
+
 mod watchdog;
 
 mod condition;
@@ -176,7 +180,7 @@ pub const HEAD_LEN: usize = 256;
 /// A prefix of a value, which a store can read without the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The first [`HEAD_LEN`] bytes or more, or the whole value.
+    /// The first [`HEAD_LEN`] bytes or more, or the whole value. Empty if corruption has left only the key.
     pub bytes: Bytes,
     /// The length of the whole value.
     pub len: usize,
@@ -213,7 +217,8 @@ pub trait Contents {
     /// As [`scan`](Self::scan), without the cost of long values. The limit counts only the bytes that are returned.
     ///
     /// # Errors
-    /// As for [`get`](Self::get). Corruption beyond the head is not detected.
+    /// As for [`get`](Self::get). Corruption beyond the head is not detected. A corrupt entry whose key is known is
+    /// no error: its head is empty, and not whole.
     fn scan_heads(
         &self,
         keyspace: Keyspace,

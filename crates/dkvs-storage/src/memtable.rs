@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::table::sort_prefix;
 use crate::{Batch, Keyspace};
 
 /// The last write to each key. `None` stands for a removal.
@@ -25,16 +26,13 @@ pub(crate) struct LayeredMemtable {
 /// A key that sorts like its bytes. Most comparisons end at the head, and save the cache miss for the rest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// The first eight bytes, filled up with zeros.
     head: u64,
     bytes: Bytes,
 }
 
 impl Key {
     fn new(bytes: Bytes) -> Self {
-        let mut head = [0; 8];
-        head.iter_mut().zip(&bytes).for_each(|(head, byte)| *head = *byte);
-        Self { head: u64::from_be_bytes(head), bytes }
+        Self { head: sort_prefix(&bytes), bytes }
     }
 
     fn copied(bytes: &[u8]) -> Self {

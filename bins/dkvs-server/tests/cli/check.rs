@@ -86,8 +86,10 @@ async fn damage_meta(directory: &Path) {
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
     store.close().await.unwrap();
     drop(store);
-    let tables = std::fs::read_dir(data.join("trees/meta/tables")).unwrap();
-    for table in tables.map(|table| table.unwrap().path()) {
+    let tables = std::fs::read_dir(data.join("tables")).unwrap();
+    for table in
+        tables.map(|table| table.unwrap().path()).filter(|table| table.extension().unwrap() == "meta")
+    {
         let mut bytes = std::fs::read(&table).unwrap();
         bytes[100] ^= 1;
         std::fs::write(&table, bytes).unwrap();
@@ -114,7 +116,9 @@ async fn damage_in_what_a_server_remembers_is_found_and_refused_with_what_to_do(
     let (status, error) = refused(directory, &arguments.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(status, Some(1), "{error}");
     assert!(
-        error.contains("error: cannot start on ") && error.contains("data/store/trees/meta is corrupt, "),
+        error.contains("error: cannot start on ")
+            && error.contains("data/store/tables/")
+            && error.contains(".meta is corrupt, "),
         "{error}"
     );
     assert!(error.contains("start with an empty one"), "{error}");

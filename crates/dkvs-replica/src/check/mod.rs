@@ -242,6 +242,14 @@ fn read_all(
         {
             met(Read::Gap { first, last: after.as_ref().map_or(0, partition_of).saturating_sub(1), reason });
         }
+        // The entries of the other keyspaces have checksums of their own, so their findings name the key.
+        if !matches!(keyspace, Keyspace::Records | Keyspace::Registers | Keyspace::Hints)
+            && page.corruption.is_none()
+            && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?
+        {
+            let [first, last] = [after.as_ref(), page.last()].map(|place| place.map_or(0, partition_of));
+            met(Read::Gap { first, last, reason });
+        }
         let is_end = page.last().is_none();
         after = page.last().cloned().or(after);
         page.entries.into_iter().for_each(|(place, value)| met(Read::Entry(place, value)));

@@ -90,8 +90,14 @@ async fn an_unreadable_identity_and_a_lost_entry_are_found() {
     assert!(matches!(&found[1], Finding::Damaged { key, .. } if key == "lost"));
 }
 
-/// Creates a store whose only SSTable holds these entries, and corrupts one of its data blocks.
-async fn damaged_store(dir: &std::path::Path, corrupt: Keyspace, entries: &[(Bytes, Vec<u8>)]) -> DiskStore {
+/// Creates a store with these entries, and corrupts the first block of its first table. With `loses_keys` also the
+/// list of that block's keys.
+async fn damaged_store(
+    dir: &std::path::Path,
+    corrupt: Keyspace,
+    entries: &[(Bytes, Vec<u8>)],
+    loses_keys: bool,
+) -> DiskStore {
     // The second commit finds the WAL segment full, and causes a flush.
     let config = DiskConfig { log_bytes_max: 100, ..DiskConfig::default() };
     let store = DiskStore::open(dir, &config).unwrap();
@@ -103,18 +109,13 @@ async fn damaged_store(dir: &std::path::Path, corrupt: Keyspace, entries: &[(Byt
     store.commit(Batch::new(), Durability::Memory).await.unwrap();
     store.close().await.unwrap();
 
-    // A tree has a folder once it has keys.
-    let is_own =
-        |tree: &std::path::PathBuf| tree.file_name().unwrap().to_str().unwrap().starts_with(corrupt.name());
-    let mut trees = std::fs::read_dir(dir.join("trees")).unwrap().map(|tree| tree.unwrap().path());
-    let tables = trees.find(is_own).unwrap().join("tables");
-    let tables: Vec<_> = std::fs::read_dir(tables).unwrap().map(|table| table.unwrap().path()).collect();
-    assert_eq!(tables.len(), 1, "{tables:?}");
-    let mut bytes = std::fs::read(&tables[0]).unwrap();
-    // Data comes first in a table, and is most of it.
-    let at = bytes.len() / 2;
-    bytes[at] ^= 1;
-    std::fs::write(&tables[0], bytes).unwrap();
+    let table = dir.join(format!("tables/1.{}", corrupt.name()));
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[100] ^= 1;
+    // The list comes before the short footer.
+    let in_list = bytes.len() - 100;
+    bytes[in_list] ^= u8::from(loses_keys);
+    std::fs::write(&table, bytes).unwrap();
     DiskStore::open(dir, &DiskConfig::default()).unwrap()
 }
 
@@ -130,7 +131,7 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
         (place_of(key.as_bytes()), bytes)
     };
     let store =
-        damaged_store(dir.path(), Keyspace::Records, &keys.iter().map(entry).collect::<Vec<_>>()).await;
+        damaged_store(dir.path(), Keyspace::Records, &keys.iter().map(entry).collect::<Vec<_>>(), true).await;
     let contents = store.contents().unwrap();
     let can_be_read = |key: &&String| contents.get(Keyspace::Records, &place_of(key.as_bytes())).is_ok();
     let readable = keys.iter().filter(can_be_read).count() as u64;
@@ -139,8 +140,8 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
 
     let mut findings = Vec::new();
     let summary = check(&contents, |finding| findings.push(finding)).unwrap();
-    // The engine reads two entries ahead.
-    assert!((readable - 4..=readable - 2).contains(&summary.records), "{summary:?} {findings:?}");
+    // The scan goes on at the next partition.
+    assert!((readable - 3..=readable - 2).contains(&summary.records), "{summary:?} {findings:?}");
     assert_eq!((summary.findings, findings.len()), (3, 3), "{findings:?}");
     let is_own = |finding: &&Finding| matches!(finding, Finding::Damaged { key, .. } if key.len() == 5);
     assert_eq!(findings.iter().filter(is_own).count(), 2, "{findings:?}");
@@ -153,6 +154,21 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
     }
     drop(contents);
     store.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn each_record_of_a_damaged_block_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys: Vec<Bytes> = (0..400).map(|i| format!("key {i}").into()).collect();
+    let entries: Vec<_> = keys.iter().map(|key| (place_of(key), entry(key, false))).collect();
+    let store = damaged_store(dir.path(), Keyspace::Records, &entries, false).await;
+    let contents = store.contents().unwrap();
+    let mut lost = keys;
+    lost.retain(|key| contents.get(Keyspace::Records, &place_of(key)).is_err());
+    let is_lost = |finding| assert!(matches!(finding, Finding::Damaged { key, .. } if lost.contains(&key)));
+    let summary = check(&contents, is_lost).unwrap();
+    assert!(!lost.is_empty() && summary.findings == lost.len() as u64, "{summary:?}");
+    assert_eq!(summary.records + summary.findings, 400);
 }
 
 /// The keyspace that has a gap.
@@ -177,11 +193,14 @@ fn unreadable(finding: &Finding) -> Option<Keyspace> {
 
 #[tokio::test]
 async fn a_damaged_block_is_found_in_every_keyspace() {
-    for keyspace in Keyspace::ALL {
+    let without_checksums =
+        [Keyspace::Meta, Keyspace::Tombstones, Keyspace::Expiries, Keyspace::RegistersDue];
+    let cases = Keyspace::ALL.map(|keyspace| (keyspace, true)).into_iter();
+    for (keyspace, loses_keys) in cases.chain(without_checksums.map(|keyspace| (keyspace, false))) {
         let dir = tempfile::tempdir().unwrap();
         let place = |i| place_of(format!("key {i}").as_bytes());
         let entries: Vec<_> = (0..400).map(|i| (place(i), vec![b'v'; 100])).collect();
-        let store = damaged_store(dir.path(), keyspace, &entries).await;
+        let store = damaged_store(dir.path(), keyspace, &entries, loses_keys).await;
         let mut findings = Vec::new();
         check(&store.contents().unwrap(), |finding| findings.push(finding)).unwrap();
         let gaps: Vec<_> = findings.iter().filter_map(unreadable).collect();

@@ -27,7 +27,9 @@ pub(crate) struct Expiring {
 impl Expiring {
     pub(crate) fn read((indexed, len): (Bytes, Bytes)) -> Option<Self> {
         let time = WallMs::from_be_bytes(*indexed.first_chunk()?);
-        let (key, len) = (key_at(&indexed.slice(TIME_LEN..))?, u32::from_be_bytes(*len.first_chunk()?));
+        let key = key_at(&indexed.slice(TIME_LEN..))?;
+        // Corruption may have left only the key.
+        let len = len.first_chunk().map_or(u32::MAX, |len| u32::from_be_bytes(*len));
         Some(Self { indexed, time, key, len: len as usize })
     }
 }

@@ -51,8 +51,8 @@ impl Page {
     }
 }
 
-/// Reads a page, up to the first entry that the engine cannot read. If only the blob of a long value is corrupt, the
-/// entry is returned truncated: its key is then known, and its checksum fails.
+/// Reads a page, up to the first entry whose key the engine cannot read. If only the value is corrupt, the entry is
+/// returned truncated, so that its checksum fails.
 pub(crate) fn page(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -107,8 +107,7 @@ fn from_heads(
     Ok(Page { entries, corruption })
 }
 
-/// Reads heads up to the first corrupt entry. One corrupt block fails a whole scan, which is then retried entry by
-/// entry.
+/// Reads heads up to the first unreadable key. It fails a whole scan, which is then retried entry by entry.
 pub(crate) fn heads(
     contents: &dyn Contents,
     keyspace: Keyspace,

@@ -53,19 +53,14 @@ impl Blobs {
     pub(crate) fn open(dir: PathBuf, listed: &BTreeMap<u64, BlobFile>) -> Result<Self, StoreError> {
         let next_id = listed.last_key_value().map_or(1, |(id, _)| id + 1);
         let blobs = Self { dir, next_id: next_id.into() };
-        for (&id, file) in listed {
-            let path = blobs.path(id);
-            let len = fs::metadata(&path).map_err(files::unreadable(&path))?.len();
-            if len != file.len {
-                let detail = format!("it has {len} bytes, and was written with {}", file.len);
-                return Err(StoreError::corrupt("opening", path, detail));
-            }
-        }
+        listed.iter().try_for_each(|(&id, file)| files::check_len(&blobs.path(id), file.len))?;
         Ok(blobs)
     }
 
     /// Removes the files that an interrupted flush or collection has left.
     pub(crate) fn remove_unlisted(&self, listed: &BTreeMap<u64, BlobFile>) -> Result<(), StoreError> {
+        // Some tools for copies leave out empty directories.
+        files::create_dir(&self.dir).map_err(|e| StoreError::io("create", &self.dir, e))?;
         let found = files::numbered(&self.dir, ENDING)?;
         found.into_iter().filter(|(id, _)| !listed.contains_key(id)).try_for_each(|(id, _)| self.remove(id))
     }

@@ -9,9 +9,10 @@ use super::Engine;
 use super::blob::Listed;
 use super::budget::{COPIES_MAX, GarbageBudget};
 use super::edit::Edit;
-use super::manifest::{BlobFile, Manifest};
+use super::manifest::BlobFile;
 use super::value::Value;
 use crate::StoreError;
+use crate::table::file::Wait;
 
 /// The live bytes that a step copies, unless its first file has more.
 pub(crate) const STEP_BYTES: u64 = 16 << 20;
@@ -31,13 +32,10 @@ pub(crate) struct BlobGc {
 
 impl BlobGc {
     /// Takes a step if there is too much garbage. Returns whether it did.
-    pub(crate) fn step(
-        &mut self,
-        engine: &Engine,
-        manifest: &mut Manifest,
-        budget: GarbageBudget,
-    ) -> Result<bool, StoreError> {
-        let chosen = choose(&manifest.blobs, &self.stuck, budget);
+    pub(crate) fn step(&mut self, engine: &Engine, budget: GarbageBudget) -> Result<bool, StoreError> {
+        // A step whose save has failed has not freed its files yet.
+        engine.save()?;
+        let chosen = choose(&engine.catalog().blobs, &self.stuck, budget);
         if chosen.is_empty() {
             return Ok(false);
         }
@@ -52,7 +50,7 @@ impl BlobGc {
                 Err(error) => return Err(error),
             }
         }
-        edit.apply(manifest, manifest.next_commit).map(|()| true)
+        edit.apply(None).map(|()| true)
     }
 }
 
@@ -90,10 +88,13 @@ fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Re
     let (listed, read_at, mut rest) =
         (engine.blobs.list(id, file.len)?, engine.blobs.reader(id)?, Vec::new());
     for Listed { tree, offset, key } in listed {
-        let Some(old) = engine.trees.get(tree).map_or(Ok(None), |tree| tree.get(&key))? else { continue };
-        let Some(pointer) = old.rest.filter(|rest| (rest.file, rest.offset) == (id, offset)) else {
+        let Some(old) = engine.trees.get(tree).map_or(Ok(None), |tree| tree.get(&key, Wait::ForDisk))? else {
             continue;
         };
+        let Value::Separated { head, rest: pointer } = old.clone() else { continue };
+        if (pointer.file, pointer.offset) != (id, offset) {
+            continue;
+        }
         rest.resize(pointer.len as usize, 0);
         match read_at(offset, &mut rest) {
             // The checksum reports unreadable bytes to later readers.
@@ -101,7 +102,8 @@ fn relocate(engine: &Engine, edit: &mut Edit<'_>, id: u64, file: BlobFile) -> Re
             Err(error) => return Err(error),
         }
         let moved = edit.blobs.append(tree, &key, &rest, pointer.checksum)?;
-        edit.replace(tree, key, Some(&old), Some(Value { head: old.head.clone(), rest: Some(moved) }));
+        edit.add_garbage(tree, &key, &old, 1);
+        edit.write(tree, key, Some(Value::Separated { head, rest: moved }));
     }
     Ok(())
 }

@@ -1,77 +1,196 @@
-//! Merges the tables of the trees, on two threads.
+//! The thread that merges tables. It looks at all trees after each flush, and once a second.
 //!
-//! *Levelled* compaction keeps the number of tables down that a read has to look into. It goes by the sizes of
-//! levels and does not see garbage: a few small deletions may stay above the many values that they have deleted. So a
-//! tree with more garbage than its [budget](super::budget) gets a *major* compaction, which rewrites all of it. That
-//! may take long, so it has the second thread.
+//! | a tree has | the thread merges |
+//! |---|---|
+//! | more garbage than its [budget](super::budget) | all its tables: a *major* compaction |
+//! | several tables of a similar length | these: see [`tiers`] |
+//! | a table with a corrupt block | that table alone, which drops the block |
 //!
-//! Both threads look at all trees after each flush, and once a second. So no tree waits for a request that was lost.
+//! A merge may take minutes, while flushes add tables. So it stops after each step for the much shorter merges that are
+//! due, and those do the same. Flushes wait if merges are too far in [`Debt`].
 
-use std::sync::atomic::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::Engine;
+use rustix::io::Errno;
+
 use super::budget::{COPIES_MAX, GarbageBudget, Planner};
-use super::tree::{TREES, Tree};
+use super::tree::{TREES, TreeVersion};
+use super::{Engine, tiers};
 use crate::StoreError;
 use crate::condition::{Condition, RETRY_PAUSE};
+use crate::table::block::Kind;
+use crate::table::cursor::MergeCursor;
+use crate::table::writer::TableWriter;
 
 /// This much garbage in a tree is never worth a major compaction.
 const SLACK: u64 = 1 << 20;
 
-/// With more runs in level 0 of a tree, each flush pauses by `L0_PAUSE` for each of them.
-const L0_RUNS_FREE: usize = 16;
-const L0_PAUSE: Duration = Duration::from_millis(200);
+/// A merge reads this much between two looks at the disk and at the other trees.
+const STEP_BYTES: u64 = 1 << 20;
 
-/// At this many, flushes wait. A compaction needs a descriptor for each.
-const L0_RUNS_MAX: usize = 80;
+/// It stops for merges that are this many times shorter.
+const SHORTER: u64 = 4;
 
-/// A kind of compaction. Returns whether there may be more to do.
-pub(crate) type Step = fn(&Tree, GarbageBudget) -> Result<bool, StoreError>;
+/// Each flushed byte is merged eight times in a store of a terabyte, and twice more for its garbage.
+const DEBT_PER_BYTE: u64 = 10;
+const DEBT_MAX: u64 = 1 << 30;
 
-/// Compacts one tree after the other, until the store closes or fails.
-pub(crate) fn run(engine: &Engine, planner: &Planner, condition: &Condition, step: Step) {
-    let mut is_told = [false; TREES];
-    loop {
-        let mut has_more = false;
-        for (tree, is_told) in engine.trees.iter().zip(&mut is_told) {
-            if !condition.pause(Duration::ZERO) {
-                return;
+/// Merges share a save of the manifest until they have replaced this much.
+const UNSAVED_BYTES_MAX: u64 = 4 << 20;
+
+/// The bytes that merges owe to the flushes since they last had nothing to do.
+#[derive(Debug, Default)]
+pub(crate) struct Debt(AtomicU64);
+
+impl Debt {
+    pub(super) fn add(&self, flushed: u64) {
+        self.0.fetch_add(flushed * DEBT_PER_BYTE, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_too_high(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > DEBT_MAX
+    }
+
+    fn pay(&self, merged: u64) {
+        let _ = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |debt| Some(debt.saturating_sub(merged)));
+    }
+}
+
+struct Compactor<'a> {
+    engine: &'a Engine,
+    planner: &'a Planner,
+    condition: &'a Condition,
+    /// How many of each tree's oldest tables are in a stopped merge, or below one.
+    taken: [usize; TREES],
+    /// Whether a tree's shortage has been logged.
+    is_told: [bool; TREES],
+}
+
+/// Runs until the store closes or fails.
+pub(crate) fn run(engine: &Engine, planner: &Planner, condition: &Condition) {
+    let mut compactor = Compactor { engine, planner, condition, taken: [0; TREES], is_told: [false; TREES] };
+    let mut is_told = false;
+    let mut pause = Duration::ZERO;
+    while condition.pause(pause) {
+        pause = Duration::ZERO;
+        if !compactor.round(u64::MAX) {
+            engine.debt.pay(u64::MAX);
+            pause = RETRY_PAUSE;
+        }
+        condition.attempt("a compaction", &mut is_told, || engine.save());
+    }
+}
+
+impl Compactor<'_> {
+    /// Makes a merge of at most `bytes_max` in each tree that needs one. Returns whether it has finished any.
+    fn round(&mut self, bytes_max: u64) -> bool {
+        let mut has_merged = false;
+        let mut budget = self.budget();
+        for tree in 0..TREES {
+            let version = self.engine.trees[tree].version();
+            let taken = self.taken[tree];
+            let Some(inputs) = choose(&version, taken, bytes_max, budget) else { continue };
+            self.taken[tree] = version.tables.len() - inputs.start;
+            let mut is_told = self.is_told[tree];
+            let merged =
+                self.condition.attempt("a compaction", &mut is_told, || self.merge(tree, version, inputs));
+            has_merged |= merged == Some(true);
+            self.is_told[tree] = is_told;
+            self.taken[tree] = taken;
+            budget = self.budget();
+        }
+        has_merged
+    }
+
+    /// Returns `false` if the store closes or fails meanwhile.
+    fn merge(
+        &mut self,
+        tree: usize,
+        version: Arc<TreeVersion>,
+        inputs: Range<usize>,
+    ) -> Result<bool, StoreError> {
+        let engine = self.engine;
+        let mut output = engine.tables.create(tree)?;
+        let stopped_bytes = engine.unfinished_bytes.load(Ordering::Relaxed);
+        let copied = self.copy(&version, inputs.clone(), &mut output, stopped_bytes);
+        engine.unfinished_bytes.store(stopped_bytes, Ordering::Relaxed);
+        if !copied? {
+            return Ok(false);
+        }
+        let output = output.finish()?.inspect(|table| table.file.keep(true));
+
+        let mut catalog = engine.catalog();
+        catalog.replaced_tables.extend_from_slice(&version.tables[inputs.clone()]);
+        catalog.has_changed = true;
+        engine.trees[tree].replace(&version, inputs, output);
+        let unsaved: u64 = catalog.replaced_tables.iter().map(|table| table.len).sum();
+        drop((catalog, version));
+        if unsaved > UNSAVED_BYTES_MAX {
+            engine.save()?;
+        }
+        Ok(true)
+    }
+
+    fn copy(
+        &mut self,
+        version: &TreeVersion,
+        inputs: Range<usize>,
+        output: &mut TableWriter,
+        stopped_bytes: u64,
+    ) -> Result<bool, StoreError> {
+        let has_older = inputs.end < version.tables.len();
+        let inputs = &version.tables[inputs];
+        let len: u64 = inputs.iter().map(|table| table.len).sum();
+        let mut cursor = MergeCursor::new(inputs, &[])?;
+        while let Some((entry, _)) = cursor.next()? {
+            if entry.kind != Kind::Removal || has_older {
+                output.add(entry)?;
             }
-            let budget = planner.budget(condition.usage.reserved_bytes.load(Ordering::Relaxed));
-            let compact = || tree.clean_up().and_then(|()| step(tree, budget));
-            has_more |= condition.attempt("a compaction", is_told, compact).unwrap_or(false);
+            if cursor.bytes_read < STEP_BYTES {
+                continue;
+            }
+            self.engine.debt.pay(std::mem::take(&mut cursor.bytes_read));
+            self.engine.unfinished_bytes.store(stopped_bytes + output.len(), Ordering::Relaxed);
+            if !self.condition.pause(Duration::ZERO) {
+                return Ok(false);
+            }
+            if self.budget().free_bytes == 0 && output.len() > 0 {
+                return Err(StoreError::io("merge tables in", &self.engine.dir, Errno::NOSPC.into()));
+            }
+            self.round(len / SHORTER);
         }
-        if !has_more {
-            condition.pause(RETRY_PAUSE);
-        }
+        self.engine.debt.pay(cursor.bytes_read);
+        Ok(true)
+    }
+
+    fn budget(&self) -> GarbageBudget {
+        self.planner.budget(self.condition.usage.reserved_bytes.load(Ordering::Relaxed))
     }
 }
 
-pub(crate) fn levelled(tree: &Tree, budget: GarbageBudget) -> Result<bool, StoreError> {
-    // The library does not tell what a step needs. It writes no more than the tree has.
-    if tree.disk_bytes() > budget.free_bytes {
-        return Ok(false);
-    }
-    let Ok(_compacting) = tree.compacting.try_lock() else { return Ok(false) };
-    tree.compact_level()
-}
-
-pub(crate) fn major(tree: &Tree, budget: GarbageBudget) -> Result<bool, StoreError> {
-    let live = tree.live_bytes().unwrap_or(0);
+/// The tables to merge next, without the `taken` oldest ones.
+fn choose(
+    version: &TreeVersion,
+    taken: usize,
+    bytes_max: u64,
+    budget: GarbageBudget,
+) -> Option<Range<usize>> {
+    let live = version.live_bytes();
     let garbage_max = budget.garbage_max(live, TREES).max(live / COPIES_MAX) + SLACK;
-    if tree.disk_bytes() <= live + garbage_max || live > budget.free_bytes {
-        return Ok(false);
+    let tables = &version.tables[..version.tables.len() - taken];
+    if taken == 0
+        && (live + garbage_max..=bytes_max).contains(&version.disk_bytes())
+        && live <= budget.free_bytes
+    {
+        return Some(0..tables.len());
     }
-    let Ok(_compacting) = tree.compacting.try_lock() else { return Ok(false) };
-    tree.compact_all().map(|()| true)
-}
-
-/// How long the next edit waits, so that compactions keep up.
-pub(crate) fn edit_delay(engine: &Engine) -> Duration {
-    let runs = engine.trees.iter().map(Tree::l0_runs).max().unwrap_or(0);
-    match u32::try_from(runs.saturating_sub(L0_RUNS_FREE)) {
-        Ok(excess) if runs < L0_RUNS_MAX => L0_PAUSE * excess,
-        Ok(_) | Err(_) => Duration::MAX,
-    }
+    let bytes_max = bytes_max.min(budget.free_bytes);
+    let lens: Vec<u64> = tables.iter().map(|table| table.len).collect();
+    let corrupt = || tables.iter().position(|table| table.has_corruption() && table.len <= bytes_max);
+    tiers::choose(&lens, bytes_max).or_else(|| corrupt().map(|table| table..table + 1))
 }

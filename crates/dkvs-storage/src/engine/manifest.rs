@@ -2,36 +2,44 @@
 //!
 //! ```text
 //!   MANIFEST   MAGIC | u64 first commit that is only in the WAL
-//!              for each tree: u8 whether it exists | u64 live bytes
+//!              for each tree: u64 live weight | u64 tables | for each, newest first: u64 number | u64 length
 //!              for each blob file: u64 number | u64 length | u64 live bytes
 //!              u64 checksum
 //! ```
-//! Live bytes only steer garbage collection. After a crash they may be too low, which causes a collection that
-//! counts them anew. They never cause data to be removed.
+//! Live weights and bytes only steer garbage collection. They never cause data to be removed.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use bytes::{Buf, BufMut};
+use bytes::Buf;
 
-use super::tree::{TREES, TREES_BEFORE_REGISTERS};
+use super::tree::TREES;
+use crate::table::Table;
 use crate::{StoreError, files};
 
 pub(crate) const NAME: &str = "MANIFEST";
 
-const MAGIC: &[u8; 8] = b"DKVSMAN\x03";
+const MAGIC: &[u8; 8] = b"DKVSMAN\x04";
 
-/// Format 2 lists fewer trees.
-const MAGIC_BEFORE_REGISTERS: &[u8; 8] = b"DKVSMAN\x02";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Manifest {
     /// The engine has all commits before this one.
     pub(crate) next_commit: u64,
-    /// The live bytes of each tree; `None` if it has never had a key.
-    pub(crate) trees: [Option<u64>; TREES],
+    pub(crate) trees: [ListedTree; TREES],
     pub(crate) blobs: BTreeMap<u64, BlobFile>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ListedTree {
+    pub(crate) live: u64,
+    pub(crate) tables: Vec<ListedTable>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListedTable {
+    pub(crate) id: u64,
+    pub(crate) len: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,46 +49,59 @@ pub(crate) struct BlobFile {
     pub(crate) live: u64,
 }
 
+impl ListedTable {
+    pub(crate) fn of(table: &Table) -> Self {
+        Self { id: table.file.id, len: table.len }
+    }
+}
+
 impl Manifest {
     pub(crate) fn new(next_commit: u64) -> Self {
-        Self { next_commit, trees: [None; TREES], blobs: BTreeMap::new() }
+        Self { next_commit, trees: Default::default(), blobs: BTreeMap::new() }
     }
 
     pub(crate) fn read(dir: &Path) -> Result<Self, StoreError> {
-        let path = dir.join(NAME);
-        let bytes = fs::read(&path).map_err(files::unreadable(&path))?;
-        let manifest = files::checked(&bytes).and_then(Self::decode);
-        manifest.ok_or_else(|| StoreError::corrupt("opening", path, "it is not what was written"))
+        read_with(dir, Self::decode)
     }
 
     pub(crate) fn write(&self, dir: &Path) -> Result<(), StoreError> {
-        let mut bytes = MAGIC.to_vec();
-        bytes.put_u64_le(self.next_commit);
-        for live in self.trees {
-            bytes.put_u8(live.is_some().into());
-            bytes.put_u64_le(live.unwrap_or(0));
+        let mut numbers = vec![self.next_commit];
+        for ListedTree { live, tables } in &self.trees {
+            numbers.extend([*live, tables.len() as u64]);
+            numbers.extend(tables.iter().flat_map(|table| [table.id, table.len]));
         }
-        for (&id, file) in &self.blobs {
-            [id, file.len, file.live].into_iter().for_each(|number| bytes.put_u64_le(number));
-        }
+        numbers.extend(self.blobs.iter().flat_map(|(&id, file)| [id, file.len, file.live]));
+        let bytes = MAGIC.iter().copied().chain(numbers.into_iter().flat_map(u64::to_le_bytes)).collect();
         let path = dir.join(NAME);
         files::replace(&path, &files::with_checksum(bytes)).map_err(|e| StoreError::io("write", path, e))
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut bytes, trees) = match bytes.strip_prefix(MAGIC) {
-            Some(bytes) => (bytes, TREES),
-            None => (bytes.strip_prefix(MAGIC_BEFORE_REGISTERS)?, TREES_BEFORE_REGISTERS),
-        };
-        let mut manifest = Self::new(bytes.try_get_u64_le().ok()?);
-        for tree in &mut manifest.trees[..trees] {
-            let (exists, live) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
-            *tree = (exists == 1).then_some(live);
+        let mut bytes = bytes.strip_prefix(MAGIC)?;
+        let mut number = || bytes.try_get_u64_le().ok();
+        let mut manifest = Self::new(number()?);
+        for tree in &mut manifest.trees {
+            tree.live = number()?;
+            for _ in 0..number()? {
+                tree.tables.push(ListedTable { id: number()?, len: number()? });
+            }
         }
-        while let Ok(id) = bytes.try_get_u64_le() {
-            let file = BlobFile { len: bytes.try_get_u64_le().ok()?, live: bytes.try_get_u64_le().ok()? };
-            manifest.blobs.insert(id, file);
-        }
-        Some(manifest)
+        Some(Self { blobs: decode_blobs(bytes)?, ..manifest })
     }
+}
+
+/// Reads and verifies the manifest of any format.
+pub(crate) fn read_with<A>(dir: &Path, decode: impl FnOnce(&[u8]) -> Option<A>) -> Result<A, StoreError> {
+    let path = dir.join(NAME);
+    let bytes = fs::read(&path).map_err(files::unreadable(&path))?;
+    let manifest = files::checked(&bytes).and_then(decode);
+    manifest.ok_or_else(|| StoreError::corrupt("opening", path, "it is not what was written"))
+}
+
+pub(crate) fn decode_blobs(mut bytes: &[u8]) -> Option<BTreeMap<u64, BlobFile>> {
+    let mut blobs = BTreeMap::new();
+    while let Ok(id) = bytes.try_get_u64_le() {
+        blobs.insert(id, BlobFile { len: bytes.try_get_u64_le().ok()?, live: bytes.try_get_u64_le().ok()? });
+    }
+    Some(blobs)
 }

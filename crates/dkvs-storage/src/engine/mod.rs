@@ -1,18 +1,20 @@
 //! The engine: sorted, immutable files with everything that has left the WAL.
 //!
 //! ```text
-//!   MANIFEST            which trees and blob files there are, and where the WAL begins       [manifest]
-//!   trees/records-0/    an LSM tree: keys, short values, and the heads of long ones          [tree, value]
-//!   trees/hints/ ...
-//!   blobs/17.blob       the rest of long values                                              [blob]
+//!   MANIFEST            which tables and blob files there are, and where the WAL begins        [manifest]
+//!   tables/9.records    part of an LSM tree: keys, short values, and the heads of long ones    [tables, tree, value]
+//!   blobs/17.blob       the rest of long values                                                [blob]
 //! ```
 //! One thread changes what the engine holds, by [`edit`]s: flushes of the WAL, and steps of [`blob_gc`]. Each edit
-//! looks up the entries that it replaces, or a sample of them. So the engine knows its garbage at once, and [`budget`] says when there is
-//! too much. [`compaction`] has threads of its own.
+//! looks up the entries that it replaces, or a sample of them. So the engine knows its garbage at once, and [`budget`]
+//! says when there is too much. Another thread merges tables: see [`tiers`] and [`compaction`].
 //!
-//! Any call may wait for the disk. Only the store's threads make them.
+//! Both sync their new files, change the state in memory, and then [save](Engine::save) the manifest. Replaced files
+//! stay until that has succeeded. So a crash finds all of a change or nothing, and a failed save may be repeated.
 
 pub(crate) mod manifest;
+
+pub(crate) mod tables;
 
 pub(crate) mod tree;
 
@@ -26,79 +28,94 @@ pub(crate) mod budget;
 
 pub(crate) mod blob_gc;
 
-pub(crate) mod compaction;
+mod tiers;
 
-pub(crate) mod check;
+pub(crate) mod compaction;
 
 pub(crate) mod hit_rate;
 
+use std::collections::BTreeMap;
+use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use lsm_tree::{Cache, DescriptorTable};
 
 use self::blob::Blobs;
+use self::compaction::Debt;
 use self::hit_rate::HitRate;
-use self::manifest::Manifest;
-use self::tree::{Caches, Tree, tree_of, trees_of};
+use self::manifest::{BlobFile, Manifest};
+use self::tables::Tables;
+use self::tree::{Tree, TreeVersion, tree_of, trees_of};
 use self::value::Value;
+use crate::table::Table;
+use crate::table::file::Wait;
 use crate::{Keyspace, StoreError, files};
 
-const TREES_DIR: &str = "trees";
-const BLOBS_DIR: &str = "blobs";
-
-/// Table files that stay open.
-const OPEN_TABLES_MAX: usize = 64;
+pub(crate) const BLOBS_DIR: &str = "blobs";
 
 pub(crate) struct Engine {
     pub(crate) dir: PathBuf,
-    pub(crate) trees: Vec<Tree>,
+    trees: Vec<Tree>,
+    tables: Tables,
     blobs: Blobs,
+    /// Held for each change of the trees, and during a save.
+    catalog: Mutex<Catalog>,
+    /// The trees have all commits before this one.
+    pub(crate) next_commit: AtomicU64,
     /// Bytes of all blob files.
     blob_bytes: AtomicU64,
+    /// Bytes that running compactions have written.
+    unfinished_bytes: AtomicU64,
     /// Readers hold it from finding a pointer to reading its value. A blob file is deleted only in between.
     pointers: RwLock<()>,
+    pub(crate) debt: Debt,
     pub(crate) hit_rate: Arc<HitRate>,
+}
+
+/// What a save needs beside the trees.
+#[derive(Default)]
+struct Catalog {
+    blobs: BTreeMap<u64, BlobFile>,
+    has_changed: bool,
+    /// Files that only the manifest on disk still lists.
+    replaced_tables: Vec<Arc<Table>>,
+    replaced_blobs: Vec<u64>,
 }
 
 impl Engine {
     /// Creates an empty engine. Its manifest comes last.
     pub(crate) fn create(dir: &Path, next_commit: u64) -> Result<(), StoreError> {
-        for name in [TREES_DIR, BLOBS_DIR] {
+        for name in [tables::DIR, BLOBS_DIR] {
             files::create_dir(&dir.join(name)).map_err(|e| StoreError::io("create", dir.join(name), e))?;
         }
         Manifest::new(next_commit).write(dir)
     }
 
     /// Opens everything that the manifest lists.
-    pub(crate) fn open(dir: &Path, manifest: &Manifest, cache_bytes_max: u64) -> Result<Self, StoreError> {
-        let caches = Caches {
-            blocks: Arc::new(Cache::with_capacity_bytes(cache_bytes_max)),
-            descriptors: Arc::new(DescriptorTable::new(OPEN_TABLES_MAX)),
-        };
+    pub(crate) fn open(dir: &Path, manifest: Manifest, cache_bytes_max: u64) -> Result<Self, StoreError> {
         let blobs = Blobs::open(dir.join(BLOBS_DIR), &manifest.blobs)?;
+        let tables = Tables::new(dir, cache_bytes_max);
         let mut trees = Vec::new();
-        for keyspace in Keyspace::ALL {
-            for tree in trees_of(keyspace) {
-                let is_shard = trees_of(keyspace).len() > 1;
-                let name =
-                    if is_shard { format!("{}-{tree}", keyspace.name()) } else { keyspace.name().into() };
-                trees.push(Tree::open(dir.join(TREES_DIR).join(name), caches.clone(), manifest.trees[tree])?);
-            }
+        for (tree, listed) in manifest.trees.iter().enumerate() {
+            let tables =
+                listed.tables.iter().map(|table| tables.open(tree, *table)).collect::<Result<_, _>>()?;
+            trees.push(Tree::new(TreeVersion { tables, live: listed.live }));
         }
-        // Some tools for copies leave out empty directories.
-        let blobs_dir = dir.join(BLOBS_DIR);
-        files::create_dir(&blobs_dir).map_err(|e| StoreError::io("create", blobs_dir, e))?;
         blobs.remove_unlisted(&manifest.blobs)?;
-        let blob_bytes = AtomicU64::new(manifest.blobs.values().map(|file| file.len).sum());
+        tables.remove_unlisted(&manifest)?;
         Ok(Self {
             dir: dir.into(),
             trees,
+            tables,
             blobs,
-            blob_bytes,
+            next_commit: AtomicU64::new(manifest.next_commit),
+            blob_bytes: AtomicU64::new(manifest.blobs.values().map(|file| file.len).sum()),
+            catalog: Mutex::new(Catalog { blobs: manifest.blobs, ..Catalog::default() }),
+            unfinished_bytes: AtomicU64::new(0),
             pointers: RwLock::new(()),
+            debt: Debt::default(),
             hit_rate: Arc::default(),
         })
     }
@@ -110,13 +127,47 @@ impl Engine {
 
     /// Bytes of all tables and blob files.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        self.trees.iter().map(Tree::disk_bytes).sum::<u64>() + self.blob_bytes.load(Ordering::Relaxed)
+        self.tree_bytes().sum::<u64>() + self.blob_bytes.load(Ordering::Relaxed)
     }
 
     /// The free space that the largest compaction needs, less what running compactions have already taken.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        let largest = self.trees.iter().map(Tree::disk_bytes).max().unwrap_or(0);
-        largest.saturating_sub(self.trees.iter().map(Tree::unfinished_bytes).sum())
+        self.tree_bytes().max().unwrap_or(0).saturating_sub(self.unfinished_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Writes the manifest if anything has changed, and deletes the files that it no longer lists.
+    fn save(&self) -> Result<(), StoreError> {
+        let mut catalog = self.catalog();
+        if !catalog.has_changed {
+            return Ok(());
+        }
+        let manifest = Manifest {
+            next_commit: self.next_commit.load(Ordering::Relaxed),
+            trees: std::array::from_fn(|tree| self.trees[tree].version().listed()),
+            blobs: catalog.blobs.clone(),
+        };
+        self.tables.sync()?;
+        manifest.write(&self.dir)?;
+        self.blob_bytes.store(manifest.blobs.values().map(|file| file.len).sum(), Ordering::Relaxed);
+        catalog.has_changed = false;
+        let tables = take(&mut catalog.replaced_tables);
+        let blobs = take(&mut catalog.replaced_blobs);
+        drop(catalog);
+
+        tables.into_iter().for_each(|table| table.file.keep(false));
+        // Readers that begin after this find no pointer into these files.
+        if !blobs.is_empty() {
+            drop(self.pointers.write().unwrap_or_else(PoisonError::into_inner));
+        }
+        blobs.into_iter().try_for_each(|id| self.blobs.remove(id))
+    }
+
+    fn tree_bytes(&self) -> impl Iterator<Item = u64> {
+        self.trees.iter().map(|tree| tree.version().disk_bytes())
+    }
+
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -128,7 +179,7 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Value>, StoreError> {
-        self.engine.trees[tree_of(keyspace, key)].get(key)
+        self.engine.trees[tree_of(keyspace, key)].get(key, Wait::ForDisk)
     }
 
     /// The entries after a key, in order.
@@ -137,15 +188,17 @@ impl Reader<'_> {
         keyspace: Keyspace,
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
-        let trees = tree_of(keyspace, after.unwrap_or_default())..trees_of(keyspace).end;
+        let after = after.unwrap_or_default();
+        let trees = tree_of(keyspace, after)..trees_of(keyspace).end;
         self.engine.trees[trees].iter().flat_map(move |tree| tree.after(after))
     }
 
     /// The whole of a value.
-    pub(crate) fn load(&self, Value { head, rest }: Value) -> Result<Bytes, StoreError> {
-        match rest {
-            Some(rest) => self.engine.blobs.read(&head, rest),
-            None => Ok(head),
+    pub(crate) fn load(&self, value: Value) -> Result<Bytes, StoreError> {
+        match value {
+            Value::Inline(value) => Ok(value),
+            Value::Separated { head, rest } => self.engine.blobs.read(&head, rest),
+            Value::Lost => Err(Value::lost_in(&self.engine.dir.join(tables::DIR))),
         }
     }
 }

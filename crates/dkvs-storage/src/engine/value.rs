@@ -1,19 +1,21 @@
 //! A value as a tree holds it: the value itself, or its head and a pointer to the rest.
 //!
 //! ```text
-//!   u8 0 | value
-//!   u8 1 | u64 blob file | u64 offset | u32 length | u64 checksum | the value's first HEAD_LEN bytes
+//!   separated   u64 blob file | u64 offset | u32 length | u64 checksum | the value's first HEAD_LEN bytes
 //! ```
+
+use std::borrow::Cow;
+use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::{HEAD_LEN, Head};
+use crate::table::block::{Entry, Kind};
+use crate::{HEAD_LEN, Head, StoreError};
 
 /// Values of this length and more go to blob files. Of a shorter one, head and pointer would be a third.
 pub(crate) const BLOB_LEN_MIN: usize = 4 * HEAD_LEN;
 
-const INLINE: u8 = 0;
-const SEPARATED: u8 = 1;
+const POINTER_LEN: usize = 8 + 8 + 4 + 8;
 
 /// Where the rest of a long value is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,59 +27,81 @@ pub(crate) struct Pointer {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Value {
-    /// The whole value, unless there is a rest.
-    pub(crate) head: Bytes,
-    pub(crate) rest: Option<Pointer>,
+pub(crate) enum Value {
+    Inline(Bytes),
+    Separated {
+        head: Bytes,
+        rest: Pointer,
+    },
+    /// It was in a corrupt block.
+    Lost,
 }
 
 impl Value {
-    pub(crate) fn inline(value: Bytes) -> Self {
-        Self { head: value, rest: None }
+    /// The error for a read of a lost value.
+    pub(crate) fn lost_in(path: &Path) -> StoreError {
+        StoreError::corrupt("reading", path, "the value was in a block that could not be read")
     }
 
-    /// The length of the whole value.
+    /// The length of the whole value. A lost one counts as a byte, so that its empty head is not whole.
     pub(crate) fn len(&self) -> usize {
-        self.head.len() + self.rest.map_or(0, |rest| rest.len as usize)
+        match self {
+            Self::Inline(value) => value.len(),
+            Self::Separated { head, rest } => head.len() + rest.len as usize,
+            Self::Lost => 1,
+        }
     }
 
     /// The bytes of the value that stay in the tree.
-    pub(crate) fn head_len(&self) -> usize {
-        if self.len() < BLOB_LEN_MIN { self.head.len() } else { HEAD_LEN.min(self.head.len()) }
+    pub(crate) fn head(&self) -> &[u8] {
+        match self {
+            Self::Inline(value) if value.len() >= BLOB_LEN_MIN => &value[..HEAD_LEN],
+            Self::Inline(head) | Self::Separated { head, .. } => head,
+            Self::Lost => &[],
+        }
     }
 
     pub(crate) fn to_head(&self) -> Head {
-        Head { bytes: Bytes::copy_from_slice(&self.head[..self.head_len()]), len: self.len() }
+        Head { bytes: Bytes::copy_from_slice(self.head()), len: self.len() }
     }
 
-    pub(crate) fn encoded_len(&self) -> usize {
-        1 + self.rest.map_or(0, |_| 8 + 8 + 4 + 8) + self.head.len()
+    /// The [weight](Entry::weight) of its entry.
+    pub(crate) fn weight(&self, key: &[u8]) -> u64 {
+        let pointer_len = if matches!(self, Self::Separated { .. }) { POINTER_LEN } else { 0 };
+        Entry::weight(key.len(), pointer_len + self.head().len())
     }
 
-    /// Replaces the contents of `bytes`.
-    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
-        bytes.clear();
-        bytes.put_u8(if self.rest.is_some() { SEPARATED } else { INLINE });
-        if let Some(Pointer { file, offset, len, checksum }) = self.rest {
-            bytes.put_u64_le(file);
-            bytes.put_u64_le(offset);
-            bytes.put_u32_le(len);
-            bytes.put_u64_le(checksum);
+    pub(crate) fn encode(&self) -> (Kind, Cow<'_, [u8]>) {
+        match self {
+            Self::Inline(value) => (Kind::Inline, value[..].into()),
+            Self::Separated { head, rest } => {
+                let mut bytes = Vec::with_capacity(POINTER_LEN + head.len());
+                bytes.put_u64_le(rest.file);
+                bytes.put_u64_le(rest.offset);
+                bytes.put_u32_le(rest.len);
+                bytes.put_u64_le(rest.checksum);
+                bytes.put_slice(head);
+                (Kind::Separated, bytes.into())
+            }
+            Self::Lost => (Kind::Lost, Cow::default()),
         }
-        bytes.put_slice(&self.head);
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let rest = match bytes.try_get_u8().ok()? {
-            INLINE => None,
-            SEPARATED => Some(Pointer {
-                file: bytes.try_get_u64_le().ok()?,
-                offset: bytes.try_get_u64_le().ok()?,
-                len: bytes.try_get_u32_le().ok()?,
-                checksum: bytes.try_get_u64_le().ok()?,
-            }),
-            _ => return None,
-        };
-        Some(Self { head: Bytes::copy_from_slice(bytes), rest })
+    /// `None` for a removal.
+    pub(crate) fn decode(kind: Kind, mut bytes: Bytes) -> Option<Self> {
+        match kind {
+            Kind::Inline => Some(Self::Inline(bytes)),
+            Kind::Separated if bytes.len() >= POINTER_LEN => {
+                let rest = Pointer {
+                    file: bytes.get_u64_le(),
+                    offset: bytes.get_u64_le(),
+                    len: bytes.get_u32_le(),
+                    checksum: bytes.get_u64_le(),
+                };
+                Some(Self::Separated { head: bytes, rest })
+            }
+            Kind::Separated | Kind::Lost => Some(Self::Lost),
+            Kind::Removal => None,
+        }
     }
 }

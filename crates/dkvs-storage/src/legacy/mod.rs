@@ -1,4 +1,4 @@
-//! Reads stores of format 1, so that they can be migrated.
+//! Reads stores of format 1, so that they can be migrated. Formats 2 and 3 are in [`trees`].
 //!
 //! Format 1 has two layouts, both over the database fjall. A directory has both if a release of the second has run
 //! on data of the first.
@@ -10,6 +10,10 @@
 //! fjall takes many kinds of corruption for the traces of a crash, so the files are checked before it sees them.
 //! Whatever happens here, the release that wrote the store can still open it.
 
+pub(crate) mod trees;
+
+mod check;
+
 mod journal;
 
 mod wal;
@@ -20,8 +24,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use fjall::{Database, KeyspaceCreateOptions};
 
-use crate::engine::check::check_tree;
-use crate::engine::tree::read_error;
+use self::check::{check_tree, read_error};
 use crate::files::{self, unreadable};
 use crate::memtable::Memtable;
 use crate::merge::{Layer, merge};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs_storage::{Batch, Contents, DiskConfig, DiskStore, Durability, Keyspace, Store, StoreError};
 use tempfile::TempDir;
 
-use crate::kit::{Content, NO_LIMIT, copy, files, temporary, try_open};
+use crate::kit::{Content, NO_LIMIT, copy, eventually, files, temporary, try_open};
 
 /// The other keyspaces are stored like these. Each one more would lengthen the tests.
 const KEYSPACES: [Keyspace; 5] =
@@ -65,8 +65,7 @@ async fn examine(dir: &Path, content: &Content, what: &str) -> Option<StoreError
         }
     }
     drop(contents);
-    // Closing may fail, because a compaction may have met the damage.
-    let _ = store.close().await;
+    store.close().await.unwrap_or_else(|error| panic!("{what}: {error}"));
     noticed
 }
 
@@ -100,10 +99,8 @@ async fn a_flipped_bit_in_any_file_never_makes_a_wrong_answer() {
     let count = std::env::var("DKVS_DAMAGE_PLACES").map_or(PLACES, |count| count.parse().unwrap());
     let (dir, content) = closed_store().await;
     let found = files(dir.path());
-    // All trees, and all tables and blob files, have the same structure.
-    for (kind, most) in
-        [("MANIFEST", 1), ("log", 2), ("blobs", 2), ("trees/meta", 8), ("trees/meta/tables", 2)]
-    {
+    // All tables, and all blob files, have the same structure.
+    for (kind, most) in [("MANIFEST", 1), ("log", 2), ("blobs", 2), ("tables", 10)] {
         let mut noticed = 0;
         let is_of_kind = |file: &&std::path::PathBuf| {
             file.as_path() == Path::new(kind) || file.parent() == Some(Path::new(kind))
@@ -129,12 +126,7 @@ async fn a_file_that_is_gone_or_short_never_makes_a_wrong_answer() {
             [0, bytes.len() / 2, bytes.len() - 1].map(|len| (format!("{len} bytes of"), Some(&bytes[..len])));
         for (what, bytes) in short.into_iter().chain([("no".into(), None)]) {
             let is_noticed = is_noticed(dir.path(), &content, &file, &what, bytes).await;
-            let is_version = file.file_name().unwrap().to_string_lossy().starts_with('v');
-            assert!(
-                is_noticed || is_version,
-                "{what} {}: only earlier versions of a tree are not needed",
-                file.display()
-            );
+            assert!(is_noticed, "{what} {}", file.display());
         }
     }
 }
@@ -142,7 +134,7 @@ async fn a_file_that_is_gone_or_short_never_makes_a_wrong_answer() {
 #[tokio::test]
 async fn a_directory_that_is_gone_is_damage_and_not_a_new_store() {
     let (dir, _) = closed_store().await;
-    for gone in ["log", "blobs", "trees", "trees/hints", "trees/hints/tables"] {
+    for gone in ["log", "blobs", "tables"] {
         let copied = copy(dir.path());
         fs::remove_dir_all(copied.path().join(gone)).unwrap();
         let error = try_open(copied.path()).unwrap_err().to_string();
@@ -156,4 +148,50 @@ fn a_directory_with_unknown_files_is_not_taken_for_a_new_store() {
     fs::write(dir.path().join("0.jnl"), "somebody's data").unwrap();
     assert!(matches!(try_open(dir.path()), Err(StoreError::Corrupt { .. })));
     assert_eq!(files(dir.path()), [Path::new("0.jnl")]);
+}
+
+#[tokio::test]
+async fn a_corrupt_block_is_dropped_while_writes_go_on_and_its_keys_fail_until_they_are_written() {
+    let dir = temporary();
+    let open =
+        || DiskStore::open(dir.path(), &DiskConfig { log_bytes_max: 1, ..DiskConfig::default() }).unwrap();
+    let write = async |store: &DiskStore, keys: &[Bytes], value: &str| {
+        let mut batch = Batch::new();
+        keys.iter().for_each(|key| batch.put(Keyspace::Records, key.clone(), value.repeat(50)));
+        store.commit(batch, Durability::Memory).await.unwrap();
+        store.commit(Batch::new(), Durability::Memory).await.unwrap();
+    };
+    let keys: Vec<Bytes> = (1_000..2_000).map(|number| format!("key {number}").into()).collect();
+    let changed: Vec<Bytes> = keys.iter().step_by(10).cloned().collect();
+    let store = open();
+    write(&store, &keys, "old").await;
+    write(&store, &changed, "new").await;
+    store.close().await.unwrap();
+    let table = dir.path().join("tables/2.records");
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[5_000] ^= 1;
+    fs::write(&table, bytes).unwrap();
+
+    let store = open();
+    for _ in 0..8 {
+        write(&store, &keys[1..2], "old").await;
+    }
+    eventually("a compaction", || !table.exists());
+    store.close().await.unwrap();
+
+    let store = open();
+    let contents = store.contents().unwrap();
+    let heads = contents.scan_heads(Keyspace::Records, None, NO_LIMIT).unwrap();
+    assert!(heads.iter().map(|(key, _)| key).eq(&keys));
+    let mut lost = Vec::new();
+    for (key, head) in heads {
+        let expected = if changed.contains(&key) { "new" } else { "old" };
+        match contents.get(Keyspace::Records, &key) {
+            Err(StoreError::Corrupt { .. }) if expected == "new" && !head.is_whole() => lost.push(key),
+            found => assert_eq!(found.unwrap().unwrap(), expected.repeat(50)),
+        }
+    }
+    assert!((1..30).contains(&lost.len()), "{lost:?}");
+    write(&store, &lost, "new").await;
+    assert_eq!(crate::kit::content(&store).len(), keys.len());
 }

@@ -100,7 +100,7 @@ async fn a_slow_read_holds_back_no_other_read_and_sees_no_later_commit_that_is_f
     };
     let (read, ()) = tokio::join!(biased; reading, meanwhile);
     assert_eq!(read.unwrap(), None);
-    eventually("the flush", || dir.path().join("trees/meta").exists());
+    eventually("the flush", || !dir.path().join("log/1.log").exists());
 }
 
 #[tokio::test]
@@ -195,8 +195,8 @@ async fn an_engine_that_fails_poisons_the_store_and_reads_go_on() {
     let store = DiskStore::open(dir.path(), &config).unwrap();
     store.commit(pair("before", "v"), Durability::Fsync).await.unwrap();
     // The next flush finds no directory for its tables.
-    fs::remove_dir(dir.path().join("trees")).unwrap();
-    fs::write(dir.path().join("trees"), "").unwrap();
+    fs::remove_dir(dir.path().join("tables")).unwrap();
+    fs::write(dir.path().join("tables"), "").unwrap();
     let mut written = Vec::new();
     let error = loop {
         let key = format!("{}", written.len());

@@ -96,7 +96,7 @@ async fn filling_a_store_rewrites_no_long_value_and_leaves_no_empty_file() {
     let blobs = files(&dir.path().join("blobs")).len();
     assert!(blobs > 20, "{blobs} flushes are too few for compactions");
     assert!((1..=blobs).all(|number| dir.path().join(format!("blobs/{number}.blob")).exists()));
-    assert!(bytes_in(&dir.path().join("trees")) < MIB);
+    assert!(bytes_in(&dir.path().join("tables")) < MIB);
     assert!(files(dir.path()).iter().all(|file| fs::metadata(dir.path().join(file)).unwrap().len() > 0));
 }
 
@@ -135,16 +135,14 @@ async fn a_damaged_value_that_a_collection_has_moved_is_still_damaged() {
 }
 
 #[tokio::test]
-async fn temporary_files_of_a_crash_are_removed() {
+async fn unfinished_tables_of_a_crash_are_removed() {
     let (dir, mut model) = (temporary(), Content::new());
     let store = open(dir.path());
     write(&store, &mut model, 0..100, Some(10)).await;
     write(&store, &mut model, 100..400, Some(10_000)).await;
-    let current = || files(dir.path()).into_iter().find(|file| file.ends_with("current"));
-    eventually("a flush", || current().is_some());
     store.close().await.unwrap();
     drop(store);
-    let left = dir.path().join(current().unwrap()).with_file_name(".tmpAbC123");
+    let left = dir.path().join("tables/9999.records");
     fs::write(&left, b"half").unwrap();
     assert_eq!(content(&open(dir.path())), model);
     assert!(!left.exists());

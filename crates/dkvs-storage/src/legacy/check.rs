@@ -112,3 +112,11 @@ fn check_table(path: &Path) -> Result<(), StoreError> {
     }
     Ok(())
 }
+
+/// All errors of the library but those of the kernel mean corruption.
+pub(super) fn read_error(dir: &Path, error: lsm_tree::Error) -> StoreError {
+    if let lsm_tree::Error::Io(error) = error {
+        return StoreError::of_read(dir, error);
+    }
+    StoreError::corrupt("reading", dir, error)
+}

@@ -1,0 +1,62 @@
+//! A block is a row of entries.
+//!
+//! ```text
+//!   entry   varint key length | key | varint 4 × value length + kind | value
+//! ```
+
+use super::varint;
+
+/// About what a table needs for an entry beside its key and value.
+const ENTRY_OVERHEAD: usize = 12;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It has the whole value.
+    Inline = 0,
+    /// It has a pointer into a blob file.
+    Separated = 1,
+    /// The key is removed.
+    Removal = 2,
+    /// The value was in a corrupt block. Reads fail until the key is written again.
+    Lost = 3,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Entry<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) kind: Kind,
+    pub(crate) value: &'a [u8],
+}
+
+impl Kind {
+    /// Appends `slice` behind its length and this kind.
+    pub(super) fn put_with(self, bytes: &mut Vec<u8>, slice: &[u8]) {
+        varint::put(bytes, slice.len() * 4 + self as usize);
+        bytes.extend_from_slice(slice);
+    }
+
+    pub(super) fn take_with<'a>(bytes: &mut &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let tag = varint::take(bytes)?;
+        let kind = [Self::Inline, Self::Separated, Self::Removal, Self::Lost][tag % 4];
+        Some((kind, bytes.split_off(..tag / 4)?))
+    }
+}
+
+impl<'a> Entry<'a> {
+    /// The unit in which trees count their garbage. It is close to the bytes on disk.
+    pub(crate) fn weight(key_len: usize, value_len: usize) -> u64 {
+        (key_len + value_len + ENTRY_OVERHEAD) as u64
+    }
+
+    pub(super) fn encode(self, bytes: &mut Vec<u8>) {
+        varint::put_slice(bytes, self.key);
+        self.kind.put_with(bytes, self.value);
+    }
+
+    /// Takes the first entry of `bytes`.
+    pub(super) fn decode(bytes: &mut &'a [u8]) -> Option<Self> {
+        let key = varint::take_slice(bytes)?;
+        let (kind, value) = Kind::take_with(bytes)?;
+        Some(Self { key, kind, value })
+    }
+}

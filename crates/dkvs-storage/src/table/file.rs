@@ -1,0 +1,163 @@
+//! The file of a table: verified reads of its parts, its descriptor, and its removal.
+//!
+//! A part ends with its XXH3 hash, mixed with the table's number and the part's offset. So whole parts in a wrong
+//! place count as corrupt too.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{UnitWeighter, Weighter};
+use rustc_hash::FxBuildHasher;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::index::Index;
+use crate::{StoreError, page_cache};
+
+/// Table files that stay open.
+const OPEN_TABLES_MAX: u64 = 128;
+
+/// The usual length of an index, and what the cache needs beside it.
+const INDEX_LEN: u64 = 8 << 10;
+const CACHE_ENTRY_LEN: u64 = 128;
+
+/// What all tables of a store share.
+pub(crate) struct Caches {
+    /// By table and section.
+    pub(super) indexes: Cache<(u64, usize), Index, ByLength, FxBuildHasher>,
+    descriptors: Cache<u64, Arc<File>, UnitWeighter, FxBuildHasher>,
+}
+
+#[derive(Clone)]
+pub(super) struct ByLength;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    ForDisk,
+    /// The read fails unless the file is open, and the page cache has the bytes.
+    Never,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Extent {
+    pub(super) offset: u64,
+    pub(super) len: usize,
+}
+
+/// Dropping it removes the file, unless that is [kept](TableFile::keep).
+pub(crate) struct TableFile {
+    pub(crate) id: u64,
+    pub(super) path: PathBuf,
+    pub(super) caches: Arc<Caches>,
+    is_kept: AtomicBool,
+}
+
+impl Caches {
+    pub(crate) fn new(index_bytes_max: u64) -> Arc<Self> {
+        let expected = usize::try_from(index_bytes_max / INDEX_LEN).unwrap_or(usize::MAX).clamp(1, 1 << 20);
+        Arc::new(Self {
+            indexes: Cache::with(
+                expected,
+                index_bytes_max,
+                ByLength,
+                FxBuildHasher,
+                DefaultLifecycle::default(),
+            ),
+            // For one expected entry the cache has one shard, so no table is closed before all descriptors are in use.
+            descriptors: Cache::with(
+                1,
+                OPEN_TABLES_MAX,
+                UnitWeighter,
+                FxBuildHasher,
+                DefaultLifecycle::default(),
+            ),
+        })
+    }
+}
+
+impl<K> Weighter<K, Index> for ByLength {
+    fn weight(&self, _: &K, index: &Index) -> u64 {
+        index.byte_len() as u64 + CACHE_ENTRY_LEN
+    }
+}
+
+impl TableFile {
+    pub(crate) fn new(id: u64, path: PathBuf, caches: Arc<Caches>) -> Self {
+        Self { id, path, caches, is_kept: AtomicBool::new(false) }
+    }
+
+    /// A file is kept for as long as the manifest on disk may list it.
+    pub(crate) fn keep(&self, is_kept: bool) {
+        self.is_kept.store(is_kept, Ordering::Relaxed);
+    }
+
+    pub(super) fn checksum(&self, offset: u64, part: &[u8]) -> [u8; 8] {
+        (xxh3_64(part) ^ self.id.rotate_left(40) ^ offset).to_le_bytes()
+    }
+
+    pub(super) fn read_part(&self, extent: Extent, wait: Wait) -> Result<Vec<u8>, StoreError> {
+        self.read_parts(extent, [extent.len].into_iter(), wait)
+    }
+
+    /// Reads neighbouring parts of these lengths, and joins them without their checksums.
+    pub(super) fn read_parts(
+        &self,
+        extent: Extent,
+        lens: impl Iterator<Item = usize>,
+        wait: Wait,
+    ) -> Result<Vec<u8>, StoreError> {
+        let mut bytes = vec![0; extent.len];
+        self.read_at(extent.offset, &mut bytes, wait)?;
+        let mut start = 0;
+        let mut joined = 0;
+        for len in lens {
+            let offset = extent.offset + start as u64;
+            let part = bytes.get(start..start + len).and_then(<[u8]>::split_last_chunk);
+            let Some((part, _)) = part.filter(|(part, checksum)| self.checksum(offset, part) == **checksum)
+            else {
+                let detail = format!("the block at byte {offset} has a wrong checksum");
+                return Err(StoreError::corrupt("reading", &self.path, detail));
+            };
+            let part_len = part.len();
+            if start > 0 {
+                bytes.copy_within(start..start + part_len, joined);
+            }
+            joined += part_len;
+            start += len;
+        }
+        bytes.truncate(joined);
+        Ok(bytes)
+    }
+
+    pub(super) fn read_at(&self, offset: u64, into: &mut [u8], wait: Wait) -> Result<(), StoreError> {
+        let descriptors = &self.caches.descriptors;
+        let read = match (descriptors.get(&self.id), wait) {
+            (Some(file), Wait::ForDisk) => file.read_exact_at(into, offset),
+            (Some(file), Wait::Never) => page_cache::read_exact_at(&file, into, offset),
+            (None, Wait::ForDisk) => page_cache::open(&self.path).map(Arc::new).and_then(|file| {
+                descriptors.insert(self.id, Arc::clone(&file));
+                file.read_exact_at(into, offset)
+            }),
+            (None, Wait::Never) => Err(ErrorKind::WouldBlock.into()),
+        };
+        read.map_err(|error| StoreError::of_read(&self.path, error))
+    }
+
+    pub(crate) fn malformed(&self) -> StoreError {
+        StoreError::corrupt("reading", &self.path, "it is not what was written")
+    }
+}
+
+impl Drop for TableFile {
+    fn drop(&mut self) {
+        self.caches.descriptors.remove(&self.id);
+        if !*self.is_kept.get_mut() {
+            // The next start removes what stays.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}

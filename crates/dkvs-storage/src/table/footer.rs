@@ -1,0 +1,90 @@
+//! The footer of a table: the list of its sections. The file's last eight bytes are the footer's offset.
+//!
+//! ```text
+//!   u64 weight of all entries
+//!   for each section: varint length | separator | u64 offset of its blocks | its index | its key list
+//!   index, key list   u64 offset | varint length
+//! ```
+
+use bytes::{Buf, BufMut};
+
+use super::file::{Extent, TableFile, Wait};
+use super::{sort_prefix, varint};
+use crate::{StoreError, files};
+
+/// Bounds the memory that a corrupt offset can ask for.
+const LEN_MAX: usize = 1 << 30;
+
+#[derive(Default)]
+pub(super) struct Footer {
+    pub(super) weight: u64,
+    pub(super) sections: Vec<Section>,
+}
+
+pub(super) struct Section {
+    /// The [`sort_prefix`] of the separator.
+    prefix: u64,
+    separator: Box<[u8]>,
+    pub(super) offset: u64,
+    pub(super) index: Extent,
+    pub(super) key_list: Extent,
+}
+
+impl Section {
+    pub(super) fn new(separator: &[u8], offset: u64) -> Self {
+        let prefix = sort_prefix(separator);
+        Self {
+            prefix,
+            separator: separator.into(),
+            offset,
+            index: Extent::default(),
+            key_list: Extent::default(),
+        }
+    }
+}
+
+impl Footer {
+    /// Reads the footer of a file that was written with `len` bytes.
+    pub(super) fn read(file: &TableFile, len: u64) -> Result<Self, StoreError> {
+        files::check_len(&file.path, len)?;
+        let end = len.saturating_sub(8);
+        let mut offset = [0; 8];
+        file.read_at(end, &mut offset, Wait::ForDisk)?;
+        let offset = u64::from_le_bytes(offset);
+        let len = end.checked_sub(offset).and_then(|len| usize::try_from(len).ok());
+        let len = len.filter(|len| *len <= LEN_MAX).ok_or_else(|| file.malformed())?;
+        Self::decode(&file.read_part(Extent { offset, len }, Wait::ForDisk)?).ok_or_else(|| file.malformed())
+    }
+
+    /// The only section that can have this key; `None` if it sorts before all.
+    pub(super) fn section_of(&self, key: &[u8]) -> Option<usize> {
+        let key = (sort_prefix(key), key);
+        self.sections.partition_point(|section| (section.prefix, &*section.separator) <= key).checked_sub(1)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.weight.to_le_bytes().to_vec();
+        for section in &self.sections {
+            varint::put_slice(&mut bytes, &section.separator);
+            bytes.put_u64_le(section.offset);
+            for Extent { offset, len } in [section.index, section.key_list] {
+                bytes.put_u64_le(offset);
+                varint::put(&mut bytes, len);
+            }
+        }
+        bytes
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut footer = Self { weight: bytes.try_get_u64_le().ok()?, sections: Vec::new() };
+        while !bytes.is_empty() {
+            let mut section = Section::new(varint::take_slice(&mut bytes)?, bytes.try_get_u64_le().ok()?);
+            for extent in [&mut section.index, &mut section.key_list] {
+                *extent = Extent { offset: bytes.try_get_u64_le().ok()?, len: varint::take(&mut bytes)? };
+            }
+            footer.sections.push(section);
+        }
+        footer.sections.shrink_to_fit();
+        Some(footer)
+    }
+}
