@@ -44,6 +44,8 @@ pub struct Platter {
     pub visible: Tree,
     /// Its random faults.
     pub conditions: DiskConditions,
+    /// The share of gets that need no wait.
+    pub page_cache_hits: f64,
     /// Its chosen faults.
     pub script: Script,
     /// Draws the faults.
@@ -86,6 +88,7 @@ impl Disk {
             synced: Tree::new(),
             visible: Tree::new(),
             conditions: DiskConditions::healthy(),
+            page_cache_hits: 0.0,
             script: Script::default(),
             random,
             poison: None,

@@ -163,6 +163,13 @@ impl Store for FakeStore {
         read
     }
 
+    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
+        let mut platter = self.platter().ok()?;
+        let hits = platter.page_cache_hits;
+        let is_hit = hits > 0.0 && platter.random.random_bool(hits);
+        is_hit.then(|| Entries(&platter.visible).get(keyspace, key).ok())?
+    }
+
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         batch.check()?;
         if self.is_hanging() {

@@ -215,6 +215,8 @@ pub struct Plan {
     /// Whether some requests and answers arrive late. Then clients prefer puts without a context: if such a
     /// put takes effect twice, it replaces values that must stay.
     pub late: bool,
+    /// The share of cache misses that a store answers without a wait.
+    pub page_cache_hits: f64,
     /// Whether, in a run with late messages, servers also admit just one request at a time. They
     /// refuse the others, and a late copy may arrive when there is capacity again.
     pub is_crowded: bool,
@@ -319,6 +321,7 @@ impl Plan {
             tick,
             damage,
             byzantine: seed::random(seed, "has mad peer", 0).random_bool(0.25),
+            page_cache_hits: *pick(&[0.0, 0.0, 0.5, 0.95], &mut seed::random(seed, "page cache", 0)),
             late: seed::random(seed, "has late messages", 0).random_bool(0.4),
             is_crowded: false,
             is_flushed_late: false,

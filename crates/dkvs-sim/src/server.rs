@@ -124,6 +124,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
         }
         let ip = shared.ips[me.as_usize()];
         let socket = SimSocket::listen(ip, PORT, shared.network_faults.clone(), shared.trace.clone()).await?;
+        parts.disk.lock().page_cache_hits = shared.plan.page_cache_hits;
         let (store, start) = FakeStore::open(&parts.disk);
         shared.trace.note(now(), format_args!("server {me} starts: {start:?}"));
         let server = match Server::start(socket, store, start, given(&shared, me), config).await {

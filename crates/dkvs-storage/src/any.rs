@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::{Batch, Contents, DiskStore, Durability, MemoryStore, Store, StoreError, Usage};
+use bytes::Bytes;
+
+use crate::{Batch, Contents, DiskStore, Durability, Keyspace, MemoryStore, Store, StoreError, Usage};
 
 /// A store on disk or in memory, chosen at run time.
 #[derive(Debug)]
@@ -29,6 +31,10 @@ impl Store for AnyStore {
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         on_either!(self, store => store.read(reading).await)
+    }
+
+    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
+        on_either!(self, store => store.get_now(keyspace, key))
     }
 
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {

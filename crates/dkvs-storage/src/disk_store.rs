@@ -14,24 +14,24 @@
 //! back: in portions, and before each snapshot. So commits take no memory while that thread is behind. Within a budget,
 //! two kinds are handed to it instead: long values, which reading back would copy, and commits between frequent reads.
 //!
-//! The engine may wait for the disk in any call, so callers never touch it. If it lags behind, commits are slowed by
+//! Callers touch the engine only in `get_now`, which never waits for the disk. If it lags behind, commits are slowed by
 //! [backpressure](crate::backpressure).
 
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
 use crate::condition::Condition;
 use crate::contents::DiskContents;
 use crate::engine::blob_gc::BlobGc;
 use crate::engine::budget::Planner;
-use crate::engine::hit_rate::HitRate;
 use crate::engine::manifest::{self, Manifest};
 use crate::engine::{Engine, compaction};
 use crate::flush::Flusher;
@@ -39,13 +39,14 @@ use crate::follower::{self, Reading};
 use crate::memtable::LayeredMemtable;
 use crate::threads::{give_way, spawn};
 use crate::throttle::Throttle;
+use crate::unflushed::UnflushedKeys;
 use crate::wal::mark::SyncMark;
 use crate::wal::recovery::{Recovered, Wal, recover};
 use crate::wal::sync::Syncer;
 use crate::wal::{self};
 use crate::watchdog::{Watchdog, measure};
 use crate::writer::{SharedWriter, Writer};
-use crate::{Batch, Contents, Durability, Store, StoreError, Usage, files, legacy};
+use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, files, legacy};
 
 const FIRST_COMMIT: u64 = 1;
 
@@ -83,7 +84,8 @@ pub struct DiskStore {
     dir: PathBuf,
     writer: Arc<SharedWriter>,
     condition: Arc<Condition>,
-    hit_rate: Arc<HitRate>,
+    /// Weak, so that a closed store holds no files.
+    engine: Weak<Engine>,
     /// The result of closing, once all threads have ended.
     end: watch::Receiver<Option<Result<(), StoreError>>>,
     /// The thread that waits for all others.
@@ -120,19 +122,19 @@ impl DiskStore {
         lock.sync_all().map_err(|e| StoreError::io("sync", dir, e))?;
         let mark = SyncMark::open(&dir.join(wal::DIR))?;
         let wal = recover(&dir.join(wal::DIR), manifest.next_commit, &mark)?;
-        let engine = Engine::open(dir, manifest, config.cache_bytes_max)?;
+        let engine = Arc::new(Engine::open(dir, manifest, config.cache_bytes_max)?);
 
         let (ended, end) = watch::channel(None);
         let mut store = Self {
             dir: dir.into(),
             writer: Arc::default(),
             condition: Arc::default(),
-            hit_rate: Arc::clone(&engine.hit_rate),
+            engine: Arc::downgrade(&engine),
             end,
             last: None,
         };
         let background = Background {
-            engine: Arc::new(engine),
+            engine,
             // A store that flushes only because its segments get old is quiet.
             planner: Planner::new(dir.into(), config.free_bytes_min, config.log_age_max * 2 / 3),
             mark: Arc::new(mark),
@@ -202,6 +204,8 @@ impl Background {
         let Self { engine, mark, condition, .. } = &*self;
         let ((readings, steps), (flushes, segments)) = (mpsc::channel(), mpsc::channel());
         let Wal { full, active: Recovered { segment: active, memtable } } = wal;
+        let mut unflushed = UnflushedKeys::new(config.log_bytes_max);
+        unflushed.add_all(&memtable);
         let mut contents = DiskContents {
             active: LayeredMemtable::new(memtable),
             full: [].into(),
@@ -210,6 +214,7 @@ impl Background {
         };
         condition.wal_bytes.fetch_add(active.len(), Ordering::Relaxed);
         for Recovered { segment, memtable } in full {
+            unflushed.add_all(&memtable);
             let memtable = Arc::new(memtable);
             contents.full.push_back(Arc::clone(&memtable));
             condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
@@ -235,6 +240,7 @@ impl Background {
         let writer = Writer::new(
             (wal_dir, active),
             config.log_bytes_max,
+            unflushed,
             Arc::clone(condition),
             readings,
             syncs,
@@ -294,6 +300,13 @@ impl Store for DiskStore {
         answered.await.map_err(|_| StoreError::Closed)?
     }
 
+    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
+        if self.writer.lock().as_ref()?.unflushed.may_have(key) {
+            return None;
+        }
+        self.engine.upgrade()?.get_now(keyspace, key)
+    }
+
     async fn commit(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         batch.check()?;
         let (commit, answered) =
@@ -317,7 +330,7 @@ impl Store for DiskStore {
     }
 
     fn gets_per_disk_read(&self) -> usize {
-        self.hit_rate.gets_per_miss()
+        self.engine.upgrade().map_or(usize::MAX, |engine| engine.hit_rate.gets_per_miss())
     }
 
     fn usage(&self) -> Option<&Arc<Usage>> {
@@ -349,7 +362,6 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::Keyspace;
     use crate::wal::Segment;
     use crate::wal::sync::Sync;
 
@@ -378,6 +390,41 @@ mod tests {
         } else {
             writer.segment = broken;
         }
+    }
+
+    #[tokio::test]
+    async fn a_get_without_a_wait_never_shows_what_the_wal_has_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = DiskConfig {
+            log_bytes_max: 2_000,
+            log_age_max: Duration::from_millis(1),
+            ..DiskConfig::default()
+        };
+        let mut model = vec![None; 100];
+        let mut answered = [0, 0];
+        for life in 0..4 {
+            let store = DiskStore::open(dir.path(), &config).unwrap();
+            for step in life * 70..(life + 1) * 70 {
+                (0..200).for_each(|_| store.engine.upgrade().unwrap().hit_rate.saw_hit());
+                for (key, expected) in (0_u8..).zip(&model) {
+                    let Some(found) = store.get_now(Keyspace::Records, &[key]) else { continue };
+                    assert_eq!(found, *expected, "key {key} at step {step}");
+                    answered[usize::from(found.is_some())] += 1;
+                }
+                let key = u8::try_from(step * 7 % 100).unwrap();
+                let value = (step % 9 > 0).then(|| Bytes::from(format!("{step:100}")));
+                let mut batch = Batch::new();
+                match value.clone() {
+                    Some(value) => batch.put(Keyspace::Records, vec![key], value),
+                    None => batch.delete(Keyspace::Records, vec![key]),
+                }
+                store.commit(batch, Durability::Memory).await.unwrap();
+                model[usize::from(key)] = value;
+            }
+        }
+        let manifest = File::open(dir.path().join(manifest::NAME)).unwrap();
+        let has_support = crate::page_cache::read_exact_at(&manifest, &mut [0], 0).is_ok();
+        assert!(answered[0] > 0 && (answered[1] > 0) == has_support, "{answered:?}");
     }
 
     #[tokio::test]

@@ -43,6 +43,8 @@ mod disk_store;
 
 mod writer;
 
+mod unflushed;
+
 mod wal;
 
 mod follower;
@@ -247,6 +249,12 @@ pub trait Store: Send + Sync + 'static {
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static;
 
+    /// What [`Contents::get`] would find, if the store can tell without a wait for the disk or for another thread.
+    /// `None` calls for a [`Store::read`], and so does any error.
+    fn get_now(&self, _keyspace: Keyspace, _key: &[u8]) -> Option<Option<Bytes>> {
+        None
+    }
+
     /// Applies all of the batch or nothing.
     ///
     /// On `Ok` the batch is as durable as requested, and later reads see it. An `Fsync` commit also syncs all earlier
@@ -288,6 +296,10 @@ impl<S: Store> Store for Arc<S> {
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         S::read(self, reading)
+    }
+
+    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
+        S::get_now(self, keyspace, key)
     }
 
     fn commit(

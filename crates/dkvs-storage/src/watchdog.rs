@@ -4,6 +4,7 @@
 //!   commits would go on into files that no start will find.
 //! - It syncs the [sync mark](crate::wal::mark).
 //! - It ends a WAL segment that fills too slowly. Deletions free space only when they are flushed.
+//! - It forgets the [unflushed](crate::unflushed) keys that the engine has by now.
 //! - It measures the [`Usage`](crate::Usage).
 
 use std::fs::{self, File};
@@ -39,9 +40,10 @@ impl Watchdog<'_> {
         while condition.pause(TICK.min(segment_age_max)) {
             let _ = condition.guarded("a look at the data directory", || self.check_files());
             let _ = condition.guarded("a sync", || mark.sync());
-            if measure(engine, condition) > SMALL_STORE_BYTES
-                && let Some(writer) = &mut *writer.lock()
-            {
+            let is_small = measure(engine, condition) <= SMALL_STORE_BYTES;
+            let Some(writer) = &mut *writer.lock() else { continue };
+            writer.unflushed.flushed(engine.next_commit.load(Ordering::Acquire));
+            if !is_small {
                 writer.roll_if_older(segment_age_max);
             }
         }

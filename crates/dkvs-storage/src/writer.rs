@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::condition::Condition;
 use crate::follower::{Reading, Step};
 use crate::throttle::{CommitNotice, Throttle};
+use crate::unflushed::UnflushedKeys;
 use crate::wal::sync::Sync;
 use crate::wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame};
 use crate::{Batch, Durability, StoreError};
@@ -46,6 +47,7 @@ impl SharedWriter {
 
 pub(crate) struct Writer {
     pub(crate) segment: Arc<Segment>,
+    pub(crate) unflushed: UnflushedKeys,
     /// When the segment got its first commit, or was recovered with some.
     first_commit: Option<Instant>,
     dir: PathBuf,
@@ -85,6 +87,7 @@ impl Writer {
     pub(crate) fn new(
         (dir, segment): (PathBuf, Arc<Segment>),
         segment_len_max: u64,
+        unflushed: UnflushedKeys,
         condition: Arc<Condition>,
         readings: mpsc::Sender<Vec<Step>>,
         syncs: mpsc::Sender<Sync>,
@@ -94,6 +97,7 @@ impl Writer {
             first_commit: (segment.len() > EMPTY_LEN).then(Instant::now),
             followed: segment.len(),
             segment,
+            unflushed,
             dir,
             segment_len_max,
             frame: Vec::new(),
@@ -165,6 +169,7 @@ impl Writer {
             frame::encode(batch, &mut self.frame).and_then(|mut pieces| self.segment.append(&mut pieces));
         appended.map_err(|e| StoreError::io("write to", &self.segment.path, e))?;
         self.condition.wal_bytes.fetch_add(self.segment.len() - start, Ordering::Relaxed);
+        batch.writes().for_each(|(_, key, _)| self.unflushed.add(key));
         self.first_commit.get_or_insert_with(Instant::now);
         self.frame.clear();
         self.frame.shrink_to(FRAME_CAPACITY_KEPT);
@@ -191,6 +196,7 @@ impl Writer {
             return;
         };
         self.condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
+        self.unflushed.end_segment(first);
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
         let next = Step::Next { segment: Arc::clone(&segment), flushed: self.readings.clone() };
         self.waiting.push_back((self.begun, next));

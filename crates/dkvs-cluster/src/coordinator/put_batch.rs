@@ -11,7 +11,7 @@
 //! answered as soon as it has W copies. It leaves the batch and [continues alone](Coordinator::finish) if an owner
 //! fails, is silent, or knows a value that one of the records lacks.
 //!
-//! A put that misses the cache waits for the disk, and joins the batch of a later tick.
+//! A put whose record has to come from the disk waits for it, and joins the batch of a later tick.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -107,7 +107,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let quorums = self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy);
         let planned = quorums.map(|quorums| (self.slots(&put.key, &quorums, false), quorums));
         let planned = planned.filter(|(slots, _)| slots.has(me));
-        let is_at_hand = replica.is_at_hand(&put.key);
+        let is_at_hand = planned.is_some() && replica.load_now([&put.key]);
         if planned.is_some() && !is_at_hand && !arrived.has_waited {
             drop(self.tasks.spawn_local(self.clone().read_first(arrived)));
             return None;

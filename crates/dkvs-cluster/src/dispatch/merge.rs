@@ -30,8 +30,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends a full piece or more. Such a batch is throttled, so it needs a task.
-        if entries.len() < PIECE_LEN && entries.iter().all(|entry| self.owners.replica.is_at_hand(&entry.key))
-        {
+        if entries.len() < PIECE_LEN && self.owners.replica.load_now(entries.iter().map(|entry| &entry.key)) {
             return self.merged(self.owners.merge_at_hand(from, &entries, terms, &lease), reply);
         }
         let dispatcher = self.clone();

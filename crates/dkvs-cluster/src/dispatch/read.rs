@@ -23,7 +23,7 @@ const LOADS_MAX: usize = 512;
 
 impl<S: Socket, T: Store> Dispatcher<S, T> {
     pub(super) fn read(self: &Rc<Self>, read: Read, reply: ClientReply) {
-        if let Some(stored) = self.owners.replica.committed_at_hand(&read.key) {
+        if let Some(stored) = self.owners.replica.committed_now(&read.key) {
             return reply.send(self.copy(&read, &stored));
         }
         let dispatcher = self.clone();
@@ -85,7 +85,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
     }
 
-    /// A batch read from the cache. A miss yields `None`. Over a network the reply ends where the datagram is full, and
+    /// A batch read from memory. A miss yields `None`. Over a network the reply ends where the datagram is full, and
     /// a long first copy travels alone, so that no short one waits for it.
     fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany, reach: Reach) -> Vec<Option<OwnCopy>> {
         let now = self.owners.clock.now();
@@ -94,6 +94,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         let mut len = 0;
         let contexts = self.owners.peers.endpoint.keys().contexts();
         for (key, stored) in keys.iter().zip(self.owners.replica.all_committed_at_hand(keys)) {
+            let stored = stored.or_else(|| self.owners.replica.committed_now(key));
             let stored = stored.filter(|stored| check_key(key).is_ok() && !stored.is_incomplete());
             let copy = stored.map(|stored| own_copy(key, &stored, *with_values, now, &contexts));
             let copy = copy.filter(|copy| copy.len_max() <= LONG_COPY_LEN_MAX);

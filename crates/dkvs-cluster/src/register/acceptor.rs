@@ -52,7 +52,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             return answer(Err(Refusal::Invalid("too many votes in one message".into())));
         }
         let (registers, len) = (self.clone(), Cell::new(0));
-        if votes.iter().all(|vote| replica.is_register_at_hand(&vote.name)) {
+        if replica.load_registers_now(votes.iter().map(|vote| &vote.name)) {
             return self.tell(votes.iter().map(|vote| self.vote(vote, &len)).collect(), answer);
         }
         self.spawn(async move {
@@ -134,7 +134,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         };
         let (registers, len) = (self.clone(), Cell::new(0));
         let now = self.confirmed_time().map(|time| time.now);
-        if names.iter().all(|name| replica.is_register_at_hand(name)) {
+        if replica.load_registers_now(&names) {
             let held = names.iter().map(|name| self.show(name, command.as_ref(), now));
             return answer(Ok(held.take_while(|held| fits(held.as_ref(), &len, len_max)).collect()));
         }

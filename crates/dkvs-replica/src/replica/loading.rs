@@ -60,6 +60,10 @@ impl Loading {
         }
     }
 
+    pub(super) fn has(&self, keyspace: Keyspace, key: &Bytes) -> bool {
+        !self.waiting.is_empty() && self.waiting.contains_key(&(keyspace, key.clone()))
+    }
+
     /// Takes the entries of the next read, if one may begin.
     pub(super) fn begin_read(&mut self, gets_per_disk_read: usize) -> Option<Vec<LoadTarget>> {
         let expected_bytes = self.entries_under_way.saturating_mul(self.len.get());

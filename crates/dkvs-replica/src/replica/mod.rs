@@ -8,9 +8,9 @@
 //! A write is applied to the cache at once, and [`group_commit`] holds its reply until the commit is done. Readers and
 //! anti-entropy see committed entries. Writes and tombstone GC build on the newest ones.
 //!
-//! Everything here runs on the event loop. Reads and syncs run on the store's threads.
+//! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
 //!
-//! - [`mod@read`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
+//! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] and [`listing`] scan the store.
 //! - [`mod@write`] applies puts, merges, repairs and the steps of [`tombstone_gc`].
 //! - [`registers`] is the acceptor. It has a cache and a Merkle tree of its own, and shares the commits.
 //! - [`hints`], [`merkle`], [`corruption`] and [`metadata`] hold the remaining state.
@@ -34,6 +34,8 @@ pub(crate) mod registers;
 pub(crate) mod batch_read;
 
 mod read;
+
+mod read_now;
 
 mod loading;
 

@@ -61,7 +61,7 @@ impl<T: Store> Replica<T> {
 
     async fn load_from(self: &Rc<Self>, keyspace: Keyspace, key: &Bytes) -> Result<(), ReplicaError> {
         let is_at_hand = || self.state.borrow_mut().table(keyspace).has(key);
-        if is_at_hand() {
+        if self.load_all_now(keyspace, [key]) {
             return Ok(());
         }
         let _hold = Hold::new(&self.state, (keyspace, key.clone()));

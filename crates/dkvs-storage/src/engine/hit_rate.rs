@@ -1,4 +1,4 @@
-//! Estimates how many gets find their blocks in memory. The page cache does not tell, so a get's duration decides.
+//! Estimates how many gets find their blocks in the page cache. For one that may wait, its duration decides.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,24 +9,52 @@ const MISS_TIME_MIN: Duration = Duration::from_micros(100);
 /// The share of misses if all gets miss.
 const ALL: usize = 1 << 16;
 
-/// The average spans about this many gets.
+/// An average spans about this many gets.
 const WINDOW: usize = 32;
 
-/// A moving average of the share of misses, in parts of [`ALL`].
-#[derive(Debug, Default)]
-pub(crate) struct HitRate(AtomicUsize);
+/// Moving averages of the share of misses, in parts of [`ALL`]. One of two concurrent updates may be lost.
+#[derive(Debug)]
+pub(crate) struct HitRate {
+    of_all: AtomicUsize,
+    /// Of the gets that the read threads make.
+    of_waiting: AtomicUsize,
+}
 
 impl HitRate {
-    /// Counts a get. One of two concurrent calls may be lost.
-    pub(crate) fn saw(&self, took: Duration) {
-        let missed = if took < MISS_TIME_MIN { 0 } else { ALL };
-        let share = (self.0.load(Ordering::Relaxed) * (WINDOW - 1) + missed) / WINDOW;
-        self.0.store(share, Ordering::Relaxed);
+    /// After a start the page cache may well be empty.
+    pub(crate) fn new() -> Self {
+        Self { of_all: AtomicUsize::new(ALL), of_waiting: AtomicUsize::new(0) }
     }
 
-    pub(crate) fn gets_per_miss(&self) -> usize {
-        ALL / self.0.load(Ordering::Relaxed).max(1)
+    /// Counts a get of a read thread.
+    pub(crate) fn saw(&self, took: Duration) {
+        let missed = if took < MISS_TIME_MIN { 0 } else { ALL };
+        add(&self.of_all, missed);
+        add(&self.of_waiting, missed);
     }
+
+    /// Counts a get that has not waited.
+    pub(crate) fn saw_hit(&self) {
+        add(&self.of_all, 0);
+    }
+
+    /// A get is known to need the disk, and goes to the read threads next.
+    pub(crate) fn expect_miss(&self) {
+        self.of_waiting.store(ALL, Ordering::Relaxed);
+    }
+
+    pub(crate) fn mostly_hits(&self) -> bool {
+        self.of_all.load(Ordering::Relaxed) < ALL / 2
+    }
+
+    /// Among the gets of the read threads.
+    pub(crate) fn gets_per_miss(&self) -> usize {
+        ALL / self.of_waiting.load(Ordering::Relaxed).max(1)
+    }
+}
+
+fn add(average: &AtomicUsize, missed: usize) {
+    average.store((average.load(Ordering::Relaxed) * (WINDOW - 1) + missed) / WINDOW, Ordering::Relaxed);
 }
 
 #[cfg(test)]
@@ -35,10 +63,13 @@ mod tests {
 
     #[test]
     fn the_estimate_follows_the_recent_gets() {
-        let rate = HitRate::default();
+        let rate = HitRate::new();
         for (every, expected) in [(1, 1..=1), (8, 7..=9), (usize::MAX, ALL..=ALL)] {
             (1..=1_000).for_each(|get| rate.saw(MISS_TIME_MIN / if get % every == 0 { 1 } else { 5 }));
             assert!(expected.contains(&rate.gets_per_miss()), "{}", rate.gets_per_miss());
+            assert_eq!(rate.mostly_hits(), every > 1);
         }
+        rate.expect_miss();
+        assert!(rate.mostly_hits() && rate.gets_per_miss() == 1, "a rare miss gets a read of its own");
     }
 }

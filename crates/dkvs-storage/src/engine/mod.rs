@@ -35,6 +35,7 @@ pub(crate) mod compaction;
 pub(crate) mod hit_rate;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -71,7 +72,7 @@ pub(crate) struct Engine {
     /// Readers hold it from finding a pointer to reading its value. A blob file is deleted only in between.
     pointers: RwLock<()>,
     pub(crate) debt: Debt,
-    pub(crate) hit_rate: Arc<HitRate>,
+    pub(crate) hit_rate: HitRate,
 }
 
 /// What a save needs beside the trees.
@@ -116,13 +117,32 @@ impl Engine {
             unfinished_bytes: AtomicU64::new(0),
             pointers: RwLock::new(()),
             debt: Debt::default(),
-            hit_rate: Arc::default(),
+            hit_rate: HitRate::new(),
         })
     }
 
     /// Begins to read the newest state.
     pub(crate) fn reader(&self) -> Reader<'_> {
         Reader { engine: self, _pointers: self.pointers.read().unwrap_or_else(PoisonError::into_inner) }
+    }
+
+    /// Reads a short value from the page cache. While most gets need the disk, it does not try: each attempt would
+    /// search the tables in vain, and start the disk's read on the caller's thread.
+    pub(crate) fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
+        if !self.hit_rate.mostly_hits() {
+            return None;
+        }
+        let found = match self.trees[tree_of(keyspace, key)].get(key, Wait::Never) {
+            Ok(None) => None,
+            Ok(Some(Value::Inline(value))) => Some(value),
+            Err(StoreError::Io { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
+                self.hit_rate.expect_miss();
+                return None;
+            }
+            Ok(Some(Value::Separated { .. } | Value::Lost)) | Err(_) => return None,
+        };
+        self.hit_rate.saw_hit();
+        Some(found)
     }
 
     /// Bytes of all tables and blob files.

@@ -142,7 +142,7 @@ impl TableFile {
                 descriptors.insert(self.id, Arc::clone(&file));
                 file.read_exact_at(into, offset)
             }),
-            (None, Wait::Never) => Err(ErrorKind::WouldBlock.into()),
+            (None, Wait::Never) => Err(ErrorKind::NotConnected.into()),
         };
         read.map_err(|error| StoreError::of_read(&self.path, error))
     }

@@ -26,6 +26,10 @@ const CELL_LEN: usize = 240;
 /// The most second chances per eviction pass.
 const SPARED_MAX: usize = 16;
 
+/// A full cache takes one of this many entries that are cheap to read again. Keys that are read often soon get in, and
+/// the others evict little. It is prime, so that a client's rhythm favours no key.
+const READS_PER_ADMISSION: u8 = 7;
+
 /// One key's versions. Empty bytes mean that the key is absent.
 #[derive(Debug, Default)]
 struct CacheEntry {
@@ -74,6 +78,7 @@ pub(crate) struct Cache {
     awaited: HashMap<Bytes, usize>,
     /// Whether every key of the store is cached.
     is_complete: bool,
+    reads_since_admission: u8,
     /// Rows with a staged version, in the order of their first change.
     staged: Vec<Row>,
     under_way: Vec<Row>,
@@ -89,6 +94,7 @@ impl Cache {
             len_max,
             awaited: HashMap::new(),
             is_complete: is_empty,
+            reads_since_admission: 0,
             staged: Vec::new(),
             under_way: Vec::new(),
         }
@@ -176,6 +182,12 @@ impl Cache {
         if cell.is_settled() && !std::mem::replace(&mut cell.is_queued, true) {
             self.queue.push_back(row);
         }
+    }
+
+    /// Whether to keep an entry that was only read, and came from the page cache.
+    pub(crate) fn admits_read(&mut self) -> bool {
+        self.reads_since_admission = (self.reads_since_admission + 1) % READS_PER_ADMISSION;
+        self.reads_since_admission == 0 || self.len < self.len_max - self.len_max / 64
     }
 
     /// Adds an entry read from the store, unless the key is cached: the cached one is at least as new.

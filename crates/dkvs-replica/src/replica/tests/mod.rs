@@ -10,6 +10,8 @@ mod tombstone_gc;
 
 mod hints;
 
+mod page_cache;
+
 use std::ops::Deref;
 
 use dkvs_auth::Keys;
