@@ -4,14 +4,16 @@
 //! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
 //! from their indexes.
 //!
-//! If the engine cannot read a record, its key is unknown. Anti-entropy then compares the whole partition.
+//! If the engine has lost even the key of a record, anti-entropy compares the whole partition.
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::ring::position::Partition;
 use dkvs_proto::register::Accepted;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
 use tokio::time::sleep;
@@ -19,7 +21,7 @@ use tokio::time::sleep;
 use crate::clock::Clock;
 use crate::disk::entry::Stored;
 use crate::disk::pages::{self, Corrupt, beyond, or_corrupt};
-use crate::disk::{key_at, partition_at, register};
+use crate::disk::{key_at, partition_at, register, start_of};
 use crate::replica::Replica;
 use crate::throttle::Pace;
 
@@ -29,7 +31,7 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 const ENTRY_LEN_MIN: usize = 2 << 10;
 const ENTRIES_PER_S_MIN: u64 = 2_048;
 
-/// Pauses after a failed read and after a corrupt page. The latter is short: one block may span many sparse partitions.
+/// Pauses after a failed read and after a corrupt page.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const CORRUPTION_PAUSE: Duration = Duration::from_millis(2);
 
@@ -38,7 +40,8 @@ struct Looked {
     last: Option<Bytes>,
     entries: usize,
     bytes: usize,
-    corruption: Option<Corrupt>,
+    /// Why the page ends early, and the partitions that cannot be read.
+    corruption: Option<(Corrupt, RangeInclusive<u16>)>,
     /// Corrupt entries, and registers that are missing from their index.
     corrupt: Vec<Bytes>,
     /// Records with expired bytes to drop, and tombstones that are missing from their index.
@@ -54,7 +57,9 @@ impl Looked {
     ) -> Result<Self, StoreError> {
         let page = pages::page(contents, keyspace, after, PAGE)?;
         let bytes = page.byte_len();
-        let (last, corruption) = (page.last().cloned(), page.corruption.clone());
+        let last = page.last().cloned();
+        let corruption =
+            page.corruption.clone().zip(page.gap(contents, keyspace, after.unwrap_or_default())?);
         let mut looked = Self {
             last,
             entries: page.entries.len(),
@@ -127,8 +132,9 @@ async fn pass<T: Store>(replica: &Rc<Replica<T>>, keyspace: Keyspace, clock: &Cl
                     reclaim(replica, &key).await;
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
-                let Some(Corrupt(reason)) = corruption else { continue };
-                replica.invalidate(keyspace, partition_at(after.as_deref().unwrap_or_default()));
+                let Some((Corrupt(reason), gap)) = corruption else { continue };
+                after = Some(start_of(Partition::new(*gap.end())));
+                gap.for_each(|partition| replica.invalidate(keyspace, Partition::new(partition)));
                 (reason, CORRUPTION_PAUSE)
             }
             Err(error) => (error.to_string(), ERROR_PAUSE),

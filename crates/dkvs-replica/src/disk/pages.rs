@@ -3,6 +3,8 @@
 //! A server survives corruption, because the other owners can repair its records. So corruption is a value here
 //! ([`Corrupt`]). An error means that the store is unavailable for now.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
@@ -42,6 +44,17 @@ impl<V> Page<V> {
     /// The last storage key.
     pub(crate) fn last(&self) -> Option<&Bytes> {
         self.entries.last().map(|(place, _)| place)
+    }
+
+    /// The [`gap`] at which this page ends, if it does. It was read from `after`.
+    pub(crate) fn gap(
+        &self,
+        contents: &dyn Contents,
+        keyspace: Keyspace,
+        after: &[u8],
+    ) -> Result<Option<RangeInclusive<u16>>, StoreError> {
+        let after = self.last().map_or(after, |last| last);
+        self.corruption.as_ref().map(|_| gap(contents, keyspace, after)).transpose()
     }
 }
 
@@ -133,8 +146,24 @@ pub(crate) fn heads(
     Ok(page)
 }
 
-/// The start of the next partition; `None` after the last. Scans skip corruption a partition at a time, because the
-/// engine does not report where it ends.
+/// The partitions from that of `after`, behind which a scan has failed, to the last one from whose start it still fails.
+/// They may be thousands in a sparse store, so it gallops and bisects. That may join two gaps and what lies between.
+fn gap(contents: &dyn Contents, keyspace: Keyspace, after: &[u8]) -> Result<RangeInclusive<u16>, StoreError> {
+    let one = ScanLimit { entries_max: 1, bytes_max: 1 };
+    let first = partition_at(after).number();
+    let mut last = first;
+    let mut last_max = u16::MAX;
+    while last < last_max {
+        let probe = last + (last - first + 1).min((last_max - last).div_ceil(2));
+        match or_corrupt(contents.scan_heads(keyspace, Some(&start_of(Partition::new(probe))), one))? {
+            Ok(_) => last_max = probe - 1,
+            Err(_) => last = probe,
+        }
+    }
+    Ok(first..=last)
+}
+
+/// The start of the next partition; `None` after the last.
 pub(crate) fn beyond(place: Option<&[u8]>) -> Option<Bytes> {
     let next = partition_at(place.unwrap_or_default()).number().checked_add(1)?;
     Some(start_of(Partition::new(next)))

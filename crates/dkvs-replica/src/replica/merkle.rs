@@ -17,10 +17,14 @@
 //! The exception is a partition with unreadable entries, which gets a random hash. Every round then compares it key by
 //! key, and the peer sends the records that are missing here. Merging them detects and repairs the corruption.
 
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, Leaves, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Batch, Keyspace, Start};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::disk::pages::Page;
 use crate::disk::{digest_at, partition_at, start_of};
@@ -50,8 +54,10 @@ pub(crate) struct MerkleTree {
     meanwhile: Option<Vec<LeafChange>>,
     /// Whether the unreadable records have been logged.
     is_told: bool,
-    /// The random hash of unreadable partitions. It matches no peer.
+    /// Salts the hashes of unreadable partitions, so that they match no peer.
     odd: EntryHash,
+    /// These partitions. They are read again after the next repair.
+    unreadable: BTreeSet<Partition>,
 }
 
 /// The partition being rebuilt.
@@ -78,7 +84,15 @@ impl MerkleTree {
             Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
             Start::Unclean => Leaves::unknown(),
         };
-        Self { keyspace, leaves, reading: None, meanwhile: None, is_told: false, odd }
+        Self {
+            keyspace,
+            leaves,
+            reading: None,
+            meanwhile: None,
+            is_told: false,
+            odd,
+            unreadable: BTreeSet::new(),
+        }
     }
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
@@ -119,6 +133,7 @@ impl MerkleTree {
                 if let Some(reading) = in_reading {
                     *reading = Reading::begin(partition);
                 }
+                std::mem::take(&mut self.unreadable).into_iter().for_each(|other| self.invalidate(other));
             }
         }
     }
@@ -158,7 +173,6 @@ impl MerkleTree {
             now = Some(Reading { after: place.clone(), sum: reading.sum ^ hash, ..reading });
         }
         self.reading = match (&page.corruption, now) {
-            // The engine does not report in which partition the corruption ends.
             (Some(corruption), Some(reading)) => {
                 let partition = reading.partition.number();
                 if !std::mem::replace(&mut self.is_told, true) {
@@ -169,7 +183,7 @@ impl MerkleTree {
                         "some records cannot be read; anti-entropy will restore them from other servers"
                     );
                 }
-                self.leaves.set(reading.partition, Some(self.odd));
+                self.give_up(reading.partition);
                 None
             }
             (_, now) => {
@@ -180,6 +194,25 @@ impl MerkleTree {
         corrupt
     }
 
+    /// Ends a page that has run into a gap, and skips the partitions of that.
+    pub(crate) fn end_page_at(&mut self, page: &Page, gap: RangeInclusive<u16>) -> Vec<Bytes> {
+        let corrupt = self.add_page(page);
+        for partition in gap.map(Partition::new) {
+            if self.leaves.get(partition).is_none() {
+                self.give_up(partition);
+            }
+        }
+        self.end_page(None);
+        corrupt
+    }
+
+    fn give_up(&mut self, partition: Partition) {
+        // Equal hashes of two partitions would cancel out in their parent.
+        let hash = xxh3_128_with_seed(self.odd.as_bytes(), partition.number().into());
+        self.leaves.set(partition, Some(EntryHash::from_bytes(hash.to_be_bytes())));
+        self.unreadable.insert(partition);
+    }
+
     /// Marks a partition with unreadable entries for a rebuild, unless it is empty.
     pub(crate) fn invalidate(&mut self, partition: Partition) {
         let is_read = self.reading.as_ref().is_some_and(|reading| reading.partition == partition);
@@ -188,9 +221,9 @@ impl MerkleTree {
         }
     }
 
-    /// Saves the leaves, if all are known.
+    /// Saves the leaves, if all are known and could be read.
     pub(crate) fn stage(&self, batch: &mut Batch) {
-        if let Some(leaves) = self.leaves.known() {
+        if let Some(leaves) = self.leaves.known().filter(|_| self.unreadable.is_empty()) {
             batch.put(Keyspace::Meta, key(self.keyspace), encode(&leaves));
         }
     }

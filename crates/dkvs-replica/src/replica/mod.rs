@@ -364,9 +364,16 @@ impl<T: Store> Replica<T> {
         let Some((keyspace, after)) = begin(Keyspace::Records).or_else(|| begin(Keyspace::Registers)) else {
             return Ok(false);
         };
-        let read =
-            self.store.read(move |contents| pages::outlines(contents, keyspace, &after, TREE_PAGE)).await;
-        let corrupt = self.state.borrow_mut().tree(keyspace).end_page(read.as_ref().ok());
+        let read = self.store.read(move |contents| {
+            let page = pages::outlines(contents, keyspace, &after, TREE_PAGE)?;
+            Ok((page.gap(contents, keyspace, &after)?, page))
+        });
+        let read = read.await;
+        let corrupt = match (&read, self.state.borrow_mut().tree(keyspace)) {
+            (Ok((Some(gap), page)), tree) => tree.end_page_at(page, gap.clone()),
+            (Ok((None, page)), tree) => tree.end_page(Some(page)),
+            (Err(_), tree) => tree.end_page(None),
+        };
         corrupt.iter().for_each(|place| self.check_for_corruption_in(keyspace, place));
         read?;
         Ok(true)

@@ -166,3 +166,27 @@ fn damage_that_is_found_during_a_stop_leaves_the_hash_tree_true() {
         }
     });
 }
+
+#[test]
+fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_after_its_removal() {
+    play(async {
+        let disk = Disk::new(1);
+        open(&disk).await.has_put(1, Body::Value("stored".into())).await;
+        let place = crate::disk::place_of(&KEY);
+        let partition = crate::disk::partition_at(&place);
+        assert!(partition.number() > 1_000);
+        disk.lock().spoil(&(Keyspace::Records, place), dkvs_fake_disk::UNREADABLE.into());
+        let life = open(&disk).await;
+        let first_leaf = async || {
+            for _ in 0..4 {
+                life.read_tree_page().await.unwrap();
+            }
+            assert_eq!(life.tree_unknown_len(), 0);
+            life.tree_sum(Keyspace::Records, Node::ROOT, &PartitionSet::of(|other| other.number() == 0))
+        };
+        assert_ne!(first_leaf().await, Some(EntryHash::ZERO));
+        assert!(life.fetch(&KEY).await.unwrap().is_incomplete());
+        life.all_done(false).await.unwrap();
+        assert_eq!(first_leaf().await, Some(EntryHash::ZERO));
+    });
+}
