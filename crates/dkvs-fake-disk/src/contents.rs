@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
+use dkvs_storage::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
 /// The entries of all keyspaces.
 pub type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;
 
 /// Stands in the place of an entry that the engine cannot read.
 pub const UNREADABLE: &[u8] = b"an unreadable block";
+
+/// Stands in the place of a value in a corrupt block. The engine still knows its key.
+pub const LOST: &[u8] = b"a lost value";
 
 /// One state of a disk.
 pub struct Entries<'a>(pub &'a Tree);
@@ -26,6 +29,30 @@ impl Contents for Entries<'_> {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        self.page(keyspace, after, limit, read)
+    }
+
+    fn scan_heads(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        self.page(keyspace, after, limit, |value| {
+            let bytes = if value == LOST { Bytes::new() } else { read(value)? };
+            Ok(Head { bytes, len: value.len() })
+        })
+    }
+}
+
+impl Entries<'_> {
+    fn page<V>(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+        read: fn(&Bytes) -> Result<V, StoreError>,
+    ) -> Result<Vec<(Bytes, V)>, StoreError> {
         let from = match after {
             Some(key) => Bound::Excluded((keyspace, Bytes::copy_from_slice(key))),
             None => Bound::Included((keyspace, Bytes::new())),
@@ -46,7 +73,7 @@ impl Contents for Entries<'_> {
 }
 
 fn read(value: &Bytes) -> Result<Bytes, StoreError> {
-    if value == UNREADABLE {
+    if value == UNREADABLE || value == LOST {
         return Err(StoreError::Corrupt { what: "read", path: "disk".into(), detail: "a bad block".into() });
     }
     Ok(value.clone())

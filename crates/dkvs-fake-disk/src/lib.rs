@@ -23,7 +23,7 @@ mod store;
 
 mod contents;
 
-pub use contents::{Entries, Tree, UNREADABLE};
+pub use contents::{Entries, LOST, Tree, UNREADABLE};
 pub use faults::{DiskConditions, Script, flip};
 pub use platter::{Disk, Observer, Platter};
 pub use store::FakeStore;

@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Durability, Head, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;
 use tokio::time::sleep;
 
@@ -146,6 +146,15 @@ impl Contents for FakeStore {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         Entries(&self.readable(keyspace, false)?.visible).scan(keyspace, after, limit)
+    }
+
+    fn scan_heads(
+        &self,
+        keyspace: Keyspace,
+        after: Option<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        Entries(&self.readable(keyspace, false)?.visible).scan_heads(keyspace, after, limit)
     }
 }
 

@@ -89,6 +89,8 @@ pub enum Spoil {
     Flipped,
     /// The engine cannot read the entry, nor tell its key, until it is written again. Scans that reach it fail.
     Unreadable,
+    /// The engine has dropped the value with its block, and knows only the key.
+    Lost,
 }
 
 /// Faults of wall clocks.

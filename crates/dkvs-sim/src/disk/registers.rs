@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
-use dkvs_fake_disk::{Entries, Tree, UNREADABLE};
+use dkvs_fake_disk::{Entries, LOST, Tree, UNREADABLE};
 use dkvs_proto::register::Accepted;
 use dkvs_replica::registers::VoteNote;
 use dkvs_storage::Keyspace;
@@ -29,6 +29,7 @@ impl Disk {
         match how {
             Spoil::Flipped => platter.flip(place),
             Spoil::Unreadable => platter.spoil(place, Bytes::from_static(UNREADABLE)),
+            Spoil::Lost => platter.spoil(place, Bytes::from_static(LOST)),
         }
         Some(name.clone())
     }

@@ -25,7 +25,10 @@ pub(super) fn plan(plan: &Plan) -> Vec<Strike> {
     let mut strikes = Vec::new();
     for _ in 0..random.random_range(1..=12) {
         let (at, server) = (QUIET + plan.chaos.mul_f64(random.random_range(0.0..1.0)), server(plan, random));
-        let spoil = DiskFault::SpoilRegister(server, *pick(&[Spoil::Flipped, Spoil::Unreadable], random));
+        let spoil = DiskFault::SpoilRegister(
+            server,
+            *pick(&[Spoil::Flipped, Spoil::Lost, Spoil::Unreadable, Spoil::Unreadable], random),
+        );
         strikes.push(Strike { at, lasts: Duration::ZERO, fault: Fault::Disk(spoil) });
         if random.random_bool(0.5) {
             let lasts = DOWN_MAX.mul_f64(random.random_range(0.0..1.0));
