@@ -1,4 +1,4 @@
-//! Redis connections to an atomic database, each with one call at a time. Unlike the generator in `resp`, it reads
+//! Redis connections, each with one call at a time. Unlike the generator in `resp`, it reads
 //! every reply, and goes on after an error.
 
 use std::cell::RefCell;
@@ -32,9 +32,20 @@ pub(crate) struct Tally {
     elapsed: Duration,
 }
 
-/// Spreads the connections evenly over `servers`. `request` gets the numbers of the connection and of its call. The
+/// Spreads the connections evenly over `servers`, in the atomic database. `request` gets the numbers of the connection and of its call. The
 /// reply must be an integer, `OK`, or a string of one line.
 pub(crate) fn run(
+    servers: &[SocketAddrV4],
+    connections: usize,
+    time: Duration,
+    request: impl Fn(usize, u32) -> Vec<u8> + 'static,
+) -> Result<Tally> {
+    run_in(ATOMIC_DB, servers, connections, time, request)
+}
+
+/// [`run`] in any database.
+pub(crate) fn run_in(
+    db: u8,
     servers: &[SocketAddrV4],
     connections: usize,
     time: Duration,
@@ -44,7 +55,7 @@ pub(crate) fn run(
     let elapsed = block_on(time, async {
         let mut streams = Vec::new();
         for &server in servers.iter().cycle().take(connections) {
-            streams.push(BufReader::new(open(server)?.into_async()?));
+            streams.push(BufReader::new(Connection::open_in(db, server)?.into_async()?));
         }
         let start = Instant::now();
         let mut workers = JoinSet::new();
@@ -63,9 +74,7 @@ pub(crate) fn run(
 }
 
 pub(crate) fn open(server: SocketAddrV4) -> Result<Connection> {
-    let mut connection = Connection::open(server)?;
-    connection.select(ATOMIC_DB)?;
-    Ok(connection)
+    Connection::open_in(ATOMIC_DB, server)
 }
 
 /// Makes at least one call.

@@ -7,7 +7,7 @@ use crate::dkvs::{Dkvs, Settings};
 use crate::echo::Echo;
 use crate::etcd::Etcd;
 use crate::installed::Installed;
-use crate::load::{Client, Data, Durability, Load, Op, Value};
+use crate::load::{ATOMIC_DB, Client, Data, Durability, Load, Op, Value};
 use crate::redis::Redis;
 use crate::report::{Name, Report, Row};
 use crate::rounds::{Contender, Schedule, System};
@@ -26,6 +26,10 @@ pub(crate) enum Part {
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,
+    /// GETs and SETs of 10,000,000 quorum keys, uniform and Zipfian, beside Redis; needs 12 GB of memory and 15 GB of disk
+    Large,
+    /// The same with atomic keys
+    LargeAtomic,
     /// Native gets, also beside bare datagrams
     Get,
     /// Native puts that do not wait for the disk
@@ -79,6 +83,8 @@ impl Part {
                     Trial::redis_benchmark(Data { keys: 300, value_len: 100_000 }, &[1]),
                 ];
             }
+            Self::Large => return vec![Trial::large(0)],
+            Self::LargeAtomic => return vec![Trial::large(ATOMIC_DB)],
             Self::Native => {
                 let loads = [Op::Get, Op::Put].map(|op| native(op, &[64, 1])).concat();
                 (&[Dkvs, Redis, Etcd], Durability::Fsync, loads)
@@ -133,6 +139,13 @@ impl Trial {
             |&pipeline| [Op::Put, Op::Get].map(|op| Load { op, client: Client::RedisBenchmark { pipeline } });
         let loads = pipelines.iter().flat_map(both).collect();
         Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data, loads }
+    }
+
+    fn large(db: u8) -> Self {
+        let both =
+            |is_zipfian| [Op::Put, Op::Get].map(|op| Load { op, client: Client::Large { db, is_zipfian } });
+        let loads = [false, true].map(both).concat();
+        Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data: Data::LARGE, loads }
     }
 
     fn run(&self, schedule: Schedule, installed: Installed) -> Result<Vec<Row>> {

@@ -19,7 +19,7 @@ use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, rate_limit};
+use crate::{SERVERS, collections, counter, large, rate_limit};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +100,10 @@ impl Dkvs {
             Client::Counter { .. } | Client::OwnKey(_) | Client::SharedLimit { .. } => {
                 dkvs.registers.fill(Data { keys: 1, ..data })?;
             }
+            Client::Large { db, .. } => {
+                dkvs.registers.fill(Data { keys: 1, ..data })?;
+                large::fill(db, dkvs.front_ends[0], data)?;
+            }
             Client::RedisBenchmark { .. } => dkvs.benchmark.fill()?,
         }
         Ok(dkvs)
@@ -156,6 +160,9 @@ impl System for Dkvs {
             Client::Counter { connections } => counter::run(&self.front_ends, connections, time),
             Client::OwnKey(value) => collections::run(self.front_ends[0], load.op, value, time),
             Client::SharedLimit { connections } => rate_limit::run(&self.front_ends, connections, time),
+            Client::Large { db, is_zipfian } => {
+                large::run(db, self.front_ends[0], self.data, load.op, is_zipfian, time)
+            }
             Client::Resp { pipeline } => {
                 // Two servers have a value when it is acknowledged, so there is nothing to wait for.
                 let traffic =

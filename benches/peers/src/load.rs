@@ -11,7 +11,7 @@ pub(crate) const REDIS_CLIENTS: usize = 50;
 /// The Redis database and the register namespace of all loads on registers.
 pub(crate) const ATOMIC_DB: u8 = 1;
 
-/// The keys that a system holds. Clients choose among them uniformly.
+/// The keys that a system holds. Clients choose among them uniformly, unless a load says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Data {
     pub(crate) keys: u32,
@@ -44,6 +44,8 @@ pub(crate) enum Client {
     SharedLimit { connections: usize },
     /// This program, with [`REDIS_CLIENTS`] connections to the Redis port of one server.
     Resp { pipeline: usize },
+    /// Like `Resp`, without pipelines, in a database with more keys than the caches of DKVS hold.
+    Large { db: u8, is_zipfian: bool },
     /// redis-benchmark, connected in the same way.
     RedisBenchmark { pipeline: usize },
 }
@@ -80,6 +82,7 @@ pub(crate) struct Sample {
 
 impl Data {
     pub(crate) const SHORT: Self = Self { keys: 10_000, value_len: 100 };
+    pub(crate) const LARGE: Self = Self { keys: 10_000_000, value_len: 100 };
 
     /// 16 bytes, in the format of `redis-benchmark -r`.
     pub(crate) fn key(number: u32) -> String {
@@ -119,11 +122,17 @@ impl Load {
             (Client::OwnKey(Value::SortedSet(_)), _) => "ZADD",
             (Client::OwnKey(Value::RateLimit) | Client::SharedLimit { .. }, _) => "rate-limit script",
             (
-                Client::Resp { .. } | Client::RedisBenchmark { .. } | Client::OwnKey(Value::String),
+                Client::Resp { .. }
+                | Client::Large { .. }
+                | Client::RedisBenchmark { .. }
+                | Client::OwnKey(Value::String),
                 Op::Get,
             ) => "GET",
             (
-                Client::Resp { .. } | Client::RedisBenchmark { .. } | Client::OwnKey(Value::String),
+                Client::Resp { .. }
+                | Client::Large { .. }
+                | Client::RedisBenchmark { .. }
+                | Client::OwnKey(Value::String),
                 Op::Put,
             ) => "SET",
         }
@@ -141,6 +150,11 @@ impl fmt::Display for Load {
             }
             Client::SharedLimit { connections } => {
                 write!(f, "{} on one key, {connections} connections", self.verb())
+            }
+            Client::Large { db, is_zipfian } => {
+                let kind = if db == ATOMIC_DB { "atomic" } else { "quorum" };
+                let choice = if is_zipfian { "Zipfian" } else { "uniform" };
+                write!(f, "{}, {} million {kind} keys, {choice}", self.verb(), Data::LARGE.keys / 1_000_000)
             }
             Client::OwnKey(Value::String) => write!(f, "{} of an atomic key", self.verb()),
             Client::OwnKey(Value::RateLimit) => write!(f, "{}, {REDIS_CLIENTS} keys", self.verb()),

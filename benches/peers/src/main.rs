@@ -47,6 +47,8 @@ mod counter;
 
 mod collections;
 
+mod large;
+
 mod rate_limit;
 
 mod redis_benchmark;

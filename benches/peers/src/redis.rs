@@ -16,7 +16,7 @@ use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, rate_limit};
+use crate::{SERVERS, collections, counter, large, rate_limit};
 
 pub(crate) const PROGRAM: &str = "redis-server";
 
@@ -54,6 +54,7 @@ impl Redis {
         let benchmark = RedisBenchmark::new(primary, data);
         match client {
             Client::Native { .. } | Client::Resp { .. } => resp::fill(primary, data)?,
+            Client::Large { db, .. } => large::fill(db, primary, data)?,
             Client::RedisBenchmark { .. } => benchmark.fill()?,
             Client::Register { .. }
             | Client::Counter { .. }
@@ -78,6 +79,9 @@ impl System for Redis {
             Client::OwnKey(value) => return collections::run(self.addresses[0], op, value, time),
             Client::SharedLimit { connections } => {
                 return rate_limit::run(&self.addresses[..1], connections, time);
+            }
+            Client::Large { db, is_zipfian } => {
+                return large::run(db, self.addresses[0], self.data, op, is_zipfian, time);
             }
             Client::Register { .. } => bail!("Redis has no linearizable keys"),
         };

@@ -130,6 +130,7 @@ impl Row {
             Client::Register { .. }
             | Client::Counter { .. }
             | Client::OwnKey(_)
+            | Client::Large { .. }
             | Client::SharedLimit { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb}, not synced, pipeline {pipeline}"),
             Client::RedisBenchmark { pipeline: 1 } => format!("redis-benchmark {verb}, {size}"),
@@ -158,7 +159,7 @@ impl Row {
             Client::Counter { connections } | Client::SharedLimit { connections } => {
                 format!("{verb} {connections} × 1")
             }
-            Client::OwnKey(_) => self.load.to_string(),
+            Client::OwnKey(_) | Client::Large { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb} {REDIS_CLIENTS} × {pipeline}"),
             Client::RedisBenchmark { pipeline } => {
                 format!("redis-benchmark {verb} {len} B {REDIS_CLIENTS} × {pipeline}")

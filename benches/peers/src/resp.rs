@@ -20,7 +20,7 @@ use crate::signals;
 const FILL_CONNECTIONS: u32 = 32;
 
 /// Limits of a pipeline that fills a server. A longer value goes alone.
-const FILL_KEYS_MAX: usize = 16;
+const FILL_KEYS_MAX: usize = 64;
 const FILL_BYTES_MAX: usize = 16 << 10;
 
 /// The reply to a `SET` or a `SELECT`.
@@ -41,9 +41,14 @@ pub(crate) struct Traffic {
 
 /// Writes every key.
 pub(crate) fn fill(server: SocketAddrV4, data: Data) -> Result<()> {
+    fill_in(0, server, data, &data.value())
+}
+
+/// Writes `value` to every key of a database.
+pub(crate) fn fill_in(db: u8, server: SocketAddrV4, data: Data, value: &[u8]) -> Result<()> {
     let keys: Vec<u32> = (0..data.keys).collect();
     std::thread::scope(|scope| {
-        let write = |share| scope.spawn(move || Connection::open(server)?.set_all(share, &data.value()));
+        let write = |share| scope.spawn(move || Connection::open_in(db, server)?.set_all(share, value));
         let writers: Vec<_> = keys.chunks(data.keys.div_ceil(FILL_CONNECTIONS) as usize).map(write).collect();
         writers.into_iter().try_for_each(|writer| writer.join().expect("a writer does not panic"))
     })
@@ -78,11 +83,12 @@ impl Connection {
         integer.with_context(|| format!("the reply is no integer: {line:?}"))
     }
 
-    pub(crate) fn select(&mut self, db: u8) -> Result<()> {
-        self.0.get_mut().write_all(&command(&[b"SELECT", db.to_string().as_bytes()]))?;
-        let reply = self.line()?;
+    pub(crate) fn open_in(db: u8, server: SocketAddrV4) -> Result<Self> {
+        let mut connection = Self::open(server)?;
+        connection.0.get_mut().write_all(&command(&[b"SELECT", db.to_string().as_bytes()]))?;
+        let reply = connection.line()?;
         ensure!(reply.as_bytes() == OK, "SELECT fails: {reply:?}");
-        Ok(())
+        Ok(connection)
     }
 
     /// Hands the connection to the current runtime.
@@ -190,11 +196,11 @@ impl Generator {
     }
 }
 
-fn get(key: u32) -> Vec<u8> {
+pub(crate) fn get(key: u32) -> Vec<u8> {
     command(&[b"GET", Data::key(key).as_bytes()])
 }
 
-fn set(key: u32, value: &[u8]) -> Vec<u8> {
+pub(crate) fn set(key: u32, value: &[u8]) -> Vec<u8> {
     command(&[b"SET", Data::key(key).as_bytes(), value])
 }
 

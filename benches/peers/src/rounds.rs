@@ -27,6 +27,9 @@ const QUIET_TIME: Duration = Duration::from_millis(100);
 /// After this time, the next phase starts anyway.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(3);
 
+/// The initial load may leave much more: Redis rewrites its AOF, and DKVS merges tables.
+const FIRST_SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
+
 /// A running cluster that holds its data.
 pub(crate) trait System {
     /// The server that clients talk to comes first, if there is such a one.
@@ -97,7 +100,7 @@ impl Contender {
     /// Waits for the background work that the initial load has left.
     pub(crate) fn new(label: String, system: Box<dyn System>) -> Result<Self> {
         let contender = Self { label, system };
-        contender.settle()?;
+        contender.settle(FIRST_SETTLE_TIME_MAX)?;
         Ok(contender)
     }
 
@@ -110,7 +113,7 @@ impl Contender {
         let sample = self.system.run(load, time)?;
         let ran = start.elapsed();
         ensure!(sample.ops > 0, "no operation succeeded");
-        self.settle()?;
+        self.settle(SETTLE_TIME_MAX)?;
         let after = cpu_times(self.system.servers())?;
         let per_op = |server: usize| {
             let uncounted = before[server] + overhead.get(server).copied().unwrap_or_default();
@@ -132,10 +135,10 @@ impl Contender {
         Ok(Measured { sample, cpu_us })
     }
 
-    fn settle(&self) -> Result<()> {
+    fn settle(&self, time_max: Duration) -> Result<()> {
         let start = Instant::now();
         while !self.is_quiet()? {
-            if start.elapsed() >= SETTLE_TIME_MAX {
+            if start.elapsed() >= time_max {
                 writeln!(std::io::stderr(), "{} is still busy, which may slow the next phase", self.label)?;
                 break;
             }
