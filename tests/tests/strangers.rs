@@ -312,6 +312,7 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }),
         AdminRequest::Recover { epoch, lost: Vec::new() },
         AdminRequest::Registers,
+        AdminRequest::RegisterCounts,
         AdminRequest::ExplainRegister { ring, name: key.into() },
         AdminRequest::RecoverRegisters { epoch },
     ];
@@ -379,6 +380,7 @@ fn place(request: &Request) -> usize {
             AdminRequest::Registers => 35,
             AdminRequest::ExplainRegister { .. } => 36,
             AdminRequest::RecoverRegisters { .. } => 37,
+            AdminRequest::RegisterCounts => 42,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -440,7 +442,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=41), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=42), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

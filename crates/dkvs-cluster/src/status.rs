@@ -70,6 +70,14 @@ impl<S: Socket, T: Store> Status<S, T> {
             AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
             AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
             AdminRequest::Registers => AdminAnswer::Registers(self.registers.report()),
+            AdminRequest::RegisterCounts => {
+                let Owners { peers, replica, .. } = &*self.owners;
+                // The copies of a server that casts no votes are stale.
+                match peers.check().and_then(|()| replica.check_voting()) {
+                    Ok(()) => AdminAnswer::RegisterCounts(replica.register_counts()),
+                    Err(refusal) => AdminAnswer::Refused(refusal),
+                }
+            }
             AdminRequest::ExplainRegister { ring, name } => self
                 .explain_register(ring, &name)
                 .await

@@ -134,7 +134,12 @@ impl Request {
                 | Ask::FetchMany(_)
                 | Ask::Register(_) => true,
             },
-            Self::Admin(AdminRequest::Ring | AdminRequest::Status | AdminRequest::Registers) => false,
+            Self::Admin(
+                AdminRequest::Ring
+                | AdminRequest::Status
+                | AdminRequest::Registers
+                | AdminRequest::RegisterCounts,
+            ) => false,
             Self::Admin(
                 AdminRequest::Scan { .. }
                 | AdminRequest::Explain { .. }

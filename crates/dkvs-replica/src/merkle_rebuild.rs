@@ -1,4 +1,6 @@
 //! Rebuilds unknown Merkle leaves from the records. After an unclean shutdown, all leaves are unknown.
+//!
+//! The same pages serve the census of the registers.
 
 use std::rc::Rc;
 use std::time::Duration;

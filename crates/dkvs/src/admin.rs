@@ -86,6 +86,7 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         AdminRequest::Ring
         | AdminRequest::Status
         | AdminRequest::Cluster
+        | AdminRequest::RegisterCounts
         | AdminRequest::Change(_)
         | AdminRequest::Recover { .. }
         | AdminRequest::RecoverRegisters { .. } => false,

@@ -120,6 +120,7 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | AdminRequest::Change(_)
             | AdminRequest::Recover { .. }
             | AdminRequest::Registers
+            | AdminRequest::RegisterCounts
             | AdminRequest::ExplainRegister { .. }
             | AdminRequest::RecoverRegisters { .. },
         ) => Role::Admin,

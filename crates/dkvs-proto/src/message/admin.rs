@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Refusal;
 use super::client::Token;
 use super::health::Health;
-use super::register::{RegisterReport, RegistersReport};
+use super::register::{RegisterCounts, RegisterReport, RegistersReport};
 use super::view::{LayoutReport, NameReport, ViewReport};
 use crate::wire;
 
@@ -67,6 +67,8 @@ pub enum AdminRequest {
         /// The epoch that the operator has seen.
         epoch: u64,
     },
+    /// The server's registers by database. Needs protocol 3.
+    RegisterCounts,
 }
 
 impl AdminRequest {
@@ -113,6 +115,8 @@ pub enum AdminAnswer {
     Registers(RegistersReport),
     /// Its part of one register.
     Register(RegisterReport),
+    /// Its registers by database.
+    RegisterCounts(RegisterCounts),
 }
 
 /// The servers, and the cluster's defaults.

@@ -360,6 +360,16 @@ pub struct RegistersReport {
     pub refused_commands: Vec<RefusedCommand>,
 }
 
+/// One server's registers by database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterCounts {
+    /// The partitions that are counted: all 65,536, except during the scan after a crash.
+    pub partitions: u32,
+    /// States with a value, also an expired one. Indexed by database.
+    #[serde(with = "wire::list")]
+    pub databases: Vec<u64>,
+}
+
 /// A Redis command that was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedCommand {

@@ -735,8 +735,8 @@ fn every_message_has_a_vector() {
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 17),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
         ("replica_answer", Kind::ReplicaAnswer, "", 13),
-        ("admin_request", Kind::AdminRequest, "", 10),
-        ("admin_answer", Kind::AdminAnswer, "", 11),
+        ("admin_request", Kind::AdminRequest, "", 11),
+        ("admin_answer", Kind::AdminAnswer, "", 12),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

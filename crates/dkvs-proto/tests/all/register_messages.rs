@@ -8,7 +8,7 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_proto::message::register::{
     Action, Held, Order, Outcome, Phase, Propose, Purpose, ReadRegisters, RefusedCommand, RegisterAsk,
-    RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
+    RegisterCounts, RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
 };
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Request};
@@ -190,12 +190,16 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
         (voting(), round(), option::of(accepted())).prop_map(|(voting, promise, accepted)| {
             AdminAnswer::Register(RegisterReport::new(voting, promise, accepted.as_ref()))
         }),
+        (any::<u32>(), vec(number(), 0..20)).prop_map(|(partitions, databases)| {
+            AdminAnswer::RegisterCounts(RegisterCounts { partitions, databases })
+        }),
     ]
 }
 
 pub(crate) fn request() -> impl Strategy<Value = Request> {
     let admin_request = prop_oneof![
         Just(AdminRequest::Registers),
+        Just(AdminRequest::RegisterCounts),
         (ring(), bytes()).prop_map(|(ring, name)| AdminRequest::ExplainRegister { ring, name }),
         number().prop_map(|epoch| AdminRequest::RecoverRegisters { epoch }),
     ];

@@ -189,6 +189,16 @@ impl ReplicaState {
             || has_notes
     }
 
+    /// Chooses the next page to read. Registers come first, because their listings are slow without the census.
+    fn begin_tree_page(&mut self) -> Option<(Keyspace, Bytes)> {
+        let begin = |keyspace| Some((keyspace, self.tree(keyspace).begin_page()?));
+        let rebuild = [Keyspace::Registers, Keyspace::Records].into_iter().find_map(begin);
+        let census = &mut self.registers.census;
+        let (keyspace, after) = rebuild.or_else(|| Some((Keyspace::Registers, census.position()?)))?;
+        census.begin_page(keyspace, &after);
+        Some((keyspace, after))
+    }
+
     /// The commit that has all changes so far.
     fn newest_commit(&self) -> u64 {
         self.commits.next() - u64::from(!self.has_staged())
@@ -358,17 +368,16 @@ impl<T: Store> Replica<T> {
         self.state.borrow().tree.unknown_len()
     }
 
-    /// Runs one page of the Merkle rebuild. Returns `false` if all leaves were known.
+    /// Runs one page of the Merkle rebuild and of the registers' census. Returns `false` if both were complete.
     pub(crate) async fn read_tree_page(self: &Rc<Self>) -> Result<bool, ReplicaError> {
-        let begin = |keyspace| Some((keyspace, self.state.borrow_mut().tree(keyspace).begin_page()?));
-        let Some((keyspace, after)) = begin(Keyspace::Records).or_else(|| begin(Keyspace::Registers)) else {
-            return Ok(false);
-        };
+        let Some((keyspace, after)) = self.state.borrow_mut().begin_tree_page() else { return Ok(false) };
         let read = self.store.read(move |contents| {
             let page = pages::outlines(contents, keyspace, &after, TREE_PAGE)?;
             Ok((page.gap(contents, keyspace, &after)?, page))
         });
         let read = read.await;
+        self.state.borrow_mut().registers.census.end_page(read.as_ref().ok().map(|(_, page)| page));
+        // A tree ignores a page that it has not begun.
         let corrupt = match (&read, self.state.borrow_mut().tree(keyspace)) {
             (Ok((Some(gap), page)), tree) => tree.end_page_at(page, gap.clone()),
             (Ok((None, page)), tree) => tree.end_page(Some(page)),

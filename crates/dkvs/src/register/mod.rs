@@ -22,6 +22,8 @@
 
 mod change;
 
+mod counts;
+
 mod update;
 
 mod transaction;

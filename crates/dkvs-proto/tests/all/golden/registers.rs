@@ -11,7 +11,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List};
 use dkvs_proto::message::register::{
     Action, Held, Order, Outcome, Phase, Propose, Purpose, ReadRegisters, RefusedCommand, RegisterAsk,
-    RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
+    RegisterCounts, RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
 };
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
@@ -141,6 +141,11 @@ fn of_operators() -> Vec<Golden> {
         asks("admin_request/registers", AdminRequest::Registers),
         asks("admin_request/explain_register", AdminRequest::ExplainRegister { ring: ring(), name: name() }),
         asks("admin_request/recover_registers", AdminRequest::RecoverRegisters { epoch: 8 }),
+        asks("admin_request/register_counts", AdminRequest::RegisterCounts),
+        answers(
+            "admin_answer/register_counts",
+            AdminAnswer::RegisterCounts(RegisterCounts { partitions: 65_536, databases: vec![0, 251] }),
+        ),
         answers("admin_answer/registers", AdminAnswer::Registers(report)),
         answers("admin_answer/register", explained(Voting::Yes, value())),
         answers("admin_answer/register_damaged", explained(Voting::No, Accepted::damaged(BALLOT))),

@@ -64,13 +64,13 @@ impl<T: Store> Replica<T> {
     ) -> Result<Listed, ReplicaError> {
         let after = if after.is_empty() { start_of(from) } else { register::place_of(&after) };
         let records_max = usize::try_from(records_max).unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
-        let (partitions, written) = self.state.borrow_mut().registers.occupancy.begin_listing(db);
+        let (partitions, written) = self.state.borrow_mut().registers.census.occupancy.begin_listing(db);
         let query = Query { db, partitions, last, records_max, now: self.clock.now(), expired_before };
         if query.position_from(&after).is_none() {
             return Ok(Listed { keys: Vec::new(), reached: None });
         }
         let found = self.read(move |contents| query.run(contents, &after)).await?;
-        self.state.borrow_mut().registers.occupancy.end_listing(&found.empty, &written);
+        self.state.borrow_mut().registers.census.occupancy.end_listing(&found.empty, &written);
         found.corrupt.iter().for_each(|place| self.check_for_corruption_in(Keyspace::Registers, place));
         let reached = match found.last_read {
             _ if found.is_done => None,

@@ -2,7 +2,7 @@
 //!
 //! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
 //! [`trust`] decides whether this disk may, and [`background`] handles corruption and removal. [`listing`] serves
-//! clients, with the help of [`occupancy`].
+//! clients, with the help of the [`census`] and its [`occupancy`].
 
 pub(crate) mod acceptor;
 
@@ -11,6 +11,8 @@ mod trust;
 mod background;
 
 mod listing;
+
+mod census;
 
 mod occupancy;
 
@@ -24,7 +26,7 @@ use dkvs_proto::message::register::Voting;
 use dkvs_proto::register::Head;
 use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Start, StoreError};
 
-use self::occupancy::Occupancy;
+use self::census::{Census, SavedCensus, is_counted};
 use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::merkle::{self, LeafChange, MerkleTree};
@@ -36,6 +38,7 @@ use crate::disk::register::{Trust, VoteNote, digest, indexed, place_of};
 pub(super) struct Left {
     note: Result<Option<VoteNote>, Corrupt>,
     leaves: Option<Bytes>,
+    census: Option<SavedCensus>,
     has_states: bool,
 }
 
@@ -48,6 +51,7 @@ impl Left {
             leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(Keyspace::Registers)))?
                 .ok()
                 .flatten(),
+            census: SavedCensus::read(contents)?,
             has_states: first.map_or(true, |page| !page.is_empty()),
         })
     }
@@ -56,7 +60,7 @@ impl Left {
 pub(super) struct Registers {
     pub(super) cache: Cache,
     pub(super) tree: MerkleTree,
-    occupancy: Occupancy,
+    pub(super) census: Census,
     promises: Promises,
     /// The epoch of the view whose groups `promises` has.
     epoch: Option<u64>,
@@ -88,6 +92,8 @@ pub(super) struct Registers {
 struct UnderWay {
     totals: Totals,
     leaves: Vec<LeafChange>,
+    /// The storage keys that gain (1) or lose (-1) a value.
+    counts: Vec<(Bytes, i64)>,
     counter: u64,
 }
 
@@ -120,10 +126,11 @@ impl Registers {
         };
         let (tree_start, [keys, tombstones, bytes]) =
             (if left.has_states { start } else { Start::New }, note.totals);
+        let census = left.census.filter(|saved| tree_start == Start::Clean && saved.counter == note.counter);
         Self {
             cache: Cache::new(config.table_bytes_max / 2, !left.has_states),
             tree: MerkleTree::new(Keyspace::Registers, left.leaves.as_ref(), tree_start, odd),
-            occupancy: Occupancy::new(left.has_states),
+            census: Census::open(census, left.has_states, batch),
             promises: Promises::new(note.highest),
             epoch: None,
             voting,
@@ -160,7 +167,7 @@ impl Registers {
         // A counter that rose before it was confirmed could hide a rollback.
         let has_votes = self.has_votes() && self.voting == Voting::Yes;
         let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
-        let mut under_way = UnderWay { totals: self.totals, leaves: Vec::new(), counter };
+        let mut under_way = UnderWay { totals: self.totals, leaves: Vec::new(), counts: Vec::new(), counter };
         for change in self.cache.take_staged() {
             let is_rewritten = !self.rewritten.is_empty() && self.rewritten.remove(&change.key[..]);
             under_way.add(change, is_rewritten, batch);
@@ -171,9 +178,10 @@ impl Registers {
     }
 
     pub(super) fn committed(&mut self) {
-        let Some(UnderWay { totals, leaves, counter }) = self.under_way.take() else { return };
+        let Some(UnderWay { totals, leaves, counts, counter }) = self.under_way.take() else { return };
         self.cache.committed_all();
-        leaves.iter().for_each(|leaf| self.occupancy.committed(&leaf.place));
+        leaves.iter().for_each(|leaf| self.census.occupancy.committed(&leaf.place));
+        counts.iter().for_each(|(place, change)| self.census.count(place, *change));
         self.tree.committed(leaves);
         (self.totals, self.counter) = (totals, counter);
     }
@@ -189,6 +197,7 @@ impl Registers {
         self.stage(batch);
         if self.totals != Totals::default() {
             self.tree.stage(batch);
+            self.census.stage(self.counter, batch);
         }
     }
 
@@ -208,13 +217,12 @@ impl UnderWay {
     fn add(&mut self, Change { key, before, after }: Change, is_rewritten: bool, batch: &mut Batch) {
         let (place, was, is) = (place_of(&key), Head::trusted(&before), Head::trusted(&after));
         let share = |head: Option<Head>, bytes: &Bytes| {
-            // The mark of a lost state keeps that state's place in the totals, as far as it is known.
-            let of = |head: Head| {
-                Totals::of_one(head.kind.is_some() || head.is_damaged, place.len() + bytes.len())
-            };
+            let of = |head: Head| Totals::of_one(is_counted(head), place.len() + bytes.len());
             head.map(of).unwrap_or_default()
         };
         self.totals.replace(share(was, &before), share(is, &after));
+        let gain = i64::from(is.is_some_and(is_counted)) - i64::from(was.is_some_and(is_counted));
+        self.counts.extend((gain != 0).then(|| (place.clone(), gain)));
         let change = (!is_rewritten).then(|| digest(&place, was) ^ digest(&place, is));
         self.leaves.push(LeafChange { place: place.clone(), change });
         let (was_due, is_due) = (indexed(&place, was), indexed(&place, is));

@@ -3,8 +3,9 @@
 //! Storage keys sort by partition and then by database. So the registers of one database lie in up to 65,536 *slots*,
 //! between those of the other databases.
 //!
-//! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a start all do, and
-//! a removal changes nothing. Listings report the empty slots that they pass, so each is read once.
+//! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a crash all do, and
+//! a removal changes nothing. Listings and the scan of the [`census`](super::census) report the empty slots that they
+//! pass, so each is read once.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use std::rc::{Rc, Weak};
 
 use dkvs_core::merkle::PartitionSet;
 use dkvs_core::register::DATABASES;
+use dkvs_core::ring::position::Partition;
 
 use crate::disk::{PARTITION_LEN, partition_at};
 
@@ -33,6 +35,9 @@ pub(super) fn slot_after(position: &[u8]) -> Slot {
     slot_at(position) + Slot::from(position.len() > PARTITION_LEN)
 }
 
+/// For each database, a bit for each partition. Missing words are zero.
+pub(super) type Bitmaps = [Vec<u64>; DATABASES as usize];
+
 pub(super) struct Occupancy {
     /// Indexed by database.
     partitions: Vec<PartitionSet>,
@@ -52,6 +57,32 @@ impl Occupancy {
         Self { partitions: vec![partitions; DATABASES.into()], listings: Vec::new() }
     }
 
+    pub(super) fn from_bitmaps(bitmaps: &Bitmaps) -> Self {
+        let set = |words: &Vec<u64>| {
+            let has =
+                |number: usize| words.get(number / 64).is_some_and(|word| word >> (number % 64) & 1 == 1);
+            if words.is_empty() {
+                PartitionSet::empty()
+            } else {
+                PartitionSet::of(|at| has(at.number().into()))
+            }
+        };
+        Self { partitions: bitmaps.iter().map(set).collect(), listings: Vec::new() }
+    }
+
+    pub(super) fn to_bitmaps(&self) -> Bitmaps {
+        let mut bitmaps = Bitmaps::default();
+        for (words, set) in bitmaps.iter_mut().zip(&self.partitions).filter(|(_, set)| !set.is_empty()) {
+            for number in
+                (0..=u16::MAX).filter(|&number| set.contains(Partition::new(number))).map(usize::from)
+            {
+                words.resize(number / 64 + 1, 0);
+                words[number / 64] |= 1 << (number % 64);
+            }
+        }
+        bitmaps
+    }
+
     /// Notes that a commit has written this storage key.
     pub(super) fn committed(&mut self, place: &[u8]) {
         let slot = slot_at(place);
@@ -62,10 +93,15 @@ impl Occupancy {
 
     /// Returns the partitions that a listing has to read. Its snapshot must be taken afterwards.
     pub(super) fn begin_listing(&mut self, db: u8) -> (PartitionSet, WrittenSlots) {
+        (self.partitions.get(usize::from(db)).cloned().unwrap_or_else(PartitionSet::empty), self.watch())
+    }
+
+    /// Collects the slots that are written from now on.
+    pub(super) fn watch(&mut self) -> WrittenSlots {
         let written = WrittenSlots::default();
         self.listings.retain(|listing| listing.strong_count() > 0);
         self.listings.push(Rc::downgrade(&written.0));
-        (self.partitions.get(usize::from(db)).cloned().unwrap_or_else(PartitionSet::empty), written)
+        written
     }
 
     /// Learns which slots were `empty` in a listing's snapshot.
@@ -94,8 +130,6 @@ fn number(partition: Slot) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::ring::position::Partition;
-
     use super::*;
 
     #[test]

@@ -1,0 +1,207 @@
+//! The census: how many registers each database has on this server, and in which partitions.
+//!
+//! It lives in memory, and each commit updates it. A clean stop saves it in the note `meta/"register-census"`. A start
+//! without that note scans the registers once, on the pages of the Merkle rebuild if that runs too.
+//!
+//! Invariant: the counts cover the committed registers up to the scan's position. Corruption can put them off by the
+//! registers that it hits, until the next scan. So they serve only for estimates.
+
+use bytes::Bytes;
+use dkvs_core::register::DATABASES;
+use dkvs_core::ring::position::Partition;
+use dkvs_proto::message::register::RegisterCounts;
+use dkvs_proto::register::Head;
+use dkvs_storage::{Batch, Contents, Keyspace, Store, StoreError};
+use serde::{Deserialize, Serialize};
+
+use super::occupancy::{Bitmaps, Occupancy, SLOTS, WrittenSlots, slot_after, slot_at};
+use crate::disk::note::{self, read_note};
+use crate::disk::pages::{Page, beyond, or_corrupt};
+use crate::disk::{PARTITION_LEN, partition_at, start_of};
+use crate::replica::Replica;
+
+const NOTE: &[u8] = b"register-census";
+
+pub(in crate::replica) struct Census {
+    counts: [u64; DATABASES as usize],
+    pub(super) occupancy: Occupancy,
+    /// The scan position; `None` once all registers are counted.
+    position: Option<Bytes>,
+    in_flight: Option<PageInFlight>,
+    /// Whether the scan has skipped unreadable registers.
+    has_gap: bool,
+}
+
+/// What was committed since the snapshot of a page was taken.
+struct PageInFlight {
+    /// Those beyond the scan position.
+    changes: Vec<(Bytes, i64)>,
+    written: WrittenSlots,
+}
+
+/// What a clean stop saves.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedCensus {
+    /// The vote counter at that stop. With any other one, the note is stale.
+    pub(super) counter: u64,
+    counts: [u64; DATABASES as usize],
+    occupancy: Bitmaps,
+}
+
+impl<T: Store> Replica<T> {
+    /// The committed registers of each database. It reads nothing.
+    pub fn register_counts(&self) -> RegisterCounts {
+        let Census { counts, position, .. } = &self.state.borrow().registers.census;
+        let partitions =
+            position.as_ref().map_or(1 << u16::BITS, |place| partition_at(place).number().into());
+        RegisterCounts { partitions, databases: counts.to_vec() }
+    }
+}
+
+/// Whether a state counts as a register. The mark of a lost state does, because most states have a value.
+pub(super) fn is_counted(head: Head) -> bool {
+    head.kind.is_some() || head.is_damaged
+}
+
+impl SavedCensus {
+    /// `None` if it is missing or corrupt.
+    pub(super) fn read(contents: &dyn Contents) -> Result<Option<Self>, StoreError> {
+        Ok(or_corrupt(read_note(contents, NOTE, Some))?.ok().flatten())
+    }
+}
+
+impl Census {
+    /// `batch` deletes the note, which goes stale with the first write.
+    pub(super) fn open(saved: Option<SavedCensus>, has_registers: bool, batch: &mut Batch) -> Self {
+        batch.delete(Keyspace::Meta, Bytes::from_static(NOTE));
+        let position = (has_registers && saved.is_none()).then(|| start_of(Partition::new(0)));
+        let (counts, occupancy) = match saved {
+            Some(saved) => (saved.counts, Occupancy::from_bitmaps(&saved.occupancy)),
+            None => (Default::default(), Occupancy::new(has_registers)),
+        };
+        Self { counts, occupancy, position, in_flight: None, has_gap: false }
+    }
+
+    /// Saves the census, if it is complete.
+    pub(super) fn stage(&self, counter: u64, batch: &mut Batch) {
+        if self.position.is_none() && !self.has_gap {
+            let saved = SavedCensus { counter, counts: self.counts, occupancy: self.occupancy.to_bitmaps() };
+            batch.put(Keyspace::Meta, Bytes::from_static(NOTE), note::encode(&saved));
+        }
+    }
+
+    /// Notes that a commit has added (1) or removed (-1) the value at a storage key.
+    pub(super) fn count(&mut self, place: &Bytes, change: i64) {
+        if self.position.as_ref().is_none_or(|position| place <= position) {
+            if let Some(count) = place.get(PARTITION_LEN).and_then(|&db| self.counts.get_mut(usize::from(db)))
+            {
+                *count = count.saturating_add_signed(change);
+            }
+        } else if let Some(in_flight) = &mut self.in_flight {
+            in_flight.changes.push((place.clone(), change));
+        }
+    }
+
+    pub(in crate::replica) fn position(&self) -> Option<Bytes> {
+        self.position.clone()
+    }
+
+    /// Notes that a page is being read. Its snapshot must be taken before the next commit ends.
+    pub(in crate::replica) fn begin_page(&mut self, keyspace: Keyspace, after: &Bytes) {
+        let is_next = keyspace == Keyspace::Registers && self.position.as_ref() == Some(after);
+        self.in_flight =
+            is_next.then(|| PageInFlight { changes: Vec::new(), written: self.occupancy.watch() });
+    }
+
+    /// Counts a page, if it began at the scan position. `None` if the read failed.
+    pub(in crate::replica) fn end_page(&mut self, page: Option<&Page>) {
+        let (Some(in_flight), Some(page), Some(start)) = (self.in_flight.take(), page, self.position.clone())
+        else {
+            return;
+        };
+        self.has_gap |= page.corruption.is_some();
+        self.position = match page.corruption {
+            Some(_) => beyond(Some(page.last().unwrap_or(&start))),
+            None => page.last().cloned(),
+        };
+        let (mut empty, mut next_slot) = (Vec::new(), slot_after(&start));
+        for (place, bytes) in &page.entries {
+            self.count(place, Head::read(bytes).ok().is_none_or(is_counted).into());
+            empty.push(next_slot..slot_at(place));
+            next_slot = slot_after(place);
+        }
+        if page.entries.is_empty() && page.corruption.is_none() {
+            empty.push(next_slot..SLOTS);
+        }
+        empty.retain(|slots| !slots.is_empty());
+        self.occupancy.end_listing(&empty, &in_flight.written);
+        in_flight.changes.iter().for_each(|(place, change)| self.count(place, *change));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use dkvs_core::register::name_of;
+
+    use super::*;
+    use crate::disk::pages::Corrupt;
+    use crate::disk::register::place_of;
+
+    fn place(number: u8) -> Bytes {
+        place_of(&name_of(number % 3, &[number]))
+    }
+
+    fn page(store: &BTreeSet<Bytes>, after: &Bytes) -> Page {
+        let places = store.iter().filter(|place| *place > after).take(20);
+        Page { entries: places.map(|place| (place.clone(), Bytes::new())).collect(), corruption: None }
+    }
+
+    fn has_slot(census: &mut Census, place: &Bytes) -> bool {
+        census.occupancy.begin_listing(place[PARTITION_LEN]).0.contains(partition_at(place))
+    }
+
+    #[test]
+    fn a_scan_adds_up_whatever_is_committed_between_and_during_its_pages() {
+        let mut store: BTreeSet<_> = (0..=u8::MAX).step_by(2).map(place).collect();
+        let mut census = Census::open(None, true, &mut Batch::new());
+        let mut changing = (0..=u8::MAX).cycle().map(place);
+        let mut commit = |store: &mut BTreeSet<Bytes>, census: &mut Census| {
+            for place in changing.by_ref().take(25) {
+                let is_added = !store.remove(&place) && store.insert(place.clone());
+                census.occupancy.committed(&place);
+                census.count(&place, if is_added { 1 } else { -1 });
+            }
+        };
+        for turn in 0.. {
+            let elsewhere = (turn == 4).then(|| start_of(Partition::new(1)));
+            let Some(after) = elsewhere.or(census.position()) else { break };
+            census.begin_page(Keyspace::Registers, &after);
+            let read = (turn != 2).then(|| page(&store, &after));
+            commit(&mut store, &mut census);
+            census.end_page(read.as_ref());
+            assert!(store.iter().all(|place| has_slot(&mut census, place)));
+            commit(&mut store, &mut census);
+        }
+        for (db, count) in (0..).zip(census.counts) {
+            assert_eq!(count, store.iter().filter(|place| place[PARTITION_LEN] == db).count() as u64);
+        }
+    }
+
+    #[test]
+    fn an_unreadable_partition_stays_occupied_and_is_counted_at_the_next_start() {
+        let mut census = Census::open(None, true, &mut Batch::new());
+        for corruption in [Some(Corrupt("a wrong checksum".into())), None] {
+            census.begin_page(Keyspace::Registers, &census.position().unwrap());
+            census.end_page(Some(&Page { entries: Vec::new(), corruption }));
+        }
+        let mut batch = Batch::new();
+        census.stage(0, &mut batch);
+        assert!(census.position().is_none() && batch.is_empty());
+        assert_eq!(
+            [0, 1].map(|partition| has_slot(&mut census, &vec![0, partition, 5].into())),
+            [true, false]
+        );
+    }
+}

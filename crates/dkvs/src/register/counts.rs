@@ -1,0 +1,58 @@
+//! Estimates the size of each database from the counts that servers keep.
+
+use std::time::Duration;
+
+use dkvs_core::membership::features::THIRD_PROTOCOL;
+use dkvs_core::register::DATABASES;
+use dkvs_net::Socket;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::register::RegisterCounts;
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use crate::client::Client;
+
+const PARTITIONS: u32 = 1 << 16;
+
+impl<S: Socket> Client<S> {
+    /// Estimates the registers of each database, without reading any. `None` if the cluster's protocol is too old, or
+    /// no server has counts within `time_max`. Needs the role admin.
+    #[doc(hidden)]
+    pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
+        let snapshot = &self.snapshot();
+        if !snapshot.ring.features().speaks(THIRD_PROTOCOL) {
+            return None;
+        }
+        let ask = |server| async move {
+            let answer =
+                timeout(time_max, self.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
+            if let Ok(Ok(AdminAnswer::RegisterCounts(counts))) = answer { Some(counts) } else { None }
+        };
+        estimate(&join_all(snapshot.ring.servers().indices().map(ask)).await, snapshot.ring.copies())
+    }
+}
+
+/// Servers that have not answered, and partitions that are not counted yet, are taken to be average.
+fn estimate(servers: &[Option<RegisterCounts>], copies: usize) -> Option<Vec<u64>> {
+    let counted: u128 = servers.iter().flatten().map(|counts| u128::from(counts.partitions)).sum();
+    let all = servers.len() as u128 * u128::from(PARTITIONS);
+    let size = |db: u8| {
+        let held = servers.iter().flatten().filter_map(|counts| counts.databases.get(usize::from(db)));
+        let held: u128 = held.copied().map(u128::from).sum();
+        u64::try_from((held * all).div_ceil(counted * copies as u128)).unwrap_or(u64::MAX)
+    };
+    (counted > 0).then(|| (0..DATABASES).map(size).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_counted_is_taken_to_be_average() {
+        let has = |count, partitions| Some(RegisterCounts { partitions, databases: vec![0, count] });
+        let servers = [has(300, PARTITIONS), has(75, PARTITIONS / 4), has(0, 0), None];
+        assert_eq!(estimate(&servers, 3).unwrap()[..3], [0, 400, 0]);
+        assert_eq!(estimate(&servers[2..], 2), None);
+    }
+}
