@@ -28,13 +28,14 @@ use tokio::time::Instant;
 
 use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::key_walk::{KeyWalk, Pace};
 use crate::register::check_db;
 use crate::snapshot::Snapshot;
 
 /// The maximum of concurrent gets for keys on which the owners differ.
 const GETS_MAX: usize = 32;
 
-/// Records that servers scan for a page of [`Client::key_stream`].
+/// Records that servers scan for the first page of [`Client::key_stream`].
 const PAGE_RECORDS: usize = 1_000;
 
 /// One page of keys, with the cursor of the next page.
@@ -47,8 +48,8 @@ pub struct KeyPage {
 }
 
 /// What is listed.
-#[derive(Clone, Copy)]
-enum Listing {
+#[derive(Clone, Copy, Debug)]
+pub enum Listing {
     /// Quorum keys with any value.
     Keys,
     /// Quorum keys whose last write is a value.
@@ -68,8 +69,10 @@ struct Merged {
 }
 
 impl<S: Socket> Client<S> {
-    /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once. The
-    /// stream ends after its first error; use [`Client::keys`] for a listing that can be resumed.
+    /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once.
+    ///
+    /// A late page is retried for ten times the client's timeout. So is a missed quorum, except on the first page. The
+    /// stream ends after its first error; use [`Client::keys`] for a listing that another process can resume.
     pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
         self.stream(Listing::Keys)
     }
@@ -80,12 +83,8 @@ impl<S: Socket> Client<S> {
     }
 
     fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
-        let next_page = move |(client, from): (Self, Option<Partition>)| async move {
-            let Some(from) = from else { return Ok::<_, Error>(None) };
-            let KeyPage { keys, next } = client.key_page(from, PAGE_RECORDS, listing).await?;
-            Ok(Some((stream::iter(keys).map(Ok), (client, next))))
-        };
-        stream::try_unfold((self.clone(), Some(Partition::new(0))), next_page).try_flatten().boxed()
+        let pages = self.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
+        pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
     }
 
     /// Lists the keys of partition `from` and of some that follow. Start with partition 0, and continue with the page's
@@ -97,7 +96,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if too few owners answer.
     pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, records, Listing::Keys).await
+        self.key_page(from, &mut Pace::new(records, records, self.timeout()), Listing::Keys).await
     }
 
     /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
@@ -106,7 +105,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// As [`Client::keys`].
     pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, records, Listing::LastWrites).await
+        self.key_page(from, &mut Pace::new(records, records, self.timeout()), Listing::LastWrites).await
     }
 
     /// [`Client::keys`] for the registers of a database.
@@ -114,21 +113,26 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] without a majority of the owners.
     pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, records, Listing::Registers(db)).await
+        self.key_page(from, &mut Pace::new(records, records, self.timeout()), Listing::Registers(db)).await
     }
 
     /// Lists one page.
-    async fn key_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
-        let deadline = Instant::now() + self.config().timeout;
+    pub(crate) async fn key_page(
+        &self,
+        from: Partition,
+        pace: &mut Pace,
+        listing: Listing,
+    ) -> Result<KeyPage, Error> {
+        pace.begin();
         if let Listing::Registers(db) = listing {
             check_db(db)?;
-            self.with_registers(deadline).await?;
+            self.with_registers(pace.deadline()).await?;
         }
         loop {
             let snapshot = self.snapshot();
-            match self.keys_in(&snapshot, from, records, listing, deadline).await {
+            match self.keys_in(&snapshot, from, pace, listing).await {
                 Ok(page) => return Ok(page),
-                Err(error) => self.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.follow(&snapshot, error, pace.deadline()).await?,
             }
         }
     }
@@ -137,9 +141,8 @@ impl<S: Socket> Client<S> {
         &self,
         snapshot: &Snapshot,
         from: Partition,
-        records: usize,
+        pace: &mut Pace,
         listing: Listing,
-        deadline: Instant,
     ) -> Result<KeyPage, Error> {
         let chosen = self.chosen(None, None, None);
         let numbers = |quorum: Quorum| (quorum.n(), quorum.r());
@@ -163,13 +166,14 @@ impl<S: Socket> Client<S> {
                 from,
                 after: after.clone(),
                 last,
-                records_max: u32::try_from(records).unwrap_or(u32::MAX),
+                records_max: u32::try_from(pace.records()).unwrap_or(u32::MAX),
             };
             let request = |owner| match listing {
                 Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
                 Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
             };
-            let merged = self.merged(snapshot, from, (n, r), listing, request, deadline).await?;
+            let merged = self.merged(snapshot, from, (n, r), listing, request, pace.deadline()).await?;
+            pace.answered();
             let Merged { keys: mut found, reached } = merged;
             let next = match &reached {
                 None => last.number().checked_add(1).map(Partition::new),
@@ -185,6 +189,7 @@ impl<S: Socket> Client<S> {
                 Some((_, key)) if !is_whole => after = key,
                 _ => return Ok(KeyPage { keys, next }),
             }
+            pace.begin();
         }
     }
 

@@ -89,6 +89,7 @@ mod got;
 mod health;
 mod inspect;
 mod into_bytes;
+mod key_walk;
 mod keys;
 mod local;
 mod put;
@@ -120,6 +121,8 @@ pub use register::{Register, RegisterError};
 // For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use read::coalesce::{Batch, Coalescer};
+#[doc(hidden)]
+pub use {key_walk::KeyWalk, keys::Listing};
 
 pub use bytes::Bytes;
 pub use dkvs_auth::{Credential, Keys, Role};

@@ -17,7 +17,7 @@ use super::line::Origin;
 use super::partial::Cursor;
 use super::target::Target;
 use super::window::Window;
-use super::{PARTITIONS, line, may_pass, now_ms, pages, persist, plain};
+use super::{PARTITIONS, has_keys, line, may_pass, now_ms, pages, persist, plain};
 use crate::args::Common;
 use crate::connect::Cluster;
 use crate::failure::Failure;
@@ -193,11 +193,7 @@ pub(super) async fn databases_in_use(cluster: &Cluster) -> Result<Vec<u8>, dkvs:
     if !client.has_registers() {
         return Ok(Vec::new());
     }
-    let in_use = |db| {
-        persist(timeout, move || async move {
-            Ok(client.register_key_stream(db).next().await.transpose()?.map(|_| db))
-        })
-    };
+    let in_use = |db| async move { has_keys(cluster, Some(db)).await.map(|is_used| is_used.then_some(db)) };
     Ok(try_join_all((0..DATABASES).map(in_use)).await?.into_iter().flatten().collect())
 }
 

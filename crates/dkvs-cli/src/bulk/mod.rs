@@ -57,7 +57,8 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use dkvs::register::{Db0, RegisterError};
-use dkvs::{Bytes, KeyPage, Partition};
+use dkvs::{Bytes, KeyPage, KeyWalk, Listing, Partition};
+use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 
 use self::export::Export;
@@ -65,7 +66,7 @@ use self::redis::Server;
 use self::replace::Destination;
 use crate::args::Common;
 use crate::args::bulk::{BulkOp, Source};
-use crate::connect::{Cluster, key_page};
+use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Output, note};
 
@@ -76,6 +77,9 @@ const RETRY_TIMEOUTS: u32 = 10;
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// Records in the first page of a search for any key.
+const PROBE_RECORDS: usize = 256;
 
 /// How many refused keys are reported individually.
 const REFUSED_SHOWN: u64 = 10;
@@ -163,13 +167,12 @@ fn pages(
 ) -> mpsc::Receiver<Result<Page, Failure>> {
     let (sender, pages) = mpsc::channel(1);
     for range in ranges {
-        let client = cluster.client.clone();
-        let timeout = cluster.timeout();
+        let mut walk = cluster.client.walk_keys(KeyWalk { from: *range.start(), ..walk_of(db) });
         let sender = sender.clone();
         tokio::spawn(async move {
             let mut next = Some(*range.start());
             while let Some(from) = next.filter(|from| from <= range.end()) {
-                let page = persist(timeout, || key_page(&client, db, from)).await;
+                let Some(page) = walk.next().await else { return };
                 let page = page.map_err(if db.is_some() { Failure::of_registers } else { Failure::from });
                 next = page.as_ref().ok().and_then(|page| page.next);
                 if sender.send(page.map(|page| within(page, from, *range.end()))).await.is_err() {
@@ -179,6 +182,16 @@ fn pages(
         });
     }
     pages
+}
+
+fn walk_of(db: Option<u8>) -> KeyWalk {
+    KeyWalk { awaits_quorum: true, ..KeyWalk::of(db.map_or(Listing::Keys, Listing::Registers)) }
+}
+
+/// Lists up to the first key.
+async fn has_keys(cluster: &Cluster, db: Option<u8>) -> Result<bool, dkvs::Error> {
+    let pages = cluster.client.walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(db) });
+    pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await
 }
 
 /// Cuts off the partitions of a page that belong to the next range.
@@ -192,16 +205,17 @@ fn within(KeyPage { mut keys, next }: KeyPage, from: Partition, last: Partition)
     Page { keys, partitions: reached - u64::from(from.number()) }
 }
 
-/// Retries a request while too few servers answer.
+/// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may
+/// block this thread for any time while a request is in flight.
 async fn persist<T, F>(timeout: Duration, request: impl Fn() -> F) -> Result<T, dkvs::Error>
 where
     F: IntoFuture<Output = Result<T, dkvs::Error>>,
 {
-    let begun = Instant::now();
-    let retry_time = timeout * RETRY_TIMEOUTS;
+    let mut first_failure = None;
+    let mut has_time = || first_failure.get_or_insert_with(Instant::now).elapsed() < timeout * RETRY_TIMEOUTS;
     loop {
         match request().await {
-            Err(error) if may_pass(&error) && begun.elapsed() < retry_time => tokio::time::sleep(PAUSE).await,
+            Err(error) if may_pass(&error) && has_time() => tokio::time::sleep(PAUSE).await,
             ended => return ended,
         }
     }

@@ -31,7 +31,7 @@ use self::tally::Tally;
 use super::export::databases_in_use;
 use super::verify::{MAY_LACK_KEYS, Summary, value_len};
 use super::window::Window;
-use super::{open_strict, persist};
+use super::{has_keys, open_strict, persist};
 use crate::args::Common;
 use crate::args::backup::RestoreOp;
 use crate::connect::{Cluster, key_page, role};
@@ -184,8 +184,7 @@ impl<'a> Restore<'a> {
     }
 
     async fn is_cluster_empty(&self) -> Result<bool, Failure> {
-        let first_key = async || self.cluster.client.key_stream().next().await.transpose();
-        let has_keys = persist(self.cluster.timeout(), first_key).await?.is_some();
+        let has_keys = has_keys(&self.cluster, None).await?;
         Ok(!has_keys && databases_in_use(&self.cluster).await.map_err(Failure::of_registers)?.is_empty())
     }
 
