@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::{Basis, Changed, Db0, Forecast, Register, RegisterError, Transaction};
 use dkvs::{
-    Client, Context, Error, Get, Got, Hlc, KeyPage, KeyReport, Partition, Put, Quorum, Ring, ServerName,
+    Client, Context, Error, Get, Got, Hlc, KeyPage, KeyReport, KeyWalk, Put, Quorum, Ring, ServerName,
     Socket, Status, TTL_MAX, WallMs, Written,
 };
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 
 use crate::machine::time;
 
@@ -73,16 +74,7 @@ pub(crate) struct RegisterName {
     pub(crate) key: Bytes,
 }
 
-/// Which keys a page lists.
-#[derive(Clone, Copy)]
-pub(crate) enum Listing {
-    /// The quorum keys that Redis clients see.
-    Shown,
-    /// Also those whose latest sibling is a tombstone, but that still have an older value.
-    WithSiblings,
-    Registers(u8),
-}
-
+pub(crate) type KeyPages = BoxStream<'static, Result<KeyPage, Error>>;
 pub(crate) type Call<'a, A> = BoxFuture<'a, Result<A, Error>>;
 pub(crate) type Found<'a> = &'a mut (dyn FnMut(usize, Got) + Send);
 
@@ -97,7 +89,8 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn refresh(&self) -> BoxFuture<'_, ()>;
     fn await_protocol(&self) -> Call<'_, ()>;
     fn statuses(&self, timeout: Duration) -> BoxFuture<'_, Vec<Result<Status, Error>>>;
-    fn keys(&self, listing: Listing, from: Partition, records: usize) -> Call<'_, KeyPage>;
+    fn register_counts(&self, timeout: Duration) -> BoxFuture<'_, Option<Vec<u64>>>;
+    fn walk_keys(&self, walk: KeyWalk) -> KeyPages;
 
     fn get(&self, key: Bytes, choice: QuorumChoice, timeout: Option<Duration>) -> Call<'static, Got>;
     fn get_if_short(&self, key: Bytes, choice: QuorumChoice) -> Call<'static, Option<Got>>;
@@ -181,12 +174,12 @@ impl<S: Socket> Cluster for Client<S> {
         Box::pin(async move { self.statuses(timeout).await.1 })
     }
 
-    fn keys(&self, listing: Listing, from: Partition, records: usize) -> Call<'_, KeyPage> {
-        match listing {
-            Listing::Shown => Box::pin(self.keys_by_last_write(from, records)),
-            Listing::WithSiblings => Box::pin(self.keys(from, records)),
-            Listing::Registers(db) => Box::pin(self.register_keys(db, from, records)),
-        }
+    fn register_counts(&self, timeout: Duration) -> BoxFuture<'_, Option<Vec<u64>>> {
+        Box::pin(self.register_counts(timeout))
+    }
+
+    fn walk_keys(&self, walk: KeyWalk) -> KeyPages {
+        self.walk_keys(walk)
     }
 
     fn get(&self, key: Bytes, choice: QuorumChoice, timeout: Option<Duration>) -> Call<'static, Got> {

@@ -84,6 +84,11 @@ impl Failure {
         }
     }
 
+    /// Whether the command may succeed if it is simply repeated. A full disk needs an operator.
+    pub(crate) fn may_pass(&self) -> bool {
+        matches!(self.0.split(' ').next(), Some(UNKNOWN | "TRYAGAIN" | "CLUSTERDOWN"))
+    }
+
     pub(crate) fn text(&self) -> &str {
         &self.0
     }

@@ -37,9 +37,9 @@ pub(crate) struct FrontEnd {
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) drain: Drain,
-    /// The registers of each database, as `INFO` has last counted them.
+    /// The registers of each database, as `INFO` has last estimated them.
     pub(crate) register_counts: [AtomicU64; DATABASES as usize],
-    /// Held while they are counted.
+    /// Held while they are sampled.
     pub(crate) counting: Arc<tokio::sync::Mutex<()>>,
     /// Memory for replies.
     pub(crate) budget: Budget,

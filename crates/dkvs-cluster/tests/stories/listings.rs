@@ -14,16 +14,16 @@ use crate::register_stage::play;
 use crate::stage::{A_MOMENT, layout};
 
 /// Some keys begin with the byte at which a seek does.
-fn keys(count: u16) -> BTreeSet<Bytes> {
+pub(crate) fn keys(count: u16) -> BTreeSet<Bytes> {
     (0..count).map(|number| Bytes::copy_from_slice(&(!number).to_le_bytes())).chain([Bytes::new()]).collect()
 }
 
-async fn set_all(client: &Client<Port>, db: u8, keys: &BTreeSet<Bytes>) {
+pub(crate) async fn set_all(client: &Client<Port>, db: u8, keys: &BTreeSet<Bytes>) {
     try_join_all(keys.iter().map(|key| client.register(db, key).set("v").into_future())).await.unwrap();
 }
 
 /// All keys of a database, and the number of pages.
-async fn list(client: &Client<Port>, db: u8, records: usize) -> (BTreeSet<Bytes>, usize) {
+pub(crate) async fn list(client: &Client<Port>, db: u8, records: usize) -> (BTreeSet<Bytes>, usize) {
     let mut found = BTreeSet::new();
     let mut pages = 0;
     let mut next = Some(Partition::new(0));

@@ -7,10 +7,13 @@
 
 mod changes;
 mod clusters;
+mod counts;
 
 mod full_disks;
 mod health;
 mod listings;
+mod long_jobs;
+mod redis_stage;
 mod register_clocks;
 mod register_disks;
 mod register_stage;

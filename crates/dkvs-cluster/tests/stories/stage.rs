@@ -78,6 +78,12 @@ pub(crate) fn play_with(first: Layout, settings: fn(&mut ServerConfig), story: i
 impl Stage {
     /// Kills a server if it runs, and starts it on this disk or on a new one.
     pub(crate) async fn start(&self, server: char, disk: Option<TestDisk>) {
+        let start = if disk.is_some() { Start::Unclean } else { Start::New };
+        self.start_as(server, disk.unwrap_or_default(), start).await;
+    }
+
+    /// `start` says how the last run on this disk has ended.
+    pub(crate) async fn start_as(&self, server: char, disk: TestDisk, start: Start) {
         self.kill(server);
         let is_listed = self.first.servers.position(&name(server)).is_some();
         let ring =
@@ -88,8 +94,7 @@ impl Stage {
         (config.quorum, config.endpoint) = (quorum, endpoint());
         (config.timeout_max, config.reap_interval) = (Duration::from_secs(2), Duration::from_secs(2));
         (self.settings)(&mut config);
-        let start = if disk.is_some() { Start::Unclean } else { Start::New };
-        let (port, disk) = (self.network.port(address(server)), Arc::new(disk.unwrap_or_default()));
+        let (port, disk) = (self.network.port(address(server)), Arc::new(disk));
         let running = Server::start(port, disk.clone(), start, Vec::new(), config).await.unwrap();
         self.disks.borrow_mut().insert(server, disk);
         self.servers.borrow_mut().insert(server, running.into());

@@ -1,27 +1,19 @@
 //! `INFO`, which client libraries and monitors send when they connect.
 
 use std::fmt::Write;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::Quorum;
-use dkvs::register::Db0;
 use dkvs_commands::is;
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
-use tokio::time::timeout;
 
 use super::connection::REDIS_VERSION;
-use super::listing::count_registers;
+use super::counts::estimate_all;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::session::Caller;
-
-/// Timeout for the key count in `INFO`. Many clients send it first, so it must not wait for down servers.
-const COUNTING_MAX: Duration = Duration::from_millis(100);
 
 /// `INFO [section …]`
 pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
@@ -126,21 +118,7 @@ fn cpu_times() -> String {
 
 /// The section `Keyspace`: a field for each database that has keys.
 async fn keyspace(caller: &Caller) -> String {
-    let (quorum_keys, _) = tokio::join!(count(caller), timeout(COUNTING_MAX, count_registers(caller)));
-    let mut counts = caller.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
-    if caller.front_end.cluster.redis_db0() == Db0::Quorum {
-        counts[0] = quorum_keys;
-    }
+    let counts = estimate_all(caller).await;
     let counts = counts.iter().enumerate().filter(|(_, count)| **count > 0);
     counts.map(|(db, count)| format!("db{db}:keys={count},expires=0,avg_ttl=0 ")).collect()
-}
-
-/// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
-async fn count(caller: &Caller) -> u64 {
-    let cluster = &caller.front_end.cluster;
-    let copies = cluster.quorum(caller.quorum_choice).map_or(1, Quorum::n) as u64;
-    let counts: Vec<u64> =
-        cluster.statuses(COUNTING_MAX).await.into_iter().flatten().map(|status| status.keys).collect();
-    let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
-    (held * cluster.ring().servers().len() as u64).div_ceil((answered * copies).max(1))
 }

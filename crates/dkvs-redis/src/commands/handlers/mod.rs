@@ -3,7 +3,9 @@
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod copy;
+pub(crate) mod counts;
 pub(crate) mod extensions;
+pub(crate) mod flush;
 pub(crate) mod info;
 pub(crate) mod introspection;
 pub(crate) mod lcs;

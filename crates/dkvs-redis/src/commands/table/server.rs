@@ -2,7 +2,7 @@
 
 use super::columns::*;
 use crate::commands::handlers::{
-    config, connection, info, introspection, listing, pubsub, scripting, sentinel, server, values,
+    config, connection, counts, flush, info, introspection, pubsub, scripting, sentinel, server, values,
 };
 
 #[rustfmt::skip]
@@ -144,11 +144,11 @@ pub(super) const SERVER: &[Spec] = &[
     family("command", COMMAND_SUBCOMMANDS, Commands(introspection::every),
         "Describes the commands for programs").arity(-1),
     family("config", CONFIG_SUBCOMMANDS, Subcommand, "Has commands about settings"),
-    row("dbsize", "", READ, NONE, Keys(All, Database(listing::dbsize)),
+    row("dbsize", "", READ, NONE, Keys(All, Database(counts::dbsize)),
         "Counts the keys of the database. Over 10,000 it is an estimate").counts_as(Operation::List),
-    row("flushall", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Own(listing::flushall)),
+    row("flushall", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Own(flush::flushall)),
         "Deletes all keys, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete),
-    row("flushdb", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Database(listing::flushdb)),
+    row("flushdb", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Database(flush::flushdb)),
         "Deletes the keys of the database, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete),
     family("function", FUNCTION_SUBCOMMANDS, Subcommand, "Has commands about functions"),
     row("info", "[section ...]", TALK, NONE, Keys(All, Own(info::info)), "Describes the server and its load"),

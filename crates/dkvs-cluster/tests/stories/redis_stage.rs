@@ -1,0 +1,63 @@
+//! A Redis front end for a story, with one connection to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::{Client, WallMs};
+use dkvs_redis::Config;
+use dkvs_redis::testing::{ByteStream, Machine, serve};
+use futures::{StreamExt, stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::task::spawn_local;
+use tokio_util::sync::CancellationToken;
+
+use crate::network::Port;
+use crate::register_stage::wall_ms;
+use crate::stage::{CALLER, CLIENT, address};
+
+const REPLY_LEN_MAX: usize = 1 << 16;
+
+pub(crate) struct Redis(DuplexStream);
+
+struct StoryMachine;
+
+impl Redis {
+    pub(crate) async fn start(client: &Client<Port>) -> Self {
+        client.refresh().await.unwrap();
+        let (ours, theirs) = duplex(REPLY_LEN_MAX);
+        let connection = Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER)));
+        let connections = stream::iter([connection]).chain(stream::pending()).boxed();
+        let (config, stop) = (Config { flush: true, ..Config::default() }, CancellationToken::new());
+        spawn_local(serve(
+            Arc::new(StoryMachine),
+            address(CLIENT),
+            connections,
+            client.clone(),
+            config,
+            stop,
+        ));
+        Self(ours)
+    }
+
+    /// The lines of a short reply, joined by spaces.
+    pub(crate) async fn ask(&mut self, command: &str) -> String {
+        self.0.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
+        let mut reply = Vec::with_capacity(REPLY_LEN_MAX);
+        self.0.read_buf(&mut reply).await.unwrap();
+        String::from_utf8_lossy(&reply).trim_end().replace("\r\n", " ")
+    }
+}
+
+impl Machine for StoryMachine {
+    fn wall_ms(&self) -> WallMs {
+        wall_ms()
+    }
+
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn work_time(&self) -> Duration {
+        Duration::ZERO
+    }
+}

@@ -1,0 +1,187 @@
+//! The numbers of keys, for `INFO` and `DBSIZE`.
+//!
+//! Servers keep counts of their copies, and `INFO` adds these up. They include values that have expired but are not
+//! removed yet, and miss what an owner has missed. So `DBSIZE` lists a small database, and checks the count of a large
+//! one against a sample: keys are spread evenly over the partitions.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::register::{DATABASES, Db0};
+use dkvs::{Partition, Quorum};
+use dkvs_resp::Reply;
+use futures::future::{join_all, ready};
+use futures::{FutureExt, TryStreamExt};
+use tokio::time::timeout;
+
+use super::listing::pages;
+use crate::cluster::KeyPages;
+use crate::commands::spec::Running;
+use crate::commands::tasks::start;
+use crate::failure::Failure;
+use crate::keyspace::databases::Keyspace;
+use crate::session::Caller;
+
+/// Timeout for the servers' counts. Many clients send `INFO` first, so it must not wait for down servers.
+const COUNTING_MAX: Duration = Duration::from_millis(100);
+
+/// Servers of this protocol have registers, but keep no counts by database.
+const UNCOUNTED_PROTOCOL: u16 = 2;
+
+/// `DBSIZE` is exact up to this many keys.
+const EXACT_MAX: u64 = 10_000;
+
+/// The fewest keys in a sample. The chance that so many suggest twice the true size is below 10^-20.
+const SAMPLE_MIN: u64 = 256;
+
+/// Records in the first page of a sample. A page ends with its last whole partition.
+const SAMPLE_RECORDS: usize = 512;
+
+/// A count may differ from a sample's estimate by this many standard deviations.
+const DEVIATIONS_MAX: u64 = 3;
+
+/// `DBSIZE`
+pub(crate) fn dbsize(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result<Running, Failure> {
+    let caller = caller.clone();
+    start(async move {
+        let size = count(sample(&caller, keyspace), EXACT_MAX, kept_count(&caller, keyspace)).await?;
+        Ok(Reply::count(usize::try_from(size).unwrap_or(usize::MAX)))
+    })
+}
+
+/// Estimates the keys of each database.
+pub(super) async fn estimate_all(caller: &Caller) -> [u64; DATABASES as usize] {
+    let (quorum_keys, ()) = tokio::join!(quorum_keys(caller), update_registers(caller));
+    let mut counts = caller.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+    if caller.front_end.cluster.redis_db0() == Db0::Quorum {
+        counts[0] = quorum_keys;
+    }
+    counts
+}
+
+fn sample(caller: &Caller, keyspace: Keyspace) -> KeyPages {
+    pages(caller, keyspace, Partition::new(0), SAMPLE_RECORDS)
+}
+
+/// Counts up to `exact_max` keys, and estimates the rest. It ends early with the `kept` count, if the first keys show
+/// that there are far more, and agree with that count.
+async fn count(
+    mut pages: KeyPages,
+    exact_max: u64,
+    kept: impl Future<Output = Option<u64>>,
+) -> Result<u64, Failure> {
+    let kept = kept.shared();
+    let mut counted = 0;
+    while let Some(page) = pages.try_next().await? {
+        counted += page.keys.len() as u64;
+        let Some(next) = page.next else { break };
+        let estimate = (counted << u16::BITS) / u64::from(next.number()).max(1);
+        let is_large = counted > exact_max || (counted >= SAMPLE_MIN && estimate > 2 * exact_max);
+        if is_large
+            && let Some(kept) = kept.clone().await
+            && kept.abs_diff(estimate) <= DEVIATIONS_MAX * estimate / counted.isqrt()
+        {
+            return Ok(kept.max(counted));
+        }
+        if counted > exact_max {
+            return Ok(estimate);
+        }
+    }
+    Ok(counted)
+}
+
+/// The size of a database by the servers' counts. `None` during a membership change, which adds copies.
+async fn kept_count(caller: &Caller, keyspace: Keyspace) -> Option<u64> {
+    let cluster = &caller.front_end.cluster;
+    if cluster.ring().is_changing() {
+        return None;
+    }
+    match keyspace {
+        Keyspace::Quorum => Some(quorum_keys(caller).await),
+        Keyspace::Atomic(db) => cluster.register_counts(COUNTING_MAX).await?.get(usize::from(db)).copied(),
+    }
+}
+
+/// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
+async fn quorum_keys(caller: &Caller) -> u64 {
+    let cluster = &caller.front_end.cluster;
+    let copies = cluster.quorum(caller.quorum_choice).map_or(1, Quorum::n) as u64;
+    let counts: Vec<u64> =
+        cluster.statuses(COUNTING_MAX).await.into_iter().flatten().map(|status| status.keys).collect();
+    let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
+    (held * cluster.ring().servers().len() as u64).div_ceil((answered * copies).max(1))
+}
+
+/// Updates the front end's counts of registers. They stay as they are if no server answers.
+async fn update_registers(caller: &Caller) {
+    let front_end = &caller.front_end;
+    if front_end.cluster.ring().features().protocol() == UNCOUNTED_PROTOCOL {
+        let _ = timeout(COUNTING_MAX, sample_registers(caller)).await;
+    } else if let Some(counts) = front_end.cluster.register_counts(COUNTING_MAX).await {
+        front_end
+            .register_counts
+            .iter()
+            .zip(counts)
+            .for_each(|(last, count)| last.store(count, Ordering::Relaxed));
+    }
+}
+
+/// Samples each database. One such task runs at a time, and goes on if its caller stops waiting.
+async fn sample_registers(caller: &Caller) {
+    let (caller, counting) = (caller.clone(), caller.front_end.counting.clone());
+    if let Ok(guard) = counting.clone().try_lock_owned() {
+        tokio::spawn(async move {
+            let (caller, first) = (&caller, u8::from(caller.front_end.cluster.redis_db0() == Db0::Quorum));
+            let counts = (first..DATABASES).map(|db| async move {
+                if let Ok(count) = count(sample(caller, Keyspace::Atomic(db)), SAMPLE_MIN, ready(None)).await
+                {
+                    caller.front_end.register_counts[usize::from(db)].store(count, Ordering::Relaxed);
+                }
+            });
+            join_all(counts).await;
+            drop(guard);
+        });
+    }
+    drop(counting.lock().await);
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs::KeyPage;
+    use futures::{StreamExt, stream};
+
+    use super::*;
+
+    /// `DBSIZE` of evenly spread keys, in pages of about 500. It must need at most `pages_max` of them.
+    fn dbsize(keys: usize, kept: Option<u64>, pages_max: usize) -> u64 {
+        let step = (500 << 16) / keys;
+        let before = move |partition: usize| (keys * partition.min(1 << 16)) >> 16;
+        let page = move |from| {
+            assert!(from < step * pages_max, "too many pages");
+            let keys = vec![Bytes::new(); before(from + step) - before(from)];
+            KeyPage { keys, next: u16::try_from(from + step).ok().map(Partition::new) }
+        };
+        let pages = stream::iter((0..1 << 16).step_by(step)).map(page).map(Ok).boxed();
+        count(pages, EXACT_MAX, ready(kept)).now_or_never().unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_large_database_costs_one_page() {
+        assert_eq!(dbsize(10_000_000, Some(10_000_000), 1), 10_000_000);
+    }
+
+    #[test]
+    fn a_small_database_is_exact_whatever_servers_have_counted() {
+        for kept in [0, 10_001, 10_000_000] {
+            assert_eq!([1, 10_000].map(|keys| dbsize(keys, Some(kept), 21)), [1, 10_000]);
+        }
+    }
+
+    #[test]
+    fn a_longer_sample_replaces_a_count_that_is_missing_or_far_off() {
+        for kept in [None, Some(700_000), Some(2_000_000)] {
+            assert!(dbsize(1_000_000, kept, 21).abs_diff(1_000_000) < 1_000);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! `FLUSHDB` and `FLUSHALL`: they delete the keys page by page, not atomically.
+//!
+//! Among millions of deletes some fail, so each is retried. One that is repeated may also remove a value that was
+//! written since the flush began, as any delete of the flush may.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::register::DATABASES;
+use dkvs::{KeyWalk, Listing};
+use dkvs_commands::{Command, is};
+use dkvs_metrics::Outcome;
+use dkvs_resp::Reply;
+use futures::StreamExt;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Change;
+use crate::commands::execute::run_step;
+use crate::commands::spec::Running;
+use crate::commands::tasks::{all_written, each, start};
+use crate::failure::Failure;
+use crate::keyspace::databases::Keyspace;
+use crate::session::Caller;
+
+/// How long a delete is retried after its first failure.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The flush of one database.
+struct Flush<'a> {
+    caller: &'a Caller,
+    keyspace: Keyspace,
+    may_have_deleted: AtomicBool,
+    /// Set when a delete has failed for good. No further one begins.
+    has_failed: AtomicBool,
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`
+pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
+    check_flush(caller, arguments)?;
+    let caller = caller.clone();
+    start(async move { flush(&caller, keyspace).await.map(|()| Reply::OK) })
+}
+
+/// `FLUSHALL [ASYNC | SYNC]`: all databases. While database 0 is atomic, quorum keys are in none.
+pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    check_flush(caller, arguments)?;
+    let caller = caller.clone();
+    start(async move {
+        let cluster = &caller.front_end.cluster;
+        if !cluster.has_registers() {
+            cluster.refresh().await;
+        }
+        let db0 = caller.front_end.databases.await_db0().await?;
+        let others = 1..if cluster.has_registers() { DATABASES } else { 1 };
+        let keyspaces: Vec<_> = others.map(Keyspace::Atomic).chain([db0]).collect();
+        all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
+        Ok(Reply::OK)
+    })
+}
+
+fn check_flush(caller: &Caller, arguments: &[Bytes]) -> Result<(), Failure> {
+    match &arguments[1..] {
+        [] => {}
+        [option] if is(option, "ASYNC") || is(option, "SYNC") => {}
+        _ => return Err(Failure::SYNTAX),
+    }
+    if !caller.front_end.config.flush {
+        return Err(Failure::fixed(
+            "ERR deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
+        ));
+    }
+    Ok(())
+}
+
+async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
+    let flush = Flush { caller, keyspace, may_have_deleted: false.into(), has_failed: false.into() };
+    let ended = flush.run().await;
+    if flush.may_have_deleted.into_inner() { ended.map_err(Failure::after_others) } else { ended }
+}
+
+impl Flush<'_> {
+    async fn run(&self) -> Result<(), Failure> {
+        let listing = match self.keyspace {
+            // Also the keys that `GET` does not find, but that have an older sibling.
+            Keyspace::Quorum => Listing::Keys,
+            Keyspace::Atomic(db) => Listing::Registers(db),
+        };
+        let mut pages = self.caller.front_end.cluster.walk_keys(KeyWalk::of(listing));
+        while let Some(page) = pages.next().await {
+            each(page?.keys, |key| self.retry_delete(key)).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    async fn retry_delete(&self, key: Bytes) -> Result<(), Failure> {
+        let mut first_failure = None;
+        while !self.has_failed.load(Ordering::Relaxed) {
+            let failure = self.delete(key.clone()).await.err();
+            let may_have_deleted =
+                failure.as_ref().is_none_or(|failure| failure.outcome() == Outcome::Unknown);
+            self.may_have_deleted.fetch_or(may_have_deleted, Ordering::Relaxed);
+            let Some(failure) = failure else { break };
+            if !failure.may_pass()
+                || first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME_MAX
+            {
+                self.has_failed.store(true, Ordering::Relaxed);
+                return Err(failure);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, key: Bytes) -> Result<(), Failure> {
+        if self.keyspace == Keyspace::Quorum {
+            return self.caller.put(Change::delete(key)).await.map(drop);
+        }
+        self.caller.changed_register();
+        run_step(self.caller, self.keyspace, key, Command::DELETE).await.map(drop)
+    }
+}
