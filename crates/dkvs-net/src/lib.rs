@@ -68,7 +68,7 @@ pub use event_loop::others_first;
 pub use link::local::LocalServer;
 pub use packer::{Capacity, Packed, Packer};
 pub use port::{Bound, Port, resolve};
-pub use rpc::client::{Answered, CallError, CallOptions, Calling};
+pub use rpc::client::{Answered, CallError, CallOptions, Calling, Extension};
 pub use rpc::endpoint::Endpoint;
 pub use rpc::lease::Lease;
 pub use rpc::server::{Arrived, Reach, Responder, Server, Service};

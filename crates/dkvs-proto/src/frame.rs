@@ -28,6 +28,9 @@ pub const OLDEST_LEN: usize = 8;
 /// The body of [`Kind::UseStream`] from a server that accepts *links*: connections that many calls share.
 pub const ACCEPTS_LINKS: &[u8] = &[1];
 
+/// The same in answer to a probe for a request that the server is executing.
+pub const IS_EXECUTING: &[u8] = &[1, 1];
+
 /// The kind of a message. Answers have the top bit set, notices of the transport the top two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

@@ -121,7 +121,8 @@ impl Request {
                 | ClientRequest::FrontEnd(_),
             ) => true,
             Self::Replica(request) => match request.ask {
-                Ask::Merge { .. } | Ask::Fetch { .. } | Ask::Ping => false,
+                Ask::Ping => false,
+                Ask::Merge { .. } | Ask::Fetch { .. } => true,
                 Ask::View { .. } | Ask::Join(_) | Ask::Vote { .. } => true,
                 Ask::CountOf(_) => false,
                 Ask::Count | Ask::Counts(_) => true,

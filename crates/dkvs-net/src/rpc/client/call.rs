@@ -5,11 +5,11 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, Kind};
+use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::Body;
+use super::{Body, Extension};
 use crate::link::local::Said;
 use crate::rpc::lease::{Lease, expires};
 use crate::seal::channels::ChannelInfo;
@@ -60,6 +60,8 @@ pub(crate) struct Ended {
     pub(crate) lane: Lane,
     pub(crate) times_sent: u32,
     pub(crate) is_busy: bool,
+    /// With its extensions.
+    pub(crate) deadline: Instant,
 }
 
 #[derive(Debug)]
@@ -73,6 +75,9 @@ pub(crate) struct Call {
     pub(super) began: Instant,
     /// When the caller gives up.
     pub(super) deadline: Instant,
+    pub(super) extension: Option<Extension>,
+    /// Whether it has a connection of its own. That may be stuck while the server answers probes.
+    pub(super) is_on_stream: bool,
     /// When the caller gives up if the server shows no sign of life.
     pub(super) silent_at: Instant,
     /// After a sign of life, this much silence still ends the call.
@@ -114,6 +119,21 @@ impl Call {
         within.map_or(own, |within| within.min(own))
     }
 
+    /// Does not count a pause of this process against the server, if the deadline is extensible. Timers that are more
+    /// than `late_max` behind show such a pause.
+    pub(super) fn allow_for_pause(&mut self, now: Instant, late_max: Duration) {
+        if self.extension.is_some() && now > self.repeat_at + late_max {
+            self.extend(now);
+            self.silent_at = self.deadline.min(self.silent_at + (now - self.repeat_at));
+        }
+    }
+
+    fn extend(&mut self, now: Instant) {
+        if let Some(extension) = self.extension {
+            self.deadline = extension.apply(self.deadline, now);
+        }
+    }
+
     /// Queues the call's datagram if there is a channel, and a hello if the channel is missing or old.
     pub(super) fn send(
         &mut self,
@@ -140,8 +160,13 @@ impl Call {
     }
 
     /// Applies an answer or a notice. A notice about a probe says nothing about the request on the link.
-    pub(super) fn heard(&mut self, said: Said, is_by_link: bool, woken: &mut Woken) {
+    pub(super) fn heard(&mut self, now: Instant, said: Said, is_by_link: bool, woken: &mut Woken) {
         self.sign_of_life = true;
+        if !self.is_on_stream
+            || matches!(&said, Said::Encoded(Kind::UseStream, body) if body.starts_with(IS_EXECUTING))
+        {
+            self.extend(now);
+        }
         if self.has_lost_link {
             return self.end(End::LinkBroken, woken);
         }

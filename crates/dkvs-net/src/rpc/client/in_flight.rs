@@ -47,6 +47,9 @@ const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
 /// A server counts as busy for this long after its last `Busy`.
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
+/// A timer that is later than this shows that the process has stood still.
+const LATE_MAX: Duration = Duration::from_millis(100);
+
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     /// The session of the server process that got the requests; 0 before the first handshake.
@@ -140,6 +143,8 @@ impl Peers {
             is_short_only,
             began: now,
             deadline,
+            extension: question.extension,
+            is_on_stream: false,
             silent_at: silence.map_or(deadline, |silence| deadline.min(now + silence)),
             failover_after: question.failover_after.filter(|_| question.is_idempotent),
             within: within.clone(),
@@ -200,13 +205,13 @@ impl Peers {
         let call = place.get_mut();
         match std::mem::replace(&mut call.state, CallState::Over) {
             CallState::Ended(end) => {
-                let Call { lane, times_sent, is_busy, .. } = **call;
+                let Call { lane, times_sent, is_busy, deadline, .. } = **call;
                 if let End::Heard(Heard::Answer(..)) = end {
                     place.remove();
                     self.in_flight -= 1;
                     self.calls_gauge.set(self.in_flight);
                 }
-                Poll::Ready(Ended { end, lane, times_sent, is_busy })
+                Poll::Ready(Ended { end, lane, times_sent, is_busy, deadline })
             }
             CallState::Waiting(Some(waker)) if waker.will_wake(cx.waker()) => {
                 call.state = CallState::Waiting(Some(waker));
@@ -258,6 +263,37 @@ impl Peers {
             peer.unheard.get_or_insert(now);
         }
         peer.silence
+    }
+
+    /// Renews the lease of an extensible call that is on TCP, whenever that is due. The answer extends its deadline.
+    /// Returns when to call this again, or `None` once the deadline has passed.
+    pub(crate) fn renew(
+        &mut self,
+        to: SocketAddr,
+        id: u64,
+        channels: &Channels,
+        outbox: &mut Outbox,
+    ) -> Option<Instant> {
+        let (now, peer) = (Instant::now(), self.peers.get_mut(&to)?);
+        let call = peer.calls.get_mut(&id)?;
+        call.allow_for_pause(now, LATE_MAX);
+        if now >= call.deadline {
+            return None;
+        }
+        if now >= call.repeat_at {
+            call.pause = (call.pause * 2).min(self.pause_max);
+            (call.lane, call.repeat_at) = (Lane::Announced, now + call.pause);
+            call.send(now, (to, id), channels.info(to, now), false, outbox);
+            peer.unheard.get_or_insert(now);
+        }
+        Some(call.repeat_at.min(call.deadline))
+    }
+
+    /// Notes that a call takes a connection of its own now. Returns its deadline.
+    pub(crate) fn take_stream(&mut self, to: SocketAddr, id: u64) -> Option<Instant> {
+        let call = self.peers.get_mut(&to)?.calls.get_mut(&id)?;
+        call.is_on_stream = true;
+        Some(call.deadline)
     }
 
     /// The oldest id that waits for an answer from `to`.
@@ -335,6 +371,7 @@ impl Peers {
                 if !call.is_waiting() {
                     continue;
                 }
+                call.allow_for_pause(now, *pause_max / 2 + LATE_MAX);
                 if now >= call.deadline {
                     call.end(End::TimedOut(now - call.began), woken);
                 } else if now >= call.silent_at && !call.sign_of_life {
@@ -387,7 +424,7 @@ impl Peer {
         if matches!(said, Said::Encoded(Kind::Busy, _)) {
             self.busy_until = Some(now + BUSY_MEMORY);
         }
-        self.calls.get_mut(&id).map(|call| call.heard(said, is_by_link, woken)).is_some()
+        self.calls.get_mut(&id).map(|call| call.heard(now, said, is_by_link, woken)).is_some()
     }
 
     /// Closes the link. Its calls go on without it.

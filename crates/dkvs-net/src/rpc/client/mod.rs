@@ -5,7 +5,8 @@
 //! of its own. The reply to the announcement shows that the server is up and has capacity.
 //!
 //! After a sign of life, a call waits until its deadline. A call [with failover](Calling::with_failover) also ends if
-//! the server falls silent later, where that is safe.
+//! the server falls silent later, where that is safe. In a call [with an extension](Calling::with_extension), each sign
+//! of life moves the deadline.
 //!
 //! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each link and each exchange by
 //! TCP is a task on the same runtime.
@@ -78,6 +79,26 @@ impl CallOptions {
     #[must_use]
     pub fn until(deadline: Instant) -> Self {
         Self { deadline, silence: None, within: None, passed_on: false, is_short_only: false }
+    }
+}
+
+/// How signs of life move a deadline.
+///
+/// A lease still ends with the deadline of the moment at which it is sent. So no message lives longer than a `step`,
+/// and no request starts after its call has timed out.
+#[derive(Clone, Copy, Debug)]
+pub struct Extension {
+    /// The time that is left after each sign.
+    pub step: Duration,
+    /// No sign moves the deadline beyond this.
+    pub limit: Instant,
+}
+
+impl Extension {
+    /// The deadline after a sign of life at `now`.
+    #[must_use]
+    pub fn apply(self, deadline: Instant, now: Instant) -> Instant {
+        deadline.max(self.limit.min(now + self.step))
     }
 }
 
@@ -157,8 +178,15 @@ impl<S: Socket> Endpoint<S> {
     #[deprecated(note = "use `ask`")]
     pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, options: CallOptions) -> Calling<S> {
         let body = Body::Encoded(body);
-        let question =
-            Question { kind, body, options, wants_stream: false, is_idempotent: false, failover_after: None };
+        let question = Question {
+            kind,
+            body,
+            options,
+            wants_stream: false,
+            is_idempotent: false,
+            failover_after: None,
+            extension: None,
+        };
         self.begin(to, question)
     }
 
@@ -171,7 +199,15 @@ impl<S: Socket> Endpoint<S> {
         } else {
             Body::Message { len: request.encoded_len(), request: Arc::new(request.into_owned()) }
         };
-        Question { kind, body, options, wants_stream: false, is_idempotent, failover_after: None }
+        Question {
+            kind,
+            body,
+            options,
+            wants_stream: false,
+            is_idempotent,
+            failover_after: None,
+            extension: None,
+        }
     }
 
     /// Calls `to` by TCP, for a request whose answer is known to be long.
@@ -206,6 +242,7 @@ struct Question {
     is_idempotent: bool,
     /// The silence that ends the call even after a sign of life.
     failover_after: Option<Duration>,
+    extension: Option<Extension>,
 }
 
 /// The body of a request.
@@ -264,6 +301,12 @@ impl<S: Socket> Calling<S> {
     /// server may then start it at any time up to the deadline.
     pub fn with_failover(mut self, has_alternative: bool) -> Self {
         self.question.failover_after = self.question.options.silence.filter(|_| has_alternative);
+        self
+    }
+
+    /// Waits beyond [`CallOptions::deadline`] for a server that is slow, but keeps acknowledging the request.
+    pub fn with_extension(mut self, extension: Option<Extension>) -> Self {
+        self.question.extension = extension;
         self
     }
 }
@@ -339,18 +382,19 @@ impl<S: Socket> InFlight<S> {
         self.id.is_some()
     }
 
-    fn forget(&mut self) {
-        if let Some(id) = self.id.take() {
-            drop(self.shared.with(|Datagrams { peers, .. }| peers.forget(self.to, id)));
-        }
+    /// Removes the call. Returns its last deadline.
+    fn forget(&mut self) -> Option<Instant> {
+        let id = self.id.take()?;
+        self.shared.with(|Datagrams { peers, .. }| peers.forget(self.to, id)).map(|call| call.deadline)
     }
 
     /// The slow path, for a call whose first attempt ended without an answer: switches to TCP, retries, or fails.
-    async fn go_on(mut self, mut ended: Ended, question: Question) -> Result<Answered, CallError> {
+    async fn go_on(mut self, mut ended: Ended, mut question: Question) -> Result<Answered, CallError> {
         let mut copies = Copies::default();
         let mut has_expired = false;
         loop {
-            let Ended { end, lane, times_sent, is_busy } = ended;
+            let Ended { end, lane, times_sent, is_busy, deadline } = ended;
+            question.options.deadline = deadline;
             let was_sent = lane != Lane::Announced && times_sent > 0;
             copies.is_busy |= is_busy;
             match (lane, &end) {
@@ -402,7 +446,7 @@ impl<S: Socket> InFlight<S> {
                     OnStream::Expired => return Err(copies.refused()),
                 }
             }
-            self.forget();
+            question.options.deadline = self.forget().unwrap_or(deadline);
             if !self.begin(&question, None) {
                 return Err(if copies.any() { copies.refused() } else { CallError::Full });
             }

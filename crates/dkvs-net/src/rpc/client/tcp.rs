@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_proto::frame::{Frame, Kind};
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Answered, CallError, CallOptions, Copies, InFlight, Question, read_answer};
+use super::{Answered, CallError, Copies, InFlight, Question, read_answer};
 use crate::event_loop::Shared;
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
@@ -61,11 +61,11 @@ impl<S: Socket> InFlight<S> {
         let (shared, to, mut left) = (self.shared.clone(), self.to, copies.clone());
         let runtime = shared.runtime.clone();
         let asking = runtime.spawn(async move {
-            let Question { kind, body, options, is_idempotent, failover_after, .. } = question;
-            let body = body.encoded();
+            let Question { kind, is_idempotent, failover_after, .. } = question;
+            let body = question.body.encoded();
             let frame = Frame { kind, id, expires: 0, body: &body };
             let was_sent = AtomicBool::new(left.any());
-            let asking = shared.ask_by_stream(to, frame, &options, &mut left, &was_sent);
+            let asking = shared.ask_by_stream(to, frame, &question, &mut left, &was_sent);
             let silent = async {
                 let silence = shared.until_silent(to, id, failover_after?).await;
                 if was_sent.load(Ordering::Relaxed) {
@@ -77,7 +77,8 @@ impl<S: Socket> InFlight<S> {
             let asked = tokio::select! {
                 biased;
                 () = shared.closed.cancelled() => Err(CallError::Closed),
-                asked = timeout_at(options.deadline, asking) => asked.unwrap_or(Err(CallError::TimedOut)),
+                asked = asking => asked,
+                () = shared.until_deadline(to, id, &question) => Err(CallError::TimedOut),
                 Some(error) = silent => Err(error),
             };
             (asked, left)
@@ -90,6 +91,18 @@ impl<S: Socket> InFlight<S> {
 }
 
 impl<S: Socket> Shared<S> {
+    /// Waits for the end of a call's time, with all its extensions.
+    async fn until_deadline(&self, to: SocketAddr, id: u64, question: &Question) {
+        if question.extension.is_none() {
+            return sleep_until(question.options.deadline).await;
+        }
+        while let Some(next) =
+            self.with(|Datagrams { peers, channels, outbox, .. }| peers.renew(to, id, channels, outbox))
+        {
+            sleep_until(next).await;
+        }
+    }
+
     /// Probes a server until it has been silent for `silence_max`. Returns the length of the silence.
     async fn until_silent(&self, to: SocketAddr, id: u64, silence_max: Duration) -> Duration {
         let interval = (silence_max / PROBES_PER_SILENCE).max(PROBE_INTERVAL_MIN);
@@ -110,7 +123,7 @@ impl<S: Socket> Shared<S> {
         self: &Arc<Self>,
         to: SocketAddr,
         frame: Frame<'_>,
-        options: &CallOptions,
+        Question { options, extension, .. }: &Question,
         copies: &mut Copies,
         was_sent: &AtomicBool,
     ) -> Result<OnStream, CallError> {
@@ -119,9 +132,12 @@ impl<S: Socket> Shared<S> {
         let (start, permits) = (Instant::now(), self.stream_permits.of(to, purpose, &self.config));
         let total = &self.stream_permits.total;
         let both = async { (permits.take(1).await, total.take(1).await) };
-        let permit = timeout_at(halfway(options.deadline), both).await;
+        let latest = extension.map_or(options.deadline, |extension| extension.limit.max(options.deadline));
+        let permit = timeout_at(halfway(latest), both).await;
         copies.is_busy |= start.elapsed() >= BUSY_WAIT;
         let _permit = permit.map_err(|_| copies.refused())?;
+        let deadline =
+            self.with(|Datagrams { peers, .. }| peers.take_stream(to, frame.id)).unwrap_or(options.deadline);
         let mut has_new_one_broken = false;
         loop {
             // The server has just answered by UDP, so there should be a channel.
@@ -134,7 +150,7 @@ impl<S: Socket> Shared<S> {
                 None => {
                     // Idle connections count against the limit too, so they must fit in the unused permits.
                     self.idle_streams.trim(total.limit() - total.taken());
-                    let connected = self.connect(to, options.deadline).await;
+                    let connected = self.connect(to, deadline).await;
                     let connected = connected.map_err(|error| copies.not_connected(to, error))?;
                     let hello = self.with(|Datagrams { channels, .. }| channels.hello_by_stream(0));
                     stream::connect(connected, hello).await.inspect(|_| self.close_when_old(to))

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_metrics::{Budget, Level};
-use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, Kind};
+use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
 use dkvs_proto::message::Request;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -288,8 +288,9 @@ impl<S: Socket> Serving<S> {
         if !self.clock.lease(frame.expires, now).holds_at(now) {
             return self.expired(now, frame.id, caller);
         }
-        self.sessions.borrow().extend(session, frame.id, frame.expires, now);
-        if self.is_closing.get() || self.budgets(frame.kind).stream_bytes.is_used_up() {
+        if self.sessions.borrow().extend(session, frame.id, frame.expires, now) {
+            self.notice(frame.id, Kind::UseStream, Bytes::from_static(IS_EXECUTING), caller);
+        } else if self.is_closing.get() || self.budgets(frame.kind).stream_bytes.is_used_up() {
             self.overloaded(frame.id, caller);
         } else {
             self.notice(frame.id, Kind::UseStream, Bytes::from_static(ACCEPTS_LINKS), caller);

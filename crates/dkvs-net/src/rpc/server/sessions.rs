@@ -152,9 +152,9 @@ impl Sessions {
         Admission::Execute
     }
 
-    /// Extends the lease of a request in progress, if there is one.
-    pub(crate) fn extend(&self, session: u64, id: u64, expires: u64, now: Instant) {
-        self.underway.get(&(session, id)).inspect(|begun| begun.lease.extend(expires, now));
+    /// Extends the lease of a request in progress. Returns whether there is one.
+    pub(crate) fn extend(&self, session: u64, id: u64, expires: u64, now: Instant) -> bool {
+        self.underway.get(&(session, id)).inspect(|begun| begun.lease.extend(expires, now)).is_some()
     }
 
     /// Reserves an entry for a put's answer. Returns false if there is none.
