@@ -158,13 +158,3 @@ impl std::fmt::Debug for ServerConfig {
         write!(f, "ServerConfig({:?} of {})", self.me, self.ring.id())
     }
 }
-
-/// A tenth of the timeout is reserved for the reply to the client.
-const REPORT_SHARE: u32 = 10;
-const REPORT_MAX: Duration = Duration::from_millis(100);
-
-/// The time for a request with this timeout, less the time for its answer.
-pub(crate) fn time_left(timeout_ms: u32, timeout_max: Duration) -> Duration {
-    let timeout = Duration::from_millis(timeout_ms.into()).min(timeout_max);
-    timeout - (timeout / REPORT_SHARE).min(REPORT_MAX)
-}

@@ -54,6 +54,8 @@ mod rollback_detection;
 mod clock_witness;
 mod cluster_clock;
 
+mod deadline;
+
 mod owners;
 
 mod peers;

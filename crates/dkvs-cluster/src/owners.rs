@@ -18,8 +18,9 @@ use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Replica, ReplicaError, Terms};
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
+use crate::deadline::CallDeadline;
 use crate::peers::{Peers, another_question};
 
 /// Concurrent key loads per batch. They reach the disk as one group.
@@ -49,7 +50,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         key: Bytes,
         record: Bytes,
         terms: Terms,
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
         if server == self.peers.me {
             return self.here(deadline, self.merge_here(&key, &record, terms)).await;
@@ -63,7 +64,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         server: ServerIndex,
         mut entries: Vec<Entry>,
         Terms { durability, cause, copies }: Terms,
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
         let ask = if copies > 0 {
             Ask::MergeExtra { entries, durability, cause, copies }
@@ -95,7 +96,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         key: Bytes,
         record: Bytes,
         terms: Terms,
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
         let Terms { durability, cause, .. } = terms;
         merged(
@@ -111,7 +112,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         server: ServerIndex,
         key: Bytes,
         known: (EntryHash, &Record),
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
     ) -> Result<Copy, OwnerAnswer> {
         if server == self.peers.me {
             let stored = self.here(deadline, self.replica.fetch(&key)).await?;
@@ -144,7 +145,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         &self,
         server: ServerIndex,
         key: Bytes,
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
     ) -> Result<Record, OwnerAnswer> {
         if server == self.peers.me {
             return self.here(deadline, self.replica.fetch_hints(&key)).await;
@@ -221,10 +222,10 @@ impl<S: Socket, T: Store> Owners<S, T> {
     /// Runs local work with the deadline and error type of a remote call.
     async fn here<A>(
         &self,
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
         work: impl Future<Output = Result<A, ReplicaError>>,
     ) -> Result<A, OwnerAnswer> {
-        match timeout_at(deadline, work).await {
+        match timeout_at(deadline.into().latest(), work).await {
             Ok(done) => done.map_err(told),
             Err(_) => Err(OwnerAnswer::TimedOut),
         }

@@ -41,11 +41,11 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let mut route = Route::new(candidates, true);
         let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
         while let Some(owner) = route.next_server() {
-            let left = times.deadline.saturating_duration_since(Instant::now());
+            let left = times.deadline.regular.saturating_duration_since(Instant::now());
             let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
             let request = ClientRequest::Put(Put { timeout_ms, forwarded: true, ..put.clone() });
             let within = Some(lease.clone());
-            let options = CallOptions { silence, within, ..CallOptions::until(times.deadline) };
+            let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
             let began = peers.begin();
             let answer = match peers.addresses.current(owner) {
                 Ok(to) => {

@@ -16,7 +16,7 @@ use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::{Answer, Progress, Quorum};
 use dkvs_core::ring::placement::copies_asked;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
+use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
 use dkvs_proto::record;
@@ -29,6 +29,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{Coordinator, READ_BYTES_MAX, Times, missed, number, on_one_ring, stand_ins};
+use crate::deadline::CallDeadline;
 use crate::owners::{Copy, told};
 
 /// Delay before retrying a get that hit a corrupt copy.
@@ -42,7 +43,7 @@ enum Event {
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Retries briefly if a corrupt copy breaks the quorum, as corruption repair usually takes milliseconds.
-    pub(crate) async fn get(self: &Rc<Self>, get: Get) -> Result<ClientAnswer, Failure> {
+    pub(crate) async fn get(self: &Rc<Self>, get: Get, lease: &Lease) -> Result<ClientAnswer, Failure> {
         let times = self.times(get.timeout_ms);
         let needs_repair = |failure: &Failure| match failure {
             Failure::Quorum(missed) => {
@@ -54,7 +55,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         loop {
             let done = tokio::select! {
                 biased;
-                done = self.try_get(&get, times) => done,
+                done = self.try_get(&get, times, lease) => done,
                 () = peers.over.cancelled() => Err(peers.check().err().map_or_else(stopping, Failure::Refused)),
             };
             match done {
@@ -66,7 +67,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    async fn try_get(self: &Rc<Self>, get: &Get, times: Times) -> Result<ClientAnswer, Failure> {
+    async fn try_get(
+        self: &Rc<Self>,
+        get: &Get,
+        times: Times,
+        lease: &Lease,
+    ) -> Result<ClientAnswer, Failure> {
         let quorums = self.quorums(get.n, get.r, 1).map_err(Failure::Refused)?;
         let slots = self.slots(&get.key, &quorums, get.sloppy);
         let (owns, needed) = (slots.has(self.owners.peers.me), Needed::of(&quorums, Quorum::r));
@@ -91,7 +97,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let len = known.1.value_len().min(READ_BYTES_MAX);
         let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
         let terms = Terms { copies: copies_asked(&self.owners.peers.ring, &quorums), ..Terms::BACKGROUND };
-        self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, times).await;
+        self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, (times, lease)).await;
 
         let stand_ins = stand_ins(read.stand_ins());
         let (Progress::Reached, Some(target)) = (read.progress(), read.target()) else {
@@ -117,25 +123,32 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         read: &mut Read<OwnerAnswer>,
         known: &Rc<(EntryHash, Record)>,
         is_slow: bool,
-        times: Times,
+        (times, lease): (Times, &Lease),
     ) {
+        let deadline = || times.deadline.of_call(lease);
         let mut under_way = FuturesUnordered::new();
         if is_slow {
             // The other owners may answer before this server's disk.
-            under_way.push(self.fetch(key, self.owners.peers.me, known, times));
+            under_way.push(self.fetch(key, self.owners.peers.me, known, deadline()));
         }
         let mut time = Box::pin(sleep_until(times.impatient));
         let mut is_patient = true;
         loop {
             match read.next(|server| self.owners.peers.is_up(server)) {
                 ReadStep::Answer => return,
-                ReadStep::Fetch(server) => under_way.push(self.fetch(key, server, known, times)),
+                ReadStep::Fetch(server) => under_way.push(self.fetch(key, server, known, deadline())),
                 ReadStep::FetchHints { owner, server } => {
-                    under_way.push(self.fetch_hints(key, owner, server, times));
+                    under_way.push(self.fetch_hints(key, owner, server, deadline()));
                 }
                 ReadStep::Repair(server) => match read.target().filter(|target| target.fits()) {
                     Some(target) => {
-                        under_way.push(self.repair(key, server, record::to_vec(target).into(), terms, times));
+                        under_way.push(self.repair(
+                            key,
+                            server,
+                            record::to_vec(target).into(),
+                            terms,
+                            deadline(),
+                        ));
                     }
                     // The merged record is too large to encode, so no owner could store it. The get is refused.
                     None => return,
@@ -158,7 +171,9 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     () = &mut time => {
                         if std::mem::take(&mut is_patient) {
                             read.impatient();
-                            time.as_mut().reset(times.deadline);
+                            time.as_mut().reset(times.deadline.regular);
+                        } else if let Some(later) = times.deadline.renewed(lease, time.deadline()) {
+                            time.as_mut().reset(later);
                         } else {
                             read.time_is_up();
                         }
@@ -173,13 +188,13 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         key: &Bytes,
         server: ServerIndex,
         known: &Rc<(EntryHash, Record)>,
-        times: Times,
+        deadline: CallDeadline,
     ) -> LocalBoxFuture<'static, Event> {
         let (coordinator, key, known) = (self.clone(), key.clone(), known.clone());
         Box::pin(async move {
             let known = (known.0, &known.1);
-            let fetch = || coordinator.owners.fetch(server, key.clone(), known, times.deadline);
-            let copy = on_one_ring(times.deadline, fetch).await;
+            let fetch = || coordinator.owners.fetch(server, key.clone(), known, deadline);
+            let copy = on_one_ring(deadline.at, fetch).await;
             let record = copy.and_then(|copy| match copy {
                 Copy::Whole(record) => Ok(record),
                 Copy::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
@@ -193,12 +208,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         key: &Bytes,
         owner: ServerIndex,
         server: ServerIndex,
-        times: Times,
+        deadline: CallDeadline,
     ) -> LocalBoxFuture<'static, Event> {
         let (coordinator, key) = (self.clone(), key.clone());
         Box::pin(async move {
-            let fetch = || coordinator.owners.fetch_hints(server, key.clone(), times.deadline);
-            let hints = on_one_ring(times.deadline, fetch).await;
+            let fetch = || coordinator.owners.fetch_hints(server, key.clone(), deadline);
+            let hints = on_one_ring(deadline.at, fetch).await;
             Event::HintsFetched { owner, server, hints }
         })
     }
@@ -209,15 +224,15 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         server: ServerIndex,
         record: Bytes,
         terms: Terms,
-        times: Times,
+        deadline: CallDeadline,
     ) -> LocalBoxFuture<'static, Event> {
         let (coordinator, key) = (self.clone(), key.clone());
         Box::pin(async move {
             let merge = || {
                 let (key, record) = (key.clone(), record.clone());
-                coordinator.owners.merge(server, key, record, terms, times.deadline)
+                coordinator.owners.merge(server, key, record, terms, deadline)
             };
-            Event::Repaired(server, on_one_ring(times.deadline, merge).await.map(drop))
+            Event::Repaired(server, on_one_ring(deadline.at, merge).await.map(drop))
         })
     }
 }

@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::put_batch::Arrived;
-use crate::config::time_left;
+use crate::deadline::Deadline;
 use crate::owners::Owners;
 
 /// An owner may be silent for a quarter of the time. Then a stand-in may replace it, or a forwarded put fails over.
@@ -83,7 +83,7 @@ pub(crate) struct Coordinator<S: Socket, T> {
 struct Times {
     start: Instant,
     impatient: Instant,
-    deadline: Instant,
+    deadline: Deadline,
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
@@ -132,8 +132,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
 
     fn times(&self, timeout_ms: u32) -> Times {
         let start = Instant::now();
-        let left = time_left(timeout_ms, self.timeout_max);
-        Times { start, impatient: start + (left / SILENCE_SHARE).min(SILENCE_MAX), deadline: start + left }
+        let deadline = Deadline::new(start, timeout_ms, self.timeout_max);
+        Times { start, impatient: start + (deadline.span() / SILENCE_SHARE).min(SILENCE_MAX), deadline }
     }
 
     /// The quorums of a request, one per active layout. 0 selects the layout's default.
@@ -200,7 +200,7 @@ fn missed<'a>(
     stand_ins: Vec<StandIn>,
     times: Times,
 ) -> Failure {
-    let is_over = Instant::now() >= times.deadline;
+    let is_over = Instant::now() >= times.deadline.regular;
     let part = |(server, answer)| match answer {
         Answer::Waiting => is_over.then_some((server, OwnerAnswer::TimedOut)),
         Answer::Ok => Some((server, OwnerAnswer::Ok)),

@@ -40,7 +40,7 @@ use dkvs_storage::{Store, StoreError};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio::time::{sleep_until, timeout_at};
+use tokio::time::sleep_until;
 
 use super::forward::InVain;
 use super::{Coordinator, Times, missed, number, on_one_ring, stand_ins};
@@ -76,7 +76,7 @@ pub(super) struct Coordinated {
     pub(super) terms: Terms,
     /// Set if this server is a stand-in. The events then go into the hint for this owner.
     hint_for: Option<Target>,
-    lease: Lease,
+    pub(super) lease: Lease,
     /// The client's ring. The reply names servers by their indices in it.
     ring: Arc<Ring>,
 }
@@ -141,11 +141,11 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             }
         }
         let in_use = self.owners.replica.in_use().begin(&put.key);
-        let sent = match timeout_at(times.deadline, self.load(&put.key, hint_for)).await {
-            Ok(loaded) => loaded
+        let sent = match times.deadline.run(&lease, self.load(&put.key, hint_for)).await {
+            Some(loaded) => loaded
                 .map_err(ReplicaError::refusal)
                 .and_then(|()| self.admit(put, lease, (slots, &quorums), hint_for, times, in_use)),
-            Err(_) => return Err(self.too_late(number(quorums[0].w()), times)),
+            None => return Err(self.too_late(number(quorums[0].w()), times)),
         };
         // A refusal would promise that nothing was written, but an owner may have run the forwarded put.
         let sent = sent.map_err(|refusal| in_vain.unwrap_or(Failure::Refused(refusal)))?;
@@ -311,7 +311,9 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     () = &mut time, if !is_over => {
                         if std::mem::take(&mut is_patient) {
                             write.impatient();
-                            time.as_mut().reset(times.deadline);
+                            time.as_mut().reset(times.deadline.regular);
+                        } else if let Some(later) = times.deadline.renewed(&put.lease, time.deadline()) {
+                            time.as_mut().reset(later);
                         } else {
                             is_over = true;
                             write.time_is_up();
@@ -396,9 +398,10 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     ) -> LocalBoxFuture<'static, Event> {
         let (owners, key, record, terms) =
             (self.owners.clone(), put.key.clone(), made.record.clone(), put.terms);
+        let deadline = times.deadline.of_call(&put.lease);
         Box::pin(async move {
-            let merge = || owners.merge(owner, key.clone(), record.clone(), terms, times.deadline);
-            Event::Merged(owner, on_one_ring(times.deadline, merge).await)
+            let merge = || owners.merge(owner, key.clone(), record.clone(), terms, deadline);
+            Event::Merged(owner, on_one_ring(deadline.at, merge).await)
         })
     }
 
@@ -412,10 +415,10 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     ) -> LocalBoxFuture<'static, Event> {
         let (owners, key, record, terms) =
             (self.owners.clone(), put.key.clone(), made.record.clone(), put.terms);
+        let deadline = times.deadline.of_call(&put.lease);
         Box::pin(async move {
-            let stand_in =
-                || owners.stand_in(server, owner, key.clone(), record.clone(), terms, times.deadline);
-            let merged = on_one_ring(times.deadline, stand_in).await;
+            let stand_in = || owners.stand_in(server, owner, key.clone(), record.clone(), terms, deadline);
+            let merged = on_one_ring(deadline.at, stand_in).await;
             Event::StoodIn { owner, server, merged }
         })
     }

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::put::Sent;
 use super::{Coordinator, Times};
+use crate::deadline::CallDeadline;
 use crate::metrics::ClientReply;
 use crate::owners::told;
 
@@ -53,8 +54,14 @@ pub(super) struct Arrived {
 type Batch = Vec<Option<Box<Sent>>>;
 
 enum Event {
+    /// The earliest deadline has come.
+    Due,
     OwnCopies(Result<(), StoreError>),
-    Merged { owner: ServerIndex, puts: Vec<usize>, merged: Result<Vec<Dot>, OwnerAnswer> },
+    Merged {
+        owner: ServerIndex,
+        puts: Vec<usize>,
+        merged: Result<Vec<Dot>, OwnerAnswer>,
+    },
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
@@ -130,11 +137,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     async fn replicate_batch(self: Rc<Self>, terms: Terms, mut batch: Batch) {
         let peers = &self.owners.peers;
         let sent = || batch.iter().flatten();
-        let deadline = sent().map(|sent| sent.times.deadline).min().unwrap_or_else(Instant::now);
+        let Some(first) = sent().min_by_key(|sent| sent.times.deadline.regular) else { return };
+        let deadline = first.times.deadline.of_call(&first.put.lease);
         let commit = sent().map(|sent| sent.made.commit).max().unwrap_or_default();
         let mut under_way = FuturesUnordered::new();
         under_way.push(self.own_copies(commit));
-        let mut time = pin!(sleep_until(deadline));
+        let mut time = pin!(sleep_until(deadline.at));
         let mut moved = pin!(peers.over.cancelled());
         let mut stopping = pin!(self.stopping.cancelled());
         let capacity = Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..peers.endpoint.batch_capacity() };
@@ -162,7 +170,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 () = &mut moved => None,
                 () = &mut stopping => None,
                 event = under_way.next() => event,
-                () = &mut time => None,
+                () = &mut time => Some(Event::Due),
             };
             match event {
                 Some(Event::OwnCopies(done)) => {
@@ -182,11 +190,46 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     }
                     news = puts;
                 }
-                Some(Event::Merged { puts, .. }) => {
-                    puts.iter().for_each(|&place| self.leave(&mut batch[place], None));
+                Some(Event::Merged { owner, puts, merged }) => {
+                    for place in puts {
+                        if merged == Err(OwnerAnswer::TimedOut) {
+                            batch[place].iter_mut().for_each(|sent| self.give_up_on_silent(owner, sent));
+                        }
+                        self.leave(&mut batch[place], None);
+                    }
+                }
+                Some(Event::Due) => {
+                    let Some(later) = self.prolong(&mut batch, time.deadline()) else { return };
+                    time.as_mut().reset(later);
                 }
                 None => batch.iter_mut().for_each(|sent| self.leave(sent, None)),
             }
+        }
+    }
+
+    /// Keeps the puts that get overtime in the batch, so that slow owners need not take their records again. Returns
+    /// their next deadline.
+    fn prolong(self: &Rc<Self>, batch: &mut Batch, due: Instant) -> Option<Instant> {
+        let renew = |place: &mut Option<Box<Sent>>| {
+            let Sent { put, times, .. } = place.as_deref()?;
+            let later = times.deadline.renewed(&put.lease, due);
+            if later.is_none() {
+                self.leave(place, None);
+            }
+            later
+        };
+        batch.iter_mut().filter_map(renew).min()
+    }
+
+    /// Keeps a put from spending overtime on the owner that has `timed_out`, and on others that are as silent.
+    fn give_up_on_silent(&self, timed_out: ServerIndex, Sent { put, write, times, .. }: &mut Sent) {
+        let deadline = times.deadline;
+        if deadline.of_call(&put.lease).at > deadline.regular {
+            let is_silent = |&owner: &ServerIndex| {
+                owner == timed_out || !self.owners.peers.shows_life(owner, deadline.silence_max())
+            };
+            let silent: Vec<_> = write.awaited().filter(is_silent).collect();
+            silent.into_iter().for_each(|owner| write.failed(owner, OwnerAnswer::TimedOut));
         }
     }
 
@@ -224,7 +267,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         batch: &Batch,
         Packed { key: owner, items: places, .. }: Packed<ServerIndex, usize>,
         terms: Terms,
-        deadline: Instant,
+        deadline: CallDeadline,
     ) -> Option<LocalBoxFuture<'static, Event>> {
         let entry = |place: usize| {
             let Sent { put, made, .. } = batch[place].as_deref()?;

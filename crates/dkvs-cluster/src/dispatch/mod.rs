@@ -189,7 +189,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             ClientRequest::Get(get) => {
                 let coordinator = self.coordinator.clone();
                 self.spawn(async move {
-                    let answer = coordinator.get(get).await.unwrap_or_else(ClientAnswer::Failed);
+                    let answer = coordinator.get(get, &lease).await.unwrap_or_else(ClientAnswer::Failed);
                     reply.send(answer);
                 });
             }

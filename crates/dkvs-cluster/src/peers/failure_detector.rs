@@ -22,6 +22,12 @@ impl<S: Socket> Peers<S> {
         self.detector.borrow().is_up(server)
     }
 
+    /// Whether a server is up, and has left no call without a sign of life for `silence_max`.
+    pub(crate) fn shows_life(&self, server: ServerIndex, silence_max: Duration) -> bool {
+        let is_heard = |address| !self.endpoint.overdue(silence_max).contains(&address);
+        server == self.me || self.is_up(server) && self.addresses.current(server).is_ok_and(is_heard)
+    }
+
     /// Sorts servers so that those that are up come first.
     pub(crate) fn by_liveness(&self, servers: &[ServerIndex]) -> Vec<ServerIndex> {
         self.detector.borrow().by_liveness(servers)

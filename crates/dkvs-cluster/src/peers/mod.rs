@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::failure_detector::outcome;
+use crate::deadline::CallDeadline;
 use crate::exclusion::Exclusion;
 
 /// Wakes the background tasks that serve one peer.
@@ -168,8 +169,9 @@ impl<S: Socket> Peers<S> {
         &self,
         to: ServerIndex,
         ask: Ask,
-        deadline: Instant,
+        deadline: impl Into<CallDeadline>,
     ) -> Result<ReplicaAnswer, OwnerAnswer> {
+        let CallDeadline { at: deadline, extension } = deadline.into();
         let began = self.now();
         let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
@@ -178,6 +180,7 @@ impl<S: Socket> Peers<S> {
             Some(address) => self
                 .endpoint
                 .ask_owned(address, request, CallOptions::until(deadline))
+                .with_extension(extension)
                 .await
                 .map(|answered| answered.answer),
             // A server without an address counts as a silent one.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dkvs_metrics::{Gauge, Level, Metric, Value, to_f64};
+use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
 use dkvs_replica::Totals;
@@ -11,6 +11,7 @@ use dkvs_storage::Store;
 use tokio::time::sleep;
 
 use super::Registers;
+use super::backpressure::PROPOSAL_BYTES_MAX;
 use super::queue::WAITING_MAX;
 use super::votes::BYTES_MAX;
 
@@ -29,6 +30,8 @@ pub(crate) struct RegisterMetrics {
     pub(super) waiting: Gauge,
     /// The bytes under way to the acceptor that was asked last.
     pub(super) vote_bytes: Gauge,
+    /// The long states that are being proposed.
+    pub(super) proposal_bytes: Budget,
 }
 
 impl RegisterMetrics {
@@ -45,6 +48,7 @@ impl RegisterMetrics {
             refused_rounds,
             waiting,
             vote_bytes,
+            proposal_bytes: Budget::new(PROPOSAL_BYTES_MAX),
         }
     }
 
@@ -68,8 +72,12 @@ impl RegisterMetrics {
         self.refused_rounds.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn levels(&self) -> [Level; 2] {
-        [self.waiting.level("register_waiting"), self.vote_bytes.level("register_vote_bytes")]
+    pub(crate) fn levels(&self) -> [Level; 3] {
+        [
+            self.waiting.level("register_waiting"),
+            self.vote_bytes.level("register_vote_bytes"),
+            self.proposal_bytes.level("register_proposal_bytes"),
+        ]
     }
 
     pub(crate) fn list(&self, into: &mut Vec<Metric>) {

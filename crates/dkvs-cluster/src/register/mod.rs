@@ -6,6 +6,7 @@
 //! ```
 //! - [`queue`] admits commands, and lines them up by key. Those that wait together share a proposal.
 //! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
+//! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.
 //! - [`acceptor`] answers proposers and direct reads.
 //! - [`repropose`] has a state accepted again. That is the only repair: [`crate::anti_entropy`] and [`sweep`] use it.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption.
@@ -16,6 +17,10 @@
 mod queue;
 
 mod proposer;
+
+mod backpressure;
+
+mod overtime;
 
 mod apply;
 

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Registers;
 use super::apply::Run;
+use super::backpressure::SHORT_LEN;
 use super::queue::{Job, QueuedCommand};
 
 /// A proposer that seems cut off tries for this long, so that its clients have time for another one.
@@ -37,6 +38,8 @@ pub(super) type Hold = (Duration, oneshot::Receiver<()>);
 enum Failure {
     /// As in [`ProposerStep::Outbid`].
     Outbid,
+    /// The state has this many bytes, and needs a share of the budget first.
+    Long(usize),
     /// This server cannot propose.
     Refused(Refusal),
     /// As in [`ProposerStep::NoQuorum`].
@@ -57,15 +60,17 @@ impl<S: Socket, T: Store> Registers<S, T> {
         mut commands: Vec<QueuedCommand>,
     ) -> Option<Hold> {
         let mut missed = Outcome::Late;
+        let mut permit = None;
         loop {
-            let now = Instant::now();
-            for command in commands.extract_if(.., |command| command.deadline() <= now) {
-                self.end(command, missed.clone());
-            }
-            let deadline = commands.iter().map(QueuedCommand::deadline).min()?;
-            let outcome = match self.attempt(name, &mut commands, deadline).await {
+            let deadline = self.end_overdue(name, &mut commands, &missed)?;
+            let outcome = match self.attempt(name, &mut commands, deadline, permit.is_some()).await {
                 Ok(hold) => return hold,
                 Err(Failure::Outbid) => continue,
+                Err(Failure::Long(len)) => {
+                    // Boxed, so that this rare path does not enlarge every register's task.
+                    permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
+                    continue;
+                }
                 Err(Failure::NoQuorum { outcome, is_final: false }) => {
                     missed = outcome;
                     continue;
@@ -88,12 +93,17 @@ impl<S: Socket, T: Store> Registers<S, T> {
         name: &Bytes,
         commands: &mut Vec<QueuedCommand>,
         deadline: Instant,
+        has_permit: bool,
     ) -> Result<Option<Hold>, Failure> {
         let peers = &self.owners.peers;
         let group = self.group(name);
         let is_cut_off = !group.is_quorum(|owner| owner == peers.me || peers.is_up(owner));
         let round = self.round(name, group).await?;
         let (promise, mut own_vote) = self.promise_here(group, name, round)?.unzip();
+        let len = promise.as_ref().and_then(|own| own.state.as_ref()).map_or(0, |state| state.bytes().len());
+        if len > SHORT_LEN && !has_permit {
+            return Err(Failure::Long(len));
+        }
         let mut proposer = Proposer::new(group, round, promise, is_cut_off);
 
         let mut timer = pin!(sleep_until(deadline));
@@ -140,7 +150,11 @@ impl<S: Socket, T: Store> Registers<S, T> {
                         }
                         report(&mut proposer, owner, voted);
                     }
-                    () = &mut timer => proposer.time_is_up(),
+                    () = &mut timer => match self.prolong(name, commands, timer.deadline()) {
+                        // An earlier timer is that of a proposer that seems cut off.
+                        Some(later) if timer.deadline() >= deadline => timer.as_mut().reset(later),
+                        Some(_) | None => proposer.time_is_up(),
+                    },
                 },
                 ProposerStep::Answer => {
                     let (hold, reproposals) = self.answer(name, std::mem::take(commands), run);

@@ -22,10 +22,10 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
 use dkvs_storage::Store;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::Registers;
-use crate::config::time_left;
+use crate::deadline::Deadline;
 
 /// Most commands that wait for one register.
 pub(super) const WAITING_MAX: usize = 1_024;
@@ -75,14 +75,16 @@ pub(super) struct QueuedCommand {
     pub(super) job: Job,
     /// Whether it was in a proposal, which may yet be decided.
     pub(super) was_proposed: bool,
-    request: Rc<Request>,
+    pub(super) request: Rc<Request>,
     index: usize,
 }
 
 /// What the commands of one request share. The last of them to end sends the answer.
-struct Request {
-    deadline: Instant,
-    lease: Lease,
+pub(super) struct Request {
+    pub(super) deadline: Deadline,
+    /// The deadline with the overtime so far.
+    pub(super) due: Cell<Instant>,
+    pub(super) lease: Lease,
     outcomes: RefCell<Vec<Outcome>>,
     answer: Cell<Option<OnOutcomes>>,
     _end: oneshot::Sender<()>,
@@ -104,7 +106,7 @@ impl Drop for Request {
 
 impl QueuedCommand {
     pub(super) fn deadline(&self) -> Instant {
-        self.request.deadline
+        self.request.due.get()
     }
 
     /// Whether it is the first copy of a change whose client may have gone elsewhere.
@@ -141,11 +143,18 @@ impl<S: Socket, T: Store> Registers<S, T> {
         for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
             outbox.is_suspected.set(true);
         }
-        let deadline = Instant::now() + time_left(timeout_ms, self.config.timeout_max);
+        let deadline = Deadline::new(Instant::now(), timeout_ms, self.config.timeout_max);
+        let due = Cell::new(deadline.regular);
         let outcomes = RefCell::new(vec![Outcome::Interrupted; commands.len()]);
         let (_end, ended) = oneshot::channel();
-        let request =
-            Rc::new(Request { deadline, lease, outcomes, answer: Cell::new(Some(Box::new(answer))), _end });
+        let request = Rc::new(Request {
+            deadline,
+            due,
+            lease,
+            outcomes,
+            answer: Cell::new(Some(Box::new(answer))),
+            _end,
+        });
         let (is_batch, mut waits) = (commands.len() > 1, false);
         for (index, Order { name, action }) in commands.into_iter().enumerate() {
             match self.admit(&name, action) {
@@ -160,9 +169,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
         }
         if is_batch && waits {
             // A command behind a long queue must not make the others miss their deadline.
-            let request = Rc::downgrade(&request);
+            let (lease, request) = (request.lease.clone(), Rc::downgrade(&request));
             self.spawn(async move {
-                if timeout_at(deadline, ended).await.is_err() {
+                if deadline.run(&lease, ended).await.is_none() {
                     request.upgrade().inspect(|request| request.answer());
                 }
             });

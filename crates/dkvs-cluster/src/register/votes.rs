@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Capacity, Packed, Packer, Socket, others_first};
+use dkvs_net::{Capacity, Extension, Packed, Packer, Socket, others_first};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, Voted};
@@ -20,7 +20,8 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::Registers;
+use super::{CALL_MAX, Registers};
+use crate::deadline::CallDeadline;
 
 /// Bytes of a message with long questions, so that it fits a link.
 const LONG_LEN_MAX: usize = 256 << 10;
@@ -110,7 +111,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
         let names: Vec<Bytes> = votes.iter().map(|vote| vote.name.clone()).collect();
         let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
         let asked_at = Instant::now();
-        let answer = self.owners.peers.ask(to, ask, self.call_deadline()).await;
+        // A slow acceptor must neither count as down, nor get the states again.
+        let extension = Some(Extension { step: CALL_MAX, limit: asked_at + self.config.timeout_max });
+        let answer =
+            self.owners.peers.ask(to, ask, CallDeadline { at: asked_at + CALL_MAX, extension }).await;
         outbox.messages.set(outbox.messages.get() - 1);
         outbox.bytes.set(outbox.bytes.get() - len);
         self.metrics.vote_bytes.set(outbox.bytes.get());

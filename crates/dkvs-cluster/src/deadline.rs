@@ -1,0 +1,122 @@
+//! How long a server works on a client's request, and waits for other servers.
+//!
+//! A request names its timeout. A client that waits for progress goes on renewing the request's lease beyond that
+//! timeout, and the server then works *overtime*. It needs no other sign, because no other client's lease outlasts its
+//! timeout.
+//!
+//! # Invariants
+//! - Overtime ends `timeout_max` after the request's arrival, so tombstone GC and membership changes keep their bounds.
+//! - Only owners that show signs of life are waited for. Silence is noticed as early as without overtime.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use dkvs_net::{Extension, Lease};
+use tokio::time::{Instant, timeout_at};
+
+/// A tenth of the timeout is reserved for the reply to the client.
+const REPORT_SHARE: u32 = 10;
+const REPORT_MAX: Duration = Duration::from_millis(100);
+
+/// Clients round their timeouts down to milliseconds.
+const ROUNDING: Duration = Duration::from_millis(2);
+
+/// Overtime is granted in steps of this length. A client retransmits within one.
+const OVERTIME_STEP: Duration = Duration::from_millis(250);
+
+/// The time that a request has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    /// When it ends without overtime.
+    pub(crate) regular: Instant,
+    /// When its client gives up, unless that waits for progress.
+    asked: Instant,
+    /// The regular time, and the end of overtime.
+    extension: Extension,
+}
+
+/// When a call to another server times out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallDeadline {
+    pub(crate) at: Instant,
+    pub(crate) extension: Option<Extension>,
+}
+
+impl Deadline {
+    pub(crate) fn new(start: Instant, timeout_ms: u32, timeout_max: Duration) -> Self {
+        let timeout = Duration::from_millis(timeout_ms.into()).min(timeout_max);
+        let report = (timeout / REPORT_SHARE).min(REPORT_MAX);
+        let extension = Extension { step: timeout - report, limit: start + (timeout_max - report) };
+        Self { regular: start + extension.step, asked: start + timeout + ROUNDING, extension }
+    }
+
+    /// The length of the regular time.
+    pub(crate) fn span(self) -> Duration {
+        self.extension.step
+    }
+
+    /// An owner that is silent for this long gets no overtime. It was asked a little after the request had arrived.
+    pub(crate) fn silence_max(self) -> Duration {
+        self.span() * 3 / 4
+    }
+
+    /// Whether the client waits beyond its timeout. A busy one may be late with a renewal.
+    fn is_awaited(self, lease: &Lease) -> bool {
+        lease.until().is_some_and(|until| until > self.asked && Instant::now() < until + self.span())
+    }
+
+    /// The end of the next step of overtime, if the request gets one.
+    pub(crate) fn overtime(self, lease: &Lease) -> Option<Instant> {
+        self.next_step().filter(|_| self.is_awaited(lease))
+    }
+
+    /// One more step if a timer has fired long after it was `due`. This process has stood still then, and has heard
+    /// neither the client nor the owners.
+    pub(crate) fn after_pause(self, due: Instant) -> Option<Instant> {
+        self.next_step().filter(|_| due.elapsed() > REPORT_MAX)
+    }
+
+    /// When to look again after a timer that was `due`. `None` if the time is up.
+    pub(crate) fn renewed(self, lease: &Lease, due: Instant) -> Option<Instant> {
+        self.overtime(lease).or_else(|| self.after_pause(due))
+    }
+
+    /// For a call that begins now. It may outlast the request, whose own timer ends it then.
+    pub(crate) fn of_call(self, lease: &Lease) -> CallDeadline {
+        let at = if self.is_awaited(lease) {
+            (Instant::now() + self.span() / 2).clamp(self.regular, self.extension.limit)
+        } else {
+            self.regular
+        };
+        CallDeadline { at, extension: Some(self.extension) }
+    }
+
+    /// Runs `work` until the time is up.
+    pub(crate) async fn run<A>(self, lease: &Lease, work: impl Future<Output = A>) -> Option<A> {
+        let (mut work, mut due) = (pin!(work), self.regular);
+        loop {
+            match timeout_at(due, &mut work).await {
+                Ok(done) => return Some(done),
+                Err(_) => due = self.renewed(lease, due)?,
+            }
+        }
+    }
+
+    fn next_step(self) -> Option<Instant> {
+        let (now, limit) = (Instant::now(), self.extension.limit);
+        (now < limit).then(|| limit.min(now + OVERTIME_STEP))
+    }
+}
+
+impl CallDeadline {
+    /// The deadline after all extensions.
+    pub(crate) fn latest(self) -> Instant {
+        self.extension.map_or(self.at, |extension| extension.limit.max(self.at))
+    }
+}
+
+impl From<Instant> for CallDeadline {
+    fn from(at: Instant) -> Self {
+        Self { at, extension: None }
+    }
+}

@@ -1,0 +1,62 @@
+//! Decides which commands go on after their [deadline](crate::deadline): those whose client still waits, while a quorum
+//! of the register's owners shows signs of life.
+
+use dkvs_net::Socket;
+use dkvs_proto::message::register::Outcome;
+use dkvs_storage::Store;
+use tokio::time::Instant;
+
+use super::Registers;
+use super::queue::{QueuedCommand, Request};
+
+impl<S: Socket, T: Store> Registers<S, T> {
+    /// Ends the commands whose time is up as `missed`. Returns the earliest deadline of the others.
+    pub(super) fn end_overdue(
+        &self,
+        name: &[u8],
+        commands: &mut Vec<QueuedCommand>,
+        missed: &Outcome,
+    ) -> Option<Instant> {
+        let now = Instant::now();
+        for command in commands.extract_if(.., |command| !self.has_time(name, &command.request, now)) {
+            let Request { deadline, lease, .. } = &*command.request;
+            // Such a client would take `Late` for a slow server, and try again.
+            let outcome = if *missed == Outcome::Late && deadline.overtime(lease).is_some() {
+                let voters = vec![self.owners.peers.me];
+                Outcome::NoQuorum { was_proposed: false, voters, refusals: Vec::new() }
+            } else {
+                missed.clone()
+            };
+            self.end(command, outcome);
+        }
+        commands.iter().map(QueuedCommand::deadline).min()
+    }
+
+    /// The next deadline of an attempt whose timer was `due`. `None` unless all its commands go on.
+    pub(super) fn prolong(&self, name: &[u8], commands: &[QueuedCommand], due: Instant) -> Option<Instant> {
+        let now = Instant::now();
+        for QueuedCommand { request, .. } in commands {
+            if let Some(later) = request.deadline.after_pause(due) {
+                request.due.set(request.due.get().max(later));
+            }
+            if !self.has_time(name, request, now) {
+                return None;
+            }
+        }
+        commands.iter().map(QueuedCommand::deadline).min()
+    }
+
+    /// Whether a request may go on with this register. Grants it overtime if necessary.
+    fn has_time(&self, name: &[u8], Request { deadline, lease, due, .. }: &Request, now: Instant) -> bool {
+        if now < due.get() {
+            return true;
+        }
+        let Some(later) = deadline.overtime(lease) else { return false };
+        let silence_max = deadline.silence_max();
+        let has_quorum = self.group(name).is_quorum(|owner| self.owners.peers.shows_life(owner, silence_max));
+        if has_quorum {
+            due.set(later);
+        }
+        has_quorum
+    }
+}
