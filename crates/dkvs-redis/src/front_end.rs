@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use dkvs::register::DATABASES;
 use dkvs::{Client, Socket};
@@ -24,6 +25,9 @@ use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
 use crate::refusals;
+
+/// How long an operation may take at servers that are slow, but not silent.
+const OPERATION_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct FrontEnd {
     pub(crate) cluster: Arc<dyn Cluster>,
@@ -57,6 +61,7 @@ pub(crate) struct FrontEnd {
 impl FrontEnd {
     pub(crate) fn new<S: Socket>(client: Client<S>, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
+        client.wait_for_progress(OPERATION_MAX);
         let timeout = client.timeout();
         let cluster: Arc<dyn Cluster> = Arc::new(client);
         let backpressure = Backpressure::new(cluster.clone(), timeout, budget.clone());

@@ -11,7 +11,7 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
-use dkvs_net::{Addresses, Answered, CallError, CallOptions, Endpoint, Port, Socket};
+use dkvs_net::{Addresses, Answered, CallError, CallOptions, Endpoint, Extension, Port, Socket};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use futures::future::{Either, ready};
@@ -20,6 +20,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind};
+use crate::progress::ProgressLimits;
 use crate::read::batching::Batching;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
@@ -73,6 +74,8 @@ struct Inner<S: Socket> {
     local: OnceLock<Vec<ServerName>>,
     /// Whether some put has preferred one of them as its coordinator.
     puts_locally: AtomicBool,
+    /// Set if operations wait for progress.
+    progress_limits: OnceLock<ProgressLimits>,
 }
 
 pub(crate) fn endpoint<S: Socket>(socket: S, config: &ClientConfig) -> Result<(Endpoint<S>, StdRng), Error> {
@@ -121,6 +124,7 @@ impl<S: Socket> Client<S> {
             registers: Shared::default(),
             local: OnceLock::new(),
             puts_locally: AtomicBool::new(false),
+            progress_limits: OnceLock::new(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -224,6 +228,10 @@ impl<S: Socket> Client<S> {
         &self.inner.puts_locally
     }
 
+    pub(crate) fn progress_limits(&self) -> &OnceLock<ProgressLimits> {
+        &self.inner.progress_limits
+    }
+
     pub(crate) fn batching(&self) -> &Batching {
         &self.inner.batching
     }
@@ -263,10 +271,23 @@ impl<S: Socket> Client<S> {
         options: CallOptions,
         has_failover: bool,
     ) -> impl Future<Output = Result<Answered, CallError>> + use<S> {
+        self.call_extended(snapshot, server, request, options, has_failover, None)
+    }
+
+    /// As [`Client::call`], with a deadline that signs of life may extend.
+    pub(crate) fn call_extended(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        request: ClientRequest,
+        options: CallOptions,
+        has_failover: bool,
+        extension: Option<Extension>,
+    ) -> impl Future<Output = Result<Answered, CallError>> + use<S> {
         match snapshot.address_of(server) {
             Ok(to) => {
                 let call = self.inner.endpoint.ask_owned(to, Request::Client(request), options);
-                Either::Left(call.with_failover(has_failover))
+                Either::Left(call.with_failover(has_failover).with_extension(extension))
             }
             Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
         }

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Socket};
-use dkvs_proto::message::Answer;
+use dkvs_net::{Answered, CallError, CallOptions, Extension, Socket};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
-use tokio::time::Instant;
+use dkvs_proto::message::{Answer, Refusal};
+use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::failover::{Attempt, Attempts, Operation};
+use crate::progress::OVERLOAD_PAUSE;
 use crate::snapshot::{Chosen, Snapshot, Terms};
 
 /// An operation for a coordinator.
@@ -25,6 +26,7 @@ pub(crate) struct Task<'a> {
     pub(crate) chosen: Chosen,
     pub(crate) sloppy: Option<bool>,
     pub(crate) deadline: Instant,
+    pub(crate) extension: Option<Extension>,
     /// Whether a long answer ends the operation with [`long_answer`].
     pub(crate) is_short_only: bool,
     /// Whether an owner in this process coordinates it, in place of the first owner.
@@ -56,6 +58,8 @@ struct Candidates {
     last: Option<ServerIndex>,
     is_sloppy: bool,
     silence: Duration,
+    /// Whether one of them has shed the operation.
+    has_overloaded: bool,
 }
 
 impl<S: Socket> Client<S> {
@@ -66,20 +70,21 @@ impl<S: Socket> Client<S> {
         read: impl Fn(ClientAnswer) -> Option<A>,
     ) -> Result<Done<A>, Error> {
         let mut attempts = Attempts::new(Instant::now(), task.deadline);
+        attempts.set_extension(task.extension);
         if task.kind == QuorumKind::Write && task.chosen.w.is_none() && self.snapshot().lacks_defaults() {
             Box::pin(self.learn_defaults(task.deadline)).await;
         }
-        let candidates = self.candidates(self.snapshot(), &task);
+        let candidates = self.candidates(self.snapshot(), &task, attempts.deadline);
         let mut operation = Coordination { client: self, task, request, read, candidates };
         let answer = self.fail_over(&mut operation, &mut attempts).await?;
         let Candidates { snapshot, route, .. } = operation.candidates;
         Ok(Done { answer, is_repeated: route.maybe_done(), snapshot })
     }
 
-    fn candidates(&self, snapshot: Arc<Snapshot>, task: &Task<'_>) -> Candidates {
+    fn candidates(&self, snapshot: Arc<Snapshot>, task: &Task<'_>, deadline: Instant) -> Candidates {
         let n = snapshot.copies(task.chosen);
         let is_sloppy = self.is_sloppy(task.sloppy, &snapshot);
-        let left = task.deadline.saturating_duration_since(Instant::now());
+        let left = deadline.saturating_duration_since(Instant::now());
         // If all owners are silent, a stand-in still needs its share of the time.
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
         let silence = self.silence(left).min(left / shares);
@@ -92,6 +97,7 @@ impl<S: Socket> Client<S> {
             last,
             is_sloppy,
             silence,
+            has_overloaded: false,
         }
     }
 }
@@ -109,11 +115,23 @@ where
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
         let route = &mut self.candidates.route;
         attempts.maybe_done = route.end() != End::NotDone;
-        route.next_server().filter(|_| Instant::now() < attempts.deadline)
+        let mut next = route.next_server();
+        if next.is_none()
+            && route.end() != End::MayBegin
+            && self.candidates.has_overloaded
+            && attempts.extend()
+        {
+            // Boxed, so that this rare path does not enlarge every operation's future.
+            Box::pin(sleep(OVERLOAD_PAUSE)).await;
+            self.restart(self.client.snapshot(), attempts);
+            next = self.candidates.route.next_server();
+        }
+        next.filter(|_| Instant::now() < attempts.deadline)
     }
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<A> {
-        let Task { key, kind, chosen, deadline, is_short_only, .. } = self.task;
+        let Task { key, kind, chosen, extension, is_short_only, .. } = self.task;
+        let deadline = attempts.deadline;
         let Candidates { snapshot, last, is_sloppy, silence, .. } = &self.candidates;
         let request =
             match snapshot.terms(chosen, *is_sloppy, deadline.saturating_duration_since(Instant::now())) {
@@ -122,13 +140,16 @@ where
             };
         let is_forwarded =
             kind == QuorumKind::Write && !snapshot.coordinates(server, key, snapshot.copies(chosen));
+        let has_failover = Some(server) != *last;
         let options = CallOptions {
-            silence: Some(*silence),
+            // The last server may only be busy, and there is no other to save time for.
+            silence: (has_failover || extension.is_none()).then_some(*silence),
             passed_on: is_forwarded,
             is_short_only,
             ..CallOptions::until(deadline)
         };
-        let answered = self.client.call(snapshot, server, request, options, Some(server) != *last).await;
+        let answered =
+            self.client.call_extended(snapshot, server, request, options, has_failover, extension).await;
         self.client.window(kind).heard(&answered);
         match answered {
             Ok(Answered {
@@ -146,7 +167,7 @@ where
     }
 
     fn restart(&mut self, snapshot: Arc<Snapshot>, attempts: &Attempts) {
-        self.candidates = self.client.candidates(snapshot, &self.task);
+        self.candidates = self.client.candidates(snapshot, &self.task, attempts.deadline);
         if attempts.maybe_done {
             self.candidates.route.heard(MAYBE_DONE, false);
         }
@@ -179,6 +200,7 @@ impl Candidates {
         maybe_done_before: bool,
         attempts: &mut Attempts,
     ) -> Attempt<A> {
+        self.has_overloaded |= failure == Failure::Refused(Refusal::Overloaded);
         let (reply, error) = self.snapshot.failed(server, kind, failure);
         // The server may have applied the write before it restarted. It forwarded nothing, or the call would have
         // failed. So treat it as a silent server, which allows failover.
@@ -206,6 +228,7 @@ impl Candidates {
         if matches!(error, CallError::LongAnswer) {
             return Attempt::Failed(long_answer(self.snapshot.name(server)));
         }
+        self.has_overloaded |= matches!(error, CallError::Overloaded { .. } | CallError::Full);
         // A busy server is not suspected: writing one key through two coordinators adds work.
         if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
             self.snapshot.suspect(server);

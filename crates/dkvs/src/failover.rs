@@ -4,9 +4,10 @@
 //! not be applied twice ([`crate::coordinate`]). A change of a register has an id, and is repeated until its deadline.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
+use dkvs_net::{Extension, Socket};
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -40,6 +41,8 @@ pub(crate) enum Attempt<A> {
 pub(crate) struct Attempts {
     start: Instant,
     pub(crate) deadline: Instant,
+    /// Set if the operation [waits for progress](crate::progress).
+    pub(crate) extension: Option<Extension>,
     /// Whether some attempt may have taken effect.
     pub(crate) maybe_done: bool,
     /// Each server's last report.
@@ -55,7 +58,12 @@ impl<S: Socket> Client<S> {
         attempts: &mut Attempts,
     ) -> Result<O::Output, Error> {
         while let Some(server) = operation.next_server(attempts).await {
-            match operation.attempt(server, attempts).await {
+            let began = Instant::now();
+            let attempt = operation.attempt(server, attempts).await;
+            if matches!(attempt, Attempt::InVain | Attempt::Outdated(..)) {
+                attempts.allow_for_slow_server(began);
+            }
+            match attempt {
                 Attempt::Done(output) => return Ok(output),
                 Attempt::InVain => {}
                 Attempt::Outdated(snapshot, error) => {
@@ -73,7 +81,36 @@ impl<S: Socket> Client<S> {
 
 impl Attempts {
     pub(crate) fn new(start: Instant, deadline: Instant) -> Self {
-        Self { start, deadline, maybe_done: false, reports: Vec::new(), needed: None }
+        Self { start, deadline, extension: None, maybe_done: false, reports: Vec::new(), needed: None }
+    }
+
+    /// Lets progress extend the deadline. Earlier steps of the operation may have been slow, so most of a timeout is left.
+    pub(crate) fn set_extension(&mut self, extension: Option<Extension>) {
+        self.extension = extension;
+        if let Some(extension) = extension {
+            self.deadline =
+                Extension { step: most_of(extension.step), ..extension }.apply(self.deadline, Instant::now());
+        }
+    }
+
+    /// Begins the timeout anew, if the operation waits for progress and no server has missed its quorum. Returns whether
+    /// it has.
+    pub(crate) fn extend(&mut self) -> bool {
+        let now = Instant::now();
+        let extension = self.extension.filter(|extension| self.needed.is_none() && now < extension.limit);
+        extension.inspect(|extension| self.deadline = extension.apply(self.deadline, now)).is_some()
+    }
+
+    /// When the leases of all attempts so far have ended.
+    pub(crate) fn leases_end(&self) -> Instant {
+        self.extension.map_or(self.deadline, |extension| extension.apply(self.deadline, Instant::now()))
+    }
+
+    /// Only signs of life keep an attempt going for most of a timeout. The next one must not pay for that time.
+    fn allow_for_slow_server(&mut self, began: Instant) {
+        if self.extension.is_some_and(|extension| began.elapsed() > most_of(extension.step)) {
+            self.extend();
+        }
     }
 
     pub(crate) fn report(&mut self, server: ServerName, report: OwnerReport) {
@@ -95,4 +132,8 @@ impl Attempts {
     pub(crate) fn unless_done(&self, refusal: Error) -> Error {
         if self.maybe_done { self.error() } else { refusal }
     }
+}
+
+fn most_of(timeout: Duration) -> Duration {
+    timeout * 3 / 4
 }

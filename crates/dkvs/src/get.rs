@@ -81,10 +81,10 @@ impl<S: Socket> Client<S> {
         let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
         if keys.len() > 1
             && !self.is_sloppy(None, &snapshot)
-            && let Ok(_permit) = self.window(QuorumKind::Read).enter(start, timeout).await
+            && let Ok(permit) = self.window(QuorumKind::Read).enter(start, timeout).await
         {
             let chosen = self.chosen(n, r, None);
-            let deadline = start + timeout;
+            let (start, deadline) = (permit.start, permit.start + timeout);
             let done = |index: usize, outcome| {
                 if let ReadOutcome::Agreed(got) = outcome {
                     found(indices[index], got);
@@ -165,11 +165,10 @@ impl<S: Socket> Get<S> {
     }
 
     async fn send(self, is_short_only: bool) -> Result<Got, Error> {
-        let start = Instant::now();
-        let deadline = start + self.timeout;
         check_key(&self.key)?;
         let chosen = self.client.chosen(self.n, self.r, None);
-        let permit = self.client.window(QuorumKind::Read).enter(start, self.timeout).await?;
+        let mut permit = self.client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
+        let (start, deadline) = (permit.start, permit.start + self.timeout);
         let options = ReadOptions { chosen, start, deadline, is_short_only };
         let mut is_batched = !permit.is_only() && !is_short_only && self.key.len() <= BATCH_KEY_LEN_MAX;
         loop {
@@ -193,6 +192,12 @@ impl<S: Socket> Get<S> {
                 ReadOutcome::Failed(error)
                     if !is_alone && error.kind() != ErrorKind::Overloaded && Instant::now() < deadline => {}
                 ReadOutcome::Coordinate | ReadOutcome::Alone => break,
+                // Only a coordinator waits for slow owners.
+                ReadOutcome::Failed(Error::Unavailable(_))
+                    if self.client.progress_limits().get().is_some() =>
+                {
+                    break;
+                }
                 // Boxed, like the coordinator below.
                 ReadOutcome::Failed(error) => {
                     Box::pin(self.client.follow(&snapshot, error, deadline)).await?;
@@ -209,11 +214,14 @@ impl<S: Socket> Get<S> {
             chosen,
             sloppy: self.sloppy,
             deadline,
+            extension: self.client.extension(start, self.timeout),
             is_short_only,
             prefers_local: true,
         };
         // Boxed, so that gets without a coordinator need no memory for it.
-        let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read)).await?;
+        let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read))
+            .await
+            .inspect_err(|error| permit.failed(error))?;
         Ok(Got::new(&snapshot, answer))
     }
 }

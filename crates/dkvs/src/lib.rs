@@ -92,6 +92,7 @@ mod into_bytes;
 mod key_walk;
 mod keys;
 mod local;
+mod progress;
 mod put;
 mod read;
 pub mod register;

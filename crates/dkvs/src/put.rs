@@ -197,7 +197,6 @@ impl<S: Socket> Put<S> {
 
     async fn send(self) -> Result<Written, Error> {
         let start = Instant::now();
-        let deadline = start + self.timeout;
         check_key(&self.key)?;
         if let PutBody::Value(value) = &self.body {
             let len_max = self.client.config().value_len_max;
@@ -235,19 +234,21 @@ impl<S: Socket> Put<S> {
             ClientRequest::Put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() })
         };
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
+        let mut permit = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let task = Task {
             key: &self.key,
             kind: QuorumKind::Write,
             chosen,
             sloppy: self.sloppy,
-            deadline,
+            deadline: permit.start + self.timeout,
+            extension: self.client.extension(permit.start, self.timeout),
             is_short_only: false,
             prefers_local: self.prefers_local,
         };
-        let _place = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         // Boxed, so that a queued put takes little memory.
-        let Done { answer, is_repeated, snapshot } =
-            Box::pin(self.client.coordinate(task, request, read)).await?;
+        let Done { answer, is_repeated, snapshot } = Box::pin(self.client.coordinate(task, request, read))
+            .await
+            .inspect_err(|error| permit.failed(error))?;
         let PutDone { acked, context, stand_ins } = answer;
         let acked = snapshot.names(acked);
         let stand_ins = snapshot.stand_ins(stand_ins);

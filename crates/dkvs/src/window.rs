@@ -14,6 +14,9 @@
 //!
 //! The queue absorbs any burst. Once an operation has timed out in it, the queue sheds load: it immediately refuses
 //! operations that would wait too long, until one finds a free slot on arrival.
+//!
+//! A client that [waits for progress](crate::progress) sheds nothing while operations succeed. Its callers bound the
+//! queue.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Error, QuorumKind, QuorumReport, no_server};
+use crate::error::{Error, ErrorKind, QuorumKind, QuorumReport, no_server};
 use crate::lock;
 
 /// An operation queues for at most `1 / WAIT_SHARE` of its timeout. The servers need the rest.
@@ -64,6 +67,9 @@ pub(crate) struct Window {
 pub(crate) struct WindowPermit {
     window: Option<Arc<Window>>,
     is_only: bool,
+    /// When the operation's timeout begins.
+    pub(crate) start: Instant,
+    has_failed: bool,
 }
 
 struct WindowState {
@@ -78,6 +84,9 @@ struct WindowState {
     is_overloaded: bool,
     /// Whether the `watch` task is running.
     is_watched: bool,
+    waits_for_progress: bool,
+    /// Since when all operations have ended for want of servers.
+    failing_since: Option<Instant>,
 }
 
 /// A queued operation. Dropping it refuses the operation.
@@ -111,8 +120,14 @@ impl Window {
             pace: Duration::ZERO,
             is_overloaded: false,
             is_watched: false,
+            waits_for_progress: false,
+            failing_since: None,
         };
         Ok(Arc::new(Self { state: Mutex::new(state), runtime: Handle::current(), taken, waiting }))
+    }
+
+    pub(crate) fn wait_for_progress(&self) {
+        lock(&self.state).waits_for_progress = true;
     }
 
     /// The levels of operations in flight and in the queue.
@@ -150,8 +165,16 @@ impl Window {
         if let Ok(Answered { is_busy: true, .. }) | Err(CallError::Overloaded { is_busy: true, .. }) =
             answered
         {
-            lock(&self.state).shrink(Instant::now());
+            self.shrink();
         }
+    }
+
+    pub(crate) fn shrink(&self) {
+        lock(&self.state).shrink(Instant::now());
+    }
+
+    fn permit(self: &Arc<Self>, start: Instant, is_only: bool) -> WindowPermit {
+        WindowPermit { window: Some(self.clone()), is_only, start, has_failed: false }
     }
 
     fn try_enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Entered {
@@ -161,7 +184,7 @@ impl Window {
             state.taken += 1;
             state.is_overloaded = false;
             self.measure(&state);
-            return Entered::Window(WindowPermit { window: Some(self.clone()), is_only: state.taken == 1 });
+            return Entered::Window(self.permit(now, state.taken == 1));
         }
         let ahead = u32::try_from(state.queue.len()).unwrap_or(u32::MAX);
         if state.is_overloaded && state.pace.saturating_mul(ahead) > timeout / OVERLOADED_WAIT_SHARE {
@@ -179,8 +202,9 @@ impl Window {
     }
 
     /// Releases a slot and admits queued operations.
-    fn leave(self: &Arc<Self>) {
+    fn leave(self: &Arc<Self>, has_failed: bool) {
         let mut state = lock(&self.state);
+        state.failing_since = has_failed.then(|| state.failing_since.unwrap_or_else(Instant::now));
         state.taken -= 1;
         state.grow();
         self.admit(state);
@@ -189,9 +213,10 @@ impl Window {
     /// Admits queued operations while the window has capacity.
     fn admit<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, WindowState>) {
         while let Some(next) = state.next() {
+            let start = if state.waits_for_progress { Instant::now() } else { next.since };
             // The woken operation may need the lock.
             drop(state);
-            let unwanted = next.admit.send(WindowPermit { window: Some(self.clone()), is_only: false }).err();
+            let unwanted = next.admit.send(self.permit(start, false)).err();
             state = lock(&self.state);
             // The caller has given up. Dropping the armed permit would recurse once per such operation.
             if let Some(mut place) = unwanted {
@@ -225,11 +250,17 @@ impl WindowPermit {
     pub(crate) fn is_only(&self) -> bool {
         self.is_only
     }
+
+    /// Notes the operation's error.
+    pub(crate) fn failed(&mut self, error: &Error) {
+        self.has_failed =
+            matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown | ErrorKind::Overloaded);
+    }
 }
 
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        self.window.iter().for_each(Window::leave);
+        self.window.iter().for_each(|window| window.leave(self.has_failed));
     }
 }
 
@@ -269,11 +300,18 @@ impl WindowState {
     }
 
     fn take_late(&mut self, now: Instant) -> VecDeque<QueuedOperation> {
-        let is_late = |waiting: &QueuedOperation| waiting.until <= now;
+        // An operation that waits for progress counts only the time without any.
+        let counted_max = match self.failing_since {
+            _ if !self.waits_for_progress => Duration::MAX,
+            Some(since) => now - since,
+            None => return VecDeque::new(),
+        };
+        let is_late =
+            |waiting: &QueuedOperation| waiting.until <= now && waiting.until - waiting.since <= counted_max;
         let mut late = VecDeque::new();
         if self.queue.iter().any(is_late) {
             (late, self.queue) = self.queue.drain(..).partition(is_late);
-            self.is_overloaded = true;
+            self.is_overloaded = !self.waits_for_progress;
         }
         late
     }

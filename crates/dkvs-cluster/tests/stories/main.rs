@@ -20,6 +20,7 @@ mod register_stage;
 mod registers;
 mod requests;
 mod rollbacks;
+mod slow_servers;
 mod tombstone_gc;
 mod transactions;
 

@@ -95,11 +95,12 @@ impl<S: Socket> Register<S> {
     ) -> Result<Decided, Error> {
         let (client, start) = (&self.client, Instant::now());
         self.check()?;
-        let permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        let mut permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let (stamp, _waiting) = client.stamp(id);
         let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
         let action = Action::Change { command: command.encode(), condition, stamp };
-        self.submit(action, start, !permit.is_only(), None).await?.decided()
+        let executed = self.submit(action, permit.start, !permit.is_only(), None).await;
+        executed.inspect_err(|error| permit.failed(error))?.decided()
     }
 }
 

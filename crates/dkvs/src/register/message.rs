@@ -1,7 +1,7 @@
 //! Sends commands to one proposer. Changes that begin at the same time share messages.
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Capacity, Packed, Socket};
+use dkvs_net::{Answered, CallError, CallOptions, Capacity, Extension, Packed, Socket};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
@@ -27,6 +27,7 @@ impl<S: Socket> Client<S> {
         to: Destination,
         command: Order,
         deadline: Instant,
+        extension: Option<Extension>,
     ) -> oneshot::Receiver<ProposerAnswer> {
         let command_len = match &command.action {
             Action::Change { command, .. } | Action::Read(command) => command.len(),
@@ -41,7 +42,7 @@ impl<S: Socket> Client<S> {
         let is_first = open.is_empty();
         open.add(
             to,
-            WaitingChange { command, deadline, caller },
+            WaitingChange { command, deadline, extension, caller },
             len,
             Capacity { items: CHANGES_MAX, ..capacity },
         );
@@ -55,9 +56,12 @@ impl<S: Socket> Client<S> {
 
     async fn send_message(self, Packed { key: to, items, .. }: Packed<Destination, WaitingChange>) {
         let Some(deadline) = items.iter().map(|change| change.deadline).min() else { return };
+        let extension =
+            items.iter().filter_map(|change| change.extension).min_by_key(|extension| extension.limit);
         let (commands, callers): (_, Vec<_>) =
             items.into_iter().map(|change| (change.command, change.caller)).unzip();
-        let mut outcomes = self.send_commands(&to, &[], commands, deadline).await.map(Vec::into_iter);
+        let mut outcomes =
+            self.send_commands(&to, &[], commands, deadline, extension).await.map(Vec::into_iter);
         for caller in callers {
             let answer = outcomes.as_mut().map(|outcomes| outcomes.next().unwrap_or(Outcome::Interrupted));
             // The caller may have stopped waiting.
@@ -71,6 +75,7 @@ impl<S: Socket> Client<S> {
         passed_over: &[ServerIndex],
         commands: Vec<Order>,
         deadline: Instant,
+        extension: Option<Extension>,
     ) -> Result<Vec<Outcome>, CallError> {
         let len = commands.len();
         let left = deadline.saturating_duration_since(Instant::now());
@@ -86,7 +91,8 @@ impl<S: Socket> Client<S> {
             timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
             orders: commands,
         });
-        let answered = self.call(snapshot, *owner, request, options, snapshot.ring.servers().len() > 1).await;
+        let has_failover = snapshot.ring.servers().len() > 1;
+        let answered = self.call_extended(snapshot, *owner, request, options, has_failover, extension).await;
         self.window(QuorumKind::Write).heard(&answered);
         let Answered { answer, maybe_done_before, .. } = answered?;
         let mut outcomes = match answer {

@@ -24,9 +24,10 @@ use tokio::time::{Instant, sleep_until};
 use super::shared::{Destination, Hint, ProposerAnswer};
 use super::{Decided, Register, nonsense};
 use crate::client::{NONSENSE, silent};
-use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind, in_words};
+use crate::error::{Error, ErrorKind, OVERLOADED, OwnerReport, QuorumKind, in_words};
 use crate::failover::{Attempt, Attempts, Operation};
 use crate::lock;
+use crate::progress::OVERLOAD_PAUSE;
 use crate::snapshot::Snapshot;
 
 /// The pause after all owners have failed, and that after other attempts in vain.
@@ -92,7 +93,8 @@ impl<S: Socket> Register<S> {
         let mut attempts = Attempts::new(start, start + self.timeout);
         // An earlier call with the same id may have taken effect.
         attempts.maybe_done = action.stamp().is_some_and(|stamp| stamp.is_repeated);
-        let snapshot = self.client.with_registers(attempts.deadline).await;
+        let snapshot = self.client.with_registers(self.client.allow_for_start(attempts.deadline)).await;
+        attempts.set_extension(self.client.extension(start, self.timeout));
         let route = self.route(snapshot.map_err(|error| attempts.unless_done(error))?, hint);
         let mut submission = Submission { register: self, action, hint, is_batched, route };
         self.client.fail_over(&mut submission, &mut attempts).await
@@ -101,8 +103,15 @@ impl<S: Socket> Register<S> {
     /// Ends a reservation. If that fails, it ends by itself.
     pub(super) async fn release(&self, reserved: &Executed, op: OpId, start: Instant) {
         let release = vec![Order { name: self.name.clone(), action: Action::Release(op) }];
-        let deadline = (Instant::now() + RELEASE_MAX).min(start + self.timeout);
-        let _ = self.client.send_commands(&reserved.proposer, &reserved.passed_over, release, deadline).await;
+        let end = self
+            .client
+            .extension(start, self.timeout)
+            .map_or(start + self.timeout, |extension| extension.limit);
+        let deadline = (Instant::now() + RELEASE_MAX).min(end);
+        let _ = self
+            .client
+            .send_commands(&reserved.proposer, &reserved.passed_over, release, deadline, None)
+            .await;
     }
 
     fn route(&self, snapshot: Arc<Snapshot>, hint: Option<Hint>) -> Route {
@@ -150,10 +159,11 @@ impl<S: Socket> Operation for Submission<'_, S> {
         if let Action::Commit { has_your_time, .. } = &mut command.action {
             *has_your_time = self.hint == Some(Hint::Proposer(snapshot.ring.id(), owner));
         }
+        let Attempts { deadline, extension, .. } = *attempts;
         let answer = if std::mem::take(&mut self.is_batched) && passed_over.is_empty() {
-            client.join_message(to(), command, attempts.deadline).await.unwrap_or(Err(CallError::Closed))
+            client.join_message(to(), command, deadline, extension).await.unwrap_or(Err(CallError::Closed))
         } else {
-            let outcomes = client.send_commands(&to(), passed_over, vec![command], attempts.deadline).await;
+            let outcomes = client.send_commands(&to(), passed_over, vec![command], deadline, extension).await;
             outcomes.map(|mut outcomes| outcomes.pop().unwrap_or(Outcome::Interrupted))
         };
         match answer {
@@ -221,6 +231,11 @@ impl<S: Socket> Submission<'_, S> {
                 self.missed_quorum(&voters, &refusals, attempts);
                 self.route.passed_over.push(owner);
             }
+            Ok(Outcome::Refused(Refusal::Overloaded)) if attempts.extend() => {
+                self.report(owner, OwnerReport::Failed(OVERLOADED.into()), attempts);
+                self.register.client.window(QuorumKind::Write).shrink();
+                self.back_off(owner, attempts).await;
+            }
             Ok(Outcome::Refused(refusal)) => return self.refused(owner, refusal, attempts),
             Ok(
                 Outcome::Elsewhere(_) | Outcome::Done { .. } | Outcome::Reserved { .. } | Outcome::Settled(_),
@@ -257,6 +272,12 @@ impl<S: Socket> Submission<'_, S> {
         refusal: Refusal,
         attempts: &mut Attempts,
     ) -> Attempt<Executed> {
+        if refusal == Refusal::NoVote {
+            let now = Instant::now();
+            if self.register.client.allow_for_start(now) > now {
+                attempts.extend();
+            }
+        }
         let is_overloaded = refusal == Refusal::Overloaded;
         let (reply, error) = self.route.snapshot.failed(owner, QuorumKind::Write, Failure::Refused(refusal));
         self.report(owner, OwnerReport::Failed(error.clone().reason()), attempts);
@@ -289,7 +310,12 @@ impl<S: Socket> Submission<'_, S> {
         self.report(owner, silent(error), attempts);
         if may_begin {
             // The caller may repeat it under its id.
-            sleep_until(attempts.deadline).await;
+            sleep_until(attempts.leases_end()).await;
+        }
+        if matches!(error, CallError::Overloaded { is_busy: true, .. } | CallError::Full) && attempts.extend()
+        {
+            self.back_off(owner, attempts).await;
+            return Attempt::InVain;
         }
         if matches!(
             error,
@@ -308,6 +334,12 @@ impl<S: Socket> Submission<'_, S> {
         }
         self.pass_over(owner);
         Attempt::InVain
+    }
+
+    /// Stays with an overloaded proposer, because a second one would only add to the load.
+    async fn back_off(&mut self, owner: ServerIndex, attempts: &Attempts) {
+        pause(OVERLOAD_PAUSE, attempts).await;
+        self.route.next = Some(owner);
     }
 
     fn pass_over(&mut self, owner: ServerIndex) {

@@ -56,12 +56,12 @@ impl<S: Socket> Register<S> {
     /// Runs a command that changes nothing.
     pub(super) async fn read(&self, command: &Command) -> Result<Decided, Error> {
         let client = &self.client;
-        let start = Instant::now();
-        let deadline = start + self.timeout;
         let command = command.encode();
         self.check()?;
-        let permit = client.window(QuorumKind::Read).enter(start, self.timeout).await?;
-        let snapshot = client.with_registers(deadline).await?;
+        let mut permit = client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
+        let (start, deadline) = (permit.start, permit.start + self.timeout);
+        let snapshot = client.with_registers(client.allow_for_start(deadline)).await;
+        let snapshot = snapshot.inspect_err(|error| permit.failed(error))?;
         let mut direct = Err(None);
         if permit.is_only() {
             let names = std::slice::from_ref(&self.name);
@@ -79,7 +79,10 @@ impl<S: Socket> Register<S> {
         }
         match direct {
             Ok((Held { version, reply, .. }, source)) => Ok(Decided { version, reply, source }),
-            Err(hint) => Box::pin(self.submit(Action::Read(command), start, false, hint)).await?.decided(),
+            Err(hint) => {
+                let executed = Box::pin(self.submit(Action::Read(command), start, false, hint)).await;
+                executed.inspect_err(|error| permit.failed(error))?.decided()
+            }
         }
     }
 }

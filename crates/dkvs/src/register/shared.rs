@@ -9,7 +9,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::LenEstimate;
-use dkvs_net::{CallError, Packer};
+use dkvs_net::{CallError, Extension, Packer};
 use dkvs_proto::message::register::{Held, Order, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -53,6 +53,7 @@ impl PartialEq for Destination {
 pub(super) struct WaitingChange {
     pub(super) command: Order,
     pub(super) deadline: Instant,
+    pub(super) extension: Option<Extension>,
     pub(super) caller: oneshot::Sender<ProposerAnswer>,
 }
 

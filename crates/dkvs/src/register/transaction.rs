@@ -215,7 +215,7 @@ impl<S: Socket> Transaction<S> {
         self.enter_window().await?;
         let (stamp, _waiting) = self.register.client.stamp(None);
         let action = Action::Reserve { op: stamp.op, hold_ms: self.hold_ms };
-        let reserved = self.register.submit(action, self.start, false, None).await?;
+        let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let Some(Reply::Whole(value)) = Reply::decode(reply) else { return Err(nonsense()) };
         let slot = Slot::new(value, *now);
@@ -249,7 +249,7 @@ impl<S: Socket> Transaction<S> {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
         };
         let is_batched = has_company && run.reservation.is_none();
-        let stored = self.register.submit(action, self.start, is_batched, run.timekeeper).await?.decided()?;
+        let stored = self.submit(action, is_batched, run.timekeeper).await?.decided()?;
         if stored.reply.is_empty() {
             return Ok(None);
         }
@@ -259,6 +259,16 @@ impl<S: Socket> Transaction<S> {
         Ok(Some(stored.version))
     }
 
+    async fn submit(
+        &mut self,
+        action: Action,
+        is_batched: bool,
+        hint: Option<Hint>,
+    ) -> Result<Executed, Error> {
+        let executed = self.register.submit(action, self.start, is_batched, hint).await;
+        executed.inspect_err(|error| self.permit.iter_mut().for_each(|permit| permit.failed(error)))
+    }
+
     /// Returns whether other writes were under way.
     async fn enter_window(&mut self) -> Result<bool, Error> {
         let Register { client, timeout, .. } = &self.register;
@@ -266,6 +276,7 @@ impl<S: Socket> Transaction<S> {
             Some(permit) => permit,
             None => client.window(QuorumKind::Write).enter(self.start, *timeout).await?,
         };
+        self.start = self.start.max(permit.start);
         Ok(!self.permit.insert(permit).is_only())
     }
 

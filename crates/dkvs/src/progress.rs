@@ -1,0 +1,50 @@
+//! Waiting for progress: the mode of the Redis front end, whose applications seldom retry.
+//!
+//! The timeout of an operation then bounds only silence. An operation
+//! - queues in the [window](crate::window) for as long as earlier ones succeed, and its time begins afterwards,
+//! - waits for a server that says that it is working, and
+//! - tries again after a server has shed it, or was still starting.
+
+use std::time::Duration;
+
+use dkvs_net::{Extension, Socket};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::error::QuorumKind;
+
+/// The pause before an overloaded server is asked again.
+pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);
+
+/// Servers that start together with the client can vote by then.
+const START_MAX: Duration = Duration::from_secs(10);
+
+/// The limits of a client that waits for progress.
+#[derive(Clone, Copy)]
+pub(crate) struct ProgressLimits {
+    operation_max: Duration,
+    started_by: Instant,
+}
+
+impl<S: Socket> Client<S> {
+    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
+    /// all clones. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn wait_for_progress(&self, operation_max: Duration) {
+        let started_by = Instant::now() + START_MAX.min(operation_max);
+        self.progress_limits().get_or_init(|| ProgressLimits { operation_max, started_by });
+        self.window(QuorumKind::Read).wait_for_progress();
+        self.window(QuorumKind::Write).wait_for_progress();
+    }
+
+    /// How progress extends the deadline of an operation that has entered the window at `start`.
+    pub(crate) fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
+        let limits = self.progress_limits().get()?;
+        Some(Extension { step: timeout, limit: start + limits.operation_max.max(timeout) })
+    }
+
+    /// `deadline`, or later while the servers may still be starting.
+    pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
+        self.progress_limits().get().map_or(deadline, |limits| deadline.max(limits.started_by))
+    }
+}
