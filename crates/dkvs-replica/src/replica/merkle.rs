@@ -196,6 +196,9 @@ impl MerkleTree {
 
     /// Ends a page that has run into a gap, and skips the partitions of that.
     pub(crate) fn end_page_at(&mut self, page: &Page, gap: RangeInclusive<u16>) -> Vec<Bytes> {
+        if self.meanwhile.is_none() {
+            return Vec::new();
+        }
         let corrupt = self.add_page(page);
         for partition in gap.map(Partition::new) {
             if self.leaves.get(partition).is_none() {

@@ -377,6 +377,9 @@ impl<T: Store> Replica<T> {
         });
         let read = read.await;
         self.state.borrow_mut().registers.census.end_page(read.as_ref().ok().map(|(_, page)| page));
+        if let (Keyspace::Registers, Ok((Some(gap), _))) = (keyspace, &read) {
+            self.state.borrow_mut().registers.census.skip(gap);
+        }
         // A tree ignores a page that it has not begun.
         let corrupt = match (&read, self.state.borrow_mut().tree(keyspace)) {
             (Ok((Some(gap), page)), tree) => tree.end_page_at(page, gap.clone()),

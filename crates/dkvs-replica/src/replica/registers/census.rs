@@ -6,6 +6,8 @@
 //! Invariant: the counts cover the committed registers up to the scan's position. Corruption can put them off by the
 //! registers that it hits, until the next scan. So they serve only for estimates.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use dkvs_core::register::DATABASES;
 use dkvs_core::ring::position::Partition;
@@ -111,6 +113,15 @@ impl Census {
         let is_next = keyspace == Keyspace::Registers && self.position.as_ref() == Some(after);
         self.in_flight =
             is_next.then(|| PageInFlight { changes: Vec::new(), written: self.occupancy.watch() });
+    }
+
+    /// Moves the scan beyond these unreadable partitions, if it has run into them.
+    pub(in crate::replica) fn skip(&mut self, gap: &RangeInclusive<u16>) {
+        if self.has_gap
+            && self.position.as_ref().is_some_and(|place| gap.contains(&partition_at(place).number()))
+        {
+            self.position = beyond(Some(&start_of(Partition::new(*gap.end()))));
+        }
     }
 
     /// Counts a page, if it began at the scan position. `None` if the read failed.
