@@ -4,7 +4,7 @@
 //! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
 //! other replicas, so a peer's clock must agree first.
 //!
-//! The task is not throttled, because it must keep up with clients' writes. It yields to them between chunks.
+//! The task must keep up with clients' writes. So it only yields to them between chunks, unless they are few.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use crate::clock::Clock;
 use crate::disk::expiry::{Expiring, start_of};
 use crate::disk::pages;
 use crate::replica::{Replica, ReplicaError};
+use crate::throttle::PIECE_LEN;
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -83,7 +84,9 @@ async fn drop_values<T: Store>(
                 replica.load(&entry.key).await?;
                 replica.expire(entry)
             };
-            try_join_all(piece.iter().map(drop_one)).await?;
+            for entries in piece.chunks(PIECE_LEN) {
+                replica.pieces.keep_up(try_join_all(entries.iter().map(&drop_one))).await?;
+            }
             replica.all_done(false).await?;
         }
         if let Some(next) = later.first() {

@@ -14,13 +14,19 @@ const QUICK: Duration = Duration::from_millis(2);
 const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// With active clients, each chunk is followed by a pause this many times as long. It is capped, because a chunk on a
-/// busy server mostly waits, and the work must finish.
+/// With active clients, each chunk is followed by a pause up to this many times as long. It is capped, because a chunk
+/// on a busy server mostly waits, and the work must finish.
 const PAUSE: u32 = 16;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Clients count as active for this long after a request.
 const CLIENTS_STAY: Duration = Duration::from_millis(200);
+
+/// A pause is as long as its chunk, and once more for each this many requests within [`CLIENTS_STAY`].
+const REQUESTS_PER_PAUSE: u32 = 25;
+
+/// Fewer requests than this within that time are a light load.
+const LIGHT_LOAD: u32 = 100;
 
 /// Keys per chunk of background work.
 pub const PIECE_LEN: usize = 64;
@@ -32,18 +38,40 @@ pub struct Pieces {
     /// When the next chunk may begin, if clients are active.
     free_at: Cell<Instant>,
     asked: Cell<Option<Instant>>,
+    /// When the present period of [`CLIENTS_STAY`] began.
+    period: Cell<Instant>,
+    /// The requests in the period before it, and in it.
+    requests: Cell<[u32; 2]>,
 }
 
 impl Default for Pieces {
     fn default() -> Self {
-        Self { turn: Mutex::new(()), free_at: Cell::new(Instant::now()), asked: Cell::new(None) }
+        Self {
+            turn: Mutex::new(()),
+            free_at: Cell::new(Instant::now()),
+            asked: Cell::new(None),
+            period: Cell::new(Instant::now()),
+            requests: Cell::default(),
+        }
     }
 }
 
 impl Pieces {
     /// Records a client's request.
     pub fn client_asked(&self) {
-        self.asked.set(Some(Instant::now()));
+        let now = Instant::now();
+        self.asked.set(Some(now));
+        let [before, present] = self.requests.get();
+        if now < self.period.get() + CLIENTS_STAY {
+            return self.requests.set([before, present.saturating_add(1)]);
+        }
+        self.period.set(now);
+        self.requests.set([present, 1]);
+    }
+
+    fn recent_requests(&self) -> u32 {
+        let [before, present] = self.requests.get();
+        before.max(present)
     }
 
     /// Whether clients are active.
@@ -60,8 +88,18 @@ impl Pieces {
         }
         let began = Instant::now();
         let done = work.await;
-        self.free_at.set(Instant::now() + (began.elapsed() * PAUSE).min(PAUSE_MAX));
+        let factor = PAUSE.min(1 + self.recent_requests() / REQUESTS_PER_PAUSE);
+        self.free_at.set(Instant::now() + (began.elapsed() * factor).min(PAUSE_MAX));
         done
+    }
+
+    /// Runs a chunk of work that clients' writes cause. It has to keep up with them, so it pauses only while they are few.
+    pub(crate) async fn keep_up<A>(&self, work: impl Future<Output = A>) -> A {
+        if self.has_clients() && self.recent_requests() < LIGHT_LOAD {
+            return self.next(work).await;
+        }
+        yield_now().await;
+        work.await
     }
 }
 
@@ -125,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pieces_follow_one_another_at_once_unless_a_client_asks_for_something() {
+    async fn the_pause_between_pieces_grows_with_the_requests_of_clients() {
         let (pieces, under_way) = (Pieces::default(), Cell::new(0));
         let piece = async || {
             let work = async {
@@ -135,13 +173,11 @@ mod tests {
             };
             pieces.next(work).await;
         };
-        for (clients, ms) in [(false, 6), (true, 6 + 3 * 20), (false, 6)] {
+        for (requests, ms) in [(0, 6), (1, 6 + 3 * 2), (100, 6 + 3 * 10), (400, 6 + 3 * 20), (0, 6)] {
             sleep(CLIENTS_STAY).await;
+            (0..requests).for_each(|_| pieces.client_asked());
             piece().await;
             let start = Instant::now();
-            if clients {
-                pieces.client_asked();
-            }
             for _ in 0..3 {
                 piece().await;
             }

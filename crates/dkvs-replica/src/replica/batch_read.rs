@@ -110,7 +110,13 @@ impl<T: Store> Replica<T> {
     ) -> Result<(Vec<replica::Entry>, usize), ReplicaError> {
         let fetch = |key: &Bytes| {
             let (replica, key) = (self.clone(), key.clone());
-            async move { replica.fetch(&key).await.map(|stored| (key, stored)) }
+            async move {
+                // This way a transfer evicts few of the clients' keys.
+                match replica.committed_now(&key) {
+                    Some(stored) => Ok((key, stored)),
+                    None => replica.fetch(&key).await.map(|stored| (key, stored)),
+                }
+            }
         };
         let mut fetched = stream::iter(keys.iter().take(RECORDS_MAX).map(fetch)).buffered(AT_ONCE);
         let (mut entries, mut len, mut read) = (Vec::new(), 0, 0);
