@@ -53,7 +53,7 @@ const FIRST_COMMIT: u64 = 1;
 /// An operator's choices about a [`DiskStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskConfig {
-    /// Memory for the filters and indexes of tables. They take about 2.5 bytes for a short record. Default 32 MiB.
+    /// Memory for the filters and indexes of tables. They take about 2.5 bytes for a short record. Default 64 MiB.
     pub cache_bytes_max: u64,
     /// `Interval` commits are on the disk after at most this time. Default 100 ms: ten syncs a second do not
     /// wear out a disk.
@@ -70,7 +70,7 @@ pub struct DiskConfig {
 impl Default for DiskConfig {
     fn default() -> Self {
         Self {
-            cache_bytes_max: 32 << 20,
+            cache_bytes_max: 64 << 20,
             flush_interval: Duration::from_millis(100),
             log_bytes_max: 16 << 20,
             log_age_max: Duration::from_secs(15),
