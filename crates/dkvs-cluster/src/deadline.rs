@@ -1,8 +1,8 @@
 //! How long a server works on a client's request, and waits for other servers.
 //!
 //! A request names its timeout. A client that waits for progress goes on renewing the request's lease beyond that
-//! timeout, and the server then works *overtime*. It needs no other sign, because no other client's lease outlasts its
-//! timeout.
+//! timeout, and the server then works *overtime*. A lease that is long from the start is no such sign: it only leaves
+//! time for the answer.
 //!
 //! # Invariants
 //! - Overtime ends `timeout_max` after the request's arrival, so tombstone GC and membership changes keep their bounds.
@@ -43,11 +43,12 @@ pub(crate) struct CallDeadline {
 }
 
 impl Deadline {
-    pub(crate) fn new(start: Instant, timeout_ms: u32, timeout_max: Duration) -> Self {
+    pub(crate) fn new(start: Instant, timeout_ms: u32, timeout_max: Duration, lease: &Lease) -> Self {
         let timeout = Duration::from_millis(timeout_ms.into()).min(timeout_max);
         let report = (timeout / REPORT_SHARE).min(REPORT_MAX);
         let extension = Extension { step: timeout - report, limit: start + (timeout_max - report) };
-        Self { regular: start + extension.step, asked: start + timeout + ROUNDING, extension }
+        let asked = lease.until().unwrap_or(start).max(start + timeout) + ROUNDING;
+        Self { regular: start + extension.step, asked, extension }
     }
 
     /// The length of the regular time.

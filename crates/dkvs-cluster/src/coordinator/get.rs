@@ -44,7 +44,7 @@ enum Event {
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Retries briefly if a corrupt copy breaks the quorum, as corruption repair usually takes milliseconds.
     pub(crate) async fn get(self: &Rc<Self>, get: Get, lease: &Lease) -> Result<ClientAnswer, Failure> {
-        let times = self.times(get.timeout_ms);
+        let times = self.times(get.timeout_ms, lease);
         let needs_repair = |failure: &Failure| match failure {
             Failure::Quorum(missed) => {
                 missed.owners.iter().any(|(_, part)| *part == OwnerAnswer::Refused(Refusal::Damaged))

@@ -36,7 +36,7 @@ use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
-use dkvs_net::Socket;
+use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed, StandIn};
 use dkvs_storage::Store;
@@ -130,9 +130,9 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         self.owners.peers.end(next.owners.peers.ring.id());
     }
 
-    fn times(&self, timeout_ms: u32) -> Times {
+    fn times(&self, timeout_ms: u32, lease: &Lease) -> Times {
         let start = Instant::now();
-        let deadline = Deadline::new(start, timeout_ms, self.timeout_max);
+        let deadline = Deadline::new(start, timeout_ms, self.timeout_max, lease);
         Times { start, impatient: start + (deadline.span() / SILENCE_SHARE).min(SILENCE_MAX), deadline }
     }
 

@@ -67,7 +67,7 @@ enum Event {
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Queues a put. The batch starts once all requests of this tick are dispatched.
     pub(crate) fn put(self: &Rc<Self>, put: Put, lease: Lease, reply: ClientReply) {
-        let times = self.times(put.timeout_ms);
+        let times = self.times(put.timeout_ms, &lease);
         self.arrive(Arrived { put, lease, reply, times, has_waited: false });
     }
 

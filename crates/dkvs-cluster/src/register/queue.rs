@@ -143,7 +143,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
             outbox.is_suspected.set(true);
         }
-        let deadline = Deadline::new(Instant::now(), timeout_ms, self.config.timeout_max);
+        let deadline = Deadline::new(Instant::now(), timeout_ms, self.config.timeout_max, &lease);
         let due = Cell::new(deadline.regular);
         let outcomes = RefCell::new(vec![Outcome::Interrupted; commands.len()]);
         let (_end, ended) = oneshot::channel();
