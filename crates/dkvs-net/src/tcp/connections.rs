@@ -1,8 +1,9 @@
 //! Slots for inbound TCP connections, most of which are idle.
 //!
 //! Callers pool their connections, and an attacker can open any number and send nothing. So when all slots are taken, a
-//! new connection evicts the one that has been silent longest, whose caller reconnects when it needs to. Only a
-//! connection whose request is being executed is safe from eviction.
+//! new connection evicts the one that has been silent longest, whose caller reconnects when it needs to. A
+//! connection is safe while its request is being executed, and briefly after it has shown a credential. Otherwise a
+//! crowd of callers would evict each other before any has sent a request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,6 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 /// A connection that stalls this long within a request or an answer is closed if others need its memory.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// How long a [shield](StreamPlace::shield) lasts at most: longer than any round trip.
+const SHIELD_MAX: Duration = Duration::from_secs(1);
 
 /// All slots. The gauge counts how often none was free.
 pub(crate) struct StreamPlaces {
@@ -33,6 +37,7 @@ struct Served {
 struct Connection {
     /// Since when the server has been waiting for the caller, and for what.
     silent: Option<(Instant, Awaited)>,
+    shielded_until: Option<Instant>,
     closed: CancellationToken,
 }
 
@@ -57,7 +62,7 @@ impl StreamPlaces {
         Rc::new(Self { gauge: Gauge::new(max), idle_max, served: RefCell::default() })
     }
 
-    /// Takes a free slot, or evicts the connection that has been silent longest. `None` if all are executing requests.
+    /// Takes a free slot, or evicts the connection that has been silent longest. `None` if all are safe.
     pub(crate) fn take(self: &Rc<Self>) -> Option<StreamPlace> {
         let max = usize::try_from(self.gauge.limit()).unwrap_or(usize::MAX);
         if self.served.borrow().connections.len() >= max {
@@ -68,7 +73,9 @@ impl StreamPlaces {
         let mut served = self.served.borrow_mut();
         served.accepted += 1;
         let (number, closed) = (served.accepted, CancellationToken::new());
-        served.connections.insert(number, Connection { silent: None, closed: closed.clone() });
+        served
+            .connections
+            .insert(number, Connection { silent: None, shielded_until: None, closed: closed.clone() });
         self.gauge.set(served.connections.len());
         Some(StreamPlace { places: self.clone(), number, closed })
     }
@@ -95,8 +102,10 @@ impl StreamPlaces {
 
 impl Served {
     fn silent(&self) -> impl Iterator<Item = (u64, Instant, Awaited)> {
-        let silent = |(&number, connection): (&u64, &Connection)| {
-            connection.silent.map(|(since, awaited)| (number, since, awaited))
+        let now = Instant::now();
+        let silent = move |(&number, connection): (&u64, &Connection)| {
+            let is_exposed = connection.shielded_until.is_none_or(|until| until <= now);
+            connection.silent.filter(|_| is_exposed).map(|(since, awaited)| (number, since, awaited))
         };
         self.connections.iter().filter_map(silent)
     }
@@ -117,6 +126,13 @@ impl StreamPlace {
             biased;
             () = self.closed.cancelled() => Err(io::Error::other("gave way to another connection")),
             next = timeout(self.places.idle_max, next) => next?,
+        }
+    }
+
+    /// Begins or ends the protection from eviction, which is for a connection's first request.
+    pub(crate) fn shield(&self, is_on: bool) {
+        if let Some(connection) = self.places.served.borrow_mut().connections.get_mut(&self.number) {
+            connection.shielded_until = is_on.then(|| Instant::now() + SHIELD_MAX);
         }
     }
 
@@ -199,6 +215,18 @@ mod tests {
         places.close_stalled();
         assert!((&mut between).now_or_never().is_none());
         assert!(within.now_or_never().is_some_and(|next| next.is_err()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shielded_connection_is_evicted_only_once_it_has_had_its_time() {
+        let places = places(1);
+        let place = places.take().unwrap();
+        place.shield(true);
+        let mut waits = Box::pin(place.wait(Awaited::Request, pending::<io::Result<()>>()));
+        assert!((&mut waits).now_or_never().is_none());
+        assert!(places.take().is_none());
+        tokio::time::advance(SHIELD_MAX).await;
+        assert!(places.take().is_some());
     }
 
     #[tokio::test]

@@ -104,6 +104,7 @@ impl<S: Socket> Serving<S> {
             if index == LINK_INDEX {
                 return self.serve_link(Wire::new(stream, keys), &place, sender, from, service).await;
             }
+            place.shield(true);
             let stream = SealedStream::new(stream, keys, sender.session);
             self.serve_requests(stream, &place, sender, from, service).await
         };
@@ -130,6 +131,7 @@ impl<S: Socket> Serving<S> {
             // Held until the answer is written.
             let mut permit = self.budgets(head.frame.kind).stream_bytes.empty_permit();
             let body = self.read_body(&mut stream, place, &head, &mut permit).await?;
+            place.shield(false);
             let _unanswered = Unanswered::begin(self);
             let (kind, body) = match body {
                 Some(body) => self.answer_to(sender, &head, body, from, service).await?,
