@@ -28,7 +28,8 @@ until is_over
       $stderr.puts "#{server ? 'moves to' : 'uses'} #{now}"
       server = now
     end
-  rescue Redis::BaseError => e
+  # redis-rb 4 does not wrap ECONNRESET from connect, which a dying server can cause.
+  rescue Redis::BaseError, SystemCallError => e
     errors << e.inspect
   end
   sleep 0.02
