@@ -75,7 +75,7 @@ impl TableCursor {
     /// A cursor on the first entry after a key, if there is one.
     fn seek(table: &Arc<Table>, after: &[u8]) -> Result<Option<Self>, StoreError> {
         let (section, block) = match table.footer.section_of(after) {
-            Some(section) => (section, table.index(section, Wait::ForDisk)?.block_of(after)),
+            Some(section) => (section, table.index(section)?.block_of(after)),
             None => (0, 0),
         };
         let mut cursor = Self {
@@ -124,7 +124,7 @@ impl TableCursor {
     }
 
     fn read(&mut self) -> Result<Vec<u8>, StoreError> {
-        let index = self.table.index(self.section, Wait::ForDisk)?;
+        let index = self.table.index(self.section)?;
         let blocks = self.block..index.blocks().min(self.block + self.read_ahead);
         let entries = match self.table.blocks(self.section, &index, blocks) {
             Err(StoreError::Corrupt { .. }) => {

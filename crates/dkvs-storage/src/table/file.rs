@@ -10,30 +10,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quick_cache::UnitWeighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{UnitWeighter, Weighter};
 use rustc_hash::FxBuildHasher;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::index::Index;
+use super::index_cache::IndexCache;
 use crate::{StoreError, page_cache};
 
 /// Table files that stay open.
 const OPEN_TABLES_MAX: u64 = 128;
 
-/// The usual length of an index, and what the cache needs beside it.
-const INDEX_LEN: u64 = 8 << 10;
-const CACHE_ENTRY_LEN: u64 = 128;
-
 /// What all tables of a store share.
 pub(crate) struct Caches {
-    /// By table and section.
-    pub(super) indexes: Cache<(u64, usize), Index, ByLength, FxBuildHasher>,
+    pub(super) indexes: IndexCache,
     descriptors: Cache<u64, Arc<File>, UnitWeighter, FxBuildHasher>,
 }
-
-#[derive(Clone)]
-pub(super) struct ByLength;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
@@ -58,15 +50,8 @@ pub(crate) struct TableFile {
 
 impl Caches {
     pub(crate) fn new(index_bytes_max: u64) -> Arc<Self> {
-        let expected = usize::try_from(index_bytes_max / INDEX_LEN).unwrap_or(usize::MAX).clamp(1, 1 << 20);
         Arc::new(Self {
-            indexes: Cache::with(
-                expected,
-                index_bytes_max,
-                ByLength,
-                FxBuildHasher,
-                DefaultLifecycle::default(),
-            ),
+            indexes: IndexCache::new(index_bytes_max),
             // For one expected entry the cache has one shard, so no table is closed before all descriptors are in use.
             descriptors: Cache::with(
                 1,
@@ -76,12 +61,6 @@ impl Caches {
                 DefaultLifecycle::default(),
             ),
         })
-    }
-}
-
-impl<K> Weighter<K, Index> for ByLength {
-    fn weight(&self, _: &K, index: &Index) -> u64 {
-        index.byte_len() as u64 + CACHE_ENTRY_LEN
     }
 }
 

@@ -19,11 +19,11 @@ const LEN_MAX: usize = 1 << 30;
 pub(super) struct Footer {
     pub(super) weight: u64,
     pub(super) sections: Vec<Section>,
+    /// The [`sort_prefix`] of each separator. They lie together, so that a search touches little memory.
+    prefixes: Vec<u64>,
 }
 
 pub(super) struct Section {
-    /// The [`sort_prefix`] of the separator.
-    prefix: u64,
     separator: Box<[u8]>,
     pub(super) offset: u64,
     pub(super) index: Extent,
@@ -32,14 +32,7 @@ pub(super) struct Section {
 
 impl Section {
     pub(super) fn new(separator: &[u8], offset: u64) -> Self {
-        let prefix = sort_prefix(separator);
-        Self {
-            prefix,
-            separator: separator.into(),
-            offset,
-            index: Extent::default(),
-            key_list: Extent::default(),
-        }
+        Self { separator: separator.into(), offset, index: Extent::default(), key_list: Extent::default() }
     }
 }
 
@@ -58,8 +51,19 @@ impl Footer {
 
     /// The only section that can have this key; `None` if it sorts before all.
     pub(super) fn section_of(&self, key: &[u8]) -> Option<usize> {
-        let key = (sort_prefix(key), key);
-        self.sections.partition_point(|section| (section.prefix, &*section.separator) <= key).checked_sub(1)
+        let prefix = sort_prefix(key);
+        let below = self.prefixes.partition_point(|other| *other < prefix);
+        if self.prefixes.get(below) != Some(&prefix) {
+            return below.checked_sub(1);
+        }
+        (below + self.sections[below..].partition_point(|section| *section.separator <= *key)).checked_sub(1)
+    }
+
+    /// Prepares for searches, after the last section.
+    pub(super) fn finish(mut self) -> Self {
+        self.sections.shrink_to_fit();
+        self.prefixes = self.sections.iter().map(|section| sort_prefix(&section.separator)).collect();
+        self
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -76,7 +80,7 @@ impl Footer {
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut footer = Self { weight: bytes.try_get_u64_le().ok()?, sections: Vec::new() };
+        let mut footer = Self { weight: bytes.try_get_u64_le().ok()?, ..Self::default() };
         while !bytes.is_empty() {
             let mut section = Section::new(varint::take_slice(&mut bytes)?, bytes.try_get_u64_le().ok()?);
             for extent in [&mut section.index, &mut section.key_list] {
@@ -84,7 +88,6 @@ impl Footer {
             }
             footer.sections.push(section);
         }
-        footer.sections.shrink_to_fit();
-        Some(footer)
+        Some(footer.finish())
     }
 }

@@ -12,15 +12,17 @@
 //! Each part has a checksum ([`mod@file`]). Only indexes are cached, so a get takes one read. Blocks are left to the
 //! page cache.
 //!
-//! A corrupt block reads as [lost](block::Kind::Lost) entries with the keys from its key list. So it hides no other key,
-//! uncovers no older value, and a merge can drop it. A corrupt index is rebuilt from the key list. No 4 KiB sector has
-//! both a key list and a part that it stands in for.
+//! A corrupt block reads as [lost](block::Kind::Lost) entries with the keys from its key list. So it hides no other
+//! key, uncovers no older value, and a merge can drop it. A corrupt index is rebuilt from the key list. No 4 KiB sector
+//! has both a key list and a part that it stands in for.
 
 pub(crate) mod block;
 
 pub(crate) mod filter;
 
 mod index;
+
+mod index_cache;
 
 mod key_list;
 
@@ -47,6 +49,7 @@ use self::file::{Extent, TableFile, Wait};
 use self::filter::KeyHash;
 use self::footer::Footer;
 use self::index::Index;
+use self::index_cache::IndexSlot;
 use crate::StoreError;
 
 pub(crate) struct Table {
@@ -54,6 +57,7 @@ pub(crate) struct Table {
     /// The length of the file.
     pub(crate) len: u64,
     footer: Footer,
+    indexes: Arc<[IndexSlot]>,
     /// Whether a read has needed a key list.
     has_corruption: AtomicBool,
 }
@@ -67,7 +71,8 @@ impl Table {
     }
 
     fn new(file: TableFile, len: u64, footer: Footer) -> Arc<Self> {
-        Arc::new(Self { file, len, footer, has_corruption: AtomicBool::new(false) })
+        let indexes = footer.sections.iter().map(|_| IndexSlot::default()).collect();
+        Arc::new(Self { file, len, footer, indexes, has_corruption: AtomicBool::new(false) })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -111,19 +116,19 @@ impl Table {
     /// The section that may have a key, and its index.
     fn candidate(&self, key: &[u8], hash: KeyHash, wait: Wait) -> Result<Option<(usize, Index)>, StoreError> {
         let Some(section) = self.footer.section_of(key) else { return Ok(None) };
-        let index = self.index(section, wait)?;
-        Ok(index.may_have(hash).then_some((section, index)))
+        let look = |index: &Index| index.may_have(hash).then(|| (section, index.clone()));
+        self.indexes[section].get(look).map_or_else(|| Ok(look(&self.read_index(section, wait)?)), Ok)
     }
 
-    fn index(&self, section: usize, wait: Wait) -> Result<Index, StoreError> {
-        let cache = &self.file.caches.indexes;
-        if let Some(index) = cache.get(&(self.file.id, section)) {
-            return Ok(index);
-        }
+    fn index(&self, section: usize) -> Result<Index, StoreError> {
+        self.indexes[section].get(Index::clone).map_or_else(|| self.read_index(section, Wait::ForDisk), Ok)
+    }
+
+    fn read_index(&self, section: usize, wait: Wait) -> Result<Index, StoreError> {
         let read = self.file.read_part(self.footer.sections[section].index, wait);
         let bytes = read.or_else(|error| self.salvage(error, section, wait, key_list::index))?;
         let index = Index::new(bytes.into()).ok_or_else(|| self.file.malformed())?;
-        cache.insert((self.file.id, section), index.clone());
+        self.file.caches.indexes.insert(&self.indexes, section, index.clone());
         Ok(index)
     }
 
@@ -166,9 +171,7 @@ impl Table {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        for section in 0..self.footer.sections.len() {
-            self.file.caches.indexes.remove(&(self.file.id, section));
-        }
+        self.file.caches.indexes.remove(&self.indexes);
     }
 }
 

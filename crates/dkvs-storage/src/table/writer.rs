@@ -118,8 +118,7 @@ impl TableWriter {
         let footer_offset = output.add_part(&footer.encode()).offset;
         output.buffer.extend(footer_offset.to_le_bytes());
         output.write(0)?;
-        footer.sections.shrink_to_fit();
-        Ok(Some(Table::new(output.file, output.written, footer)))
+        Ok(Some(Table::new(output.file, output.written, footer.finish())))
     }
 
     fn end_block(&mut self) {
