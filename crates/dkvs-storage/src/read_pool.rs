@@ -1,11 +1,12 @@
 //! The threads that run reads.
 //!
 //! A read blocks its thread while it waits for the disk, and a disk serves many reads at once. So each read gets a
-//! thread, up to [`THREADS_MAX`]. Threads start when they are first needed.
+//! thread, up to [`THREADS_MAX`]. Threads start when they are first needed. A read goes to the thread that was busy
+//! last: each thread has a heap of its own, so a light load should keep to few of them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle, Thread};
 
 use crate::threads::spawn;
 
@@ -24,13 +25,13 @@ pub(crate) struct ReadPool {
 #[derive(Default)]
 struct Shared {
     queue: Mutex<JobQueue>,
-    news: Condvar,
 }
 
 #[derive(Default)]
 struct JobQueue {
     jobs: VecDeque<Job>,
-    idle_threads: usize,
+    /// The parked threads. Whoever wakes one takes it out.
+    idle: Vec<Thread>,
     is_closed: bool,
 }
 
@@ -38,10 +39,10 @@ impl ReadPool {
     pub(crate) fn run(&mut self, job: impl FnOnce() + Send + 'static) {
         let mut queue = self.shared.lock();
         queue.jobs.push_back(Box::new(job));
-        let has_thread = queue.jobs.len() <= queue.idle_threads;
+        let idle = queue.idle.pop();
         drop(queue);
-        if has_thread {
-            self.shared.news.notify_one();
+        if let Some(thread) = idle {
+            thread.unpark();
         } else if self.threads.len() < THREADS_MAX {
             self.grow();
         }
@@ -61,7 +62,7 @@ impl ReadPool {
 impl Drop for ReadPool {
     fn drop(&mut self) {
         self.shared.lock().is_closed = true;
-        self.shared.news.notify_all();
+        self.threads.iter().for_each(|thread| thread.thread().unpark());
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }
@@ -76,10 +77,15 @@ impl Shared {
     /// Waits for a job. `None` once the pool is closed and empty.
     fn next(&self) -> Option<Job> {
         let mut queue = self.lock();
-        queue.idle_threads += 1;
-        let waited = self.news.wait_while(queue, |queue| queue.jobs.is_empty() && !queue.is_closed);
-        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
-        queue.idle_threads -= 1;
+        while queue.jobs.is_empty() && !queue.is_closed {
+            let me = thread::current();
+            queue.idle.push(me.clone());
+            drop(queue);
+            thread::park();
+            queue = self.lock();
+            // A thread may also wake by itself.
+            queue.idle.retain(|thread| thread.id() != me.id());
+        }
         queue.jobs.pop_front()
     }
 
