@@ -59,7 +59,8 @@ impl Engine {
                 if value.is_none() && !may_have(KeyHash::of(key)) {
                     continue;
                 }
-                // Compactions count the garbage in trees anew, so a sample will do. Nothing corrects that of blob files.
+                // Compactions count the garbage in trees anew, so a sample will do. Nothing corrects that of blob
+                // files.
                 if has_blobs && may_have(KeyHash::of_separated(key)) {
                     edit.count_garbage(tree, key, 1)?;
                 } else if number % stride == 0 {

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use bytes::Buf;
 
-use super::tree::TREES;
+use super::tree::{TREES, TreeVersion};
 use crate::table::Table;
 use crate::{StoreError, files};
 
@@ -47,6 +47,15 @@ pub(crate) struct BlobFile {
     pub(crate) len: u64,
     /// Bytes of the values that a tree still points to.
     pub(crate) live: u64,
+}
+
+impl ListedTree {
+    pub(super) fn of(version: &TreeVersion) -> Self {
+        Self {
+            live: version.live,
+            tables: version.tables.iter().map(|table| ListedTable::of(table)).collect(),
+        }
+    }
 }
 
 impl ListedTable {

@@ -163,7 +163,7 @@ impl Engine {
         }
         let manifest = Manifest {
             next_commit: self.next_commit.load(Ordering::Relaxed),
-            trees: std::array::from_fn(|tree| self.trees[tree].version().listed()),
+            trees: std::array::from_fn(|tree| manifest::ListedTree::of(&self.trees[tree].version())),
             blobs: catalog.blobs.clone(),
         };
         self.tables.sync()?;

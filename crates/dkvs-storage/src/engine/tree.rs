@@ -1,14 +1,13 @@
 //! One LSM tree of the engine: a stack of tables, of which the newest with a key counts.
 //!
-//! Each keyspace has a tree, and records and registers have [`SHARDS`] of them, by the first bits of their keys. A major
-//! compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
+//! Each keyspace has a tree, and records and registers have [`SHARDS`] of them, by the first bits of their keys. A
+//! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
 
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use super::manifest::{ListedTable, ListedTree};
 use super::value::Value;
 use crate::table::Table;
 use crate::table::block::Kind;
@@ -147,12 +146,5 @@ impl TreeVersion {
         let bytes =
             u128::from(self.disk_bytes()) * u128::from(self.live.min(weight)) / u128::from(weight.max(1));
         u64::try_from(bytes).unwrap_or(u64::MAX)
-    }
-
-    pub(super) fn listed(&self) -> ListedTree {
-        ListedTree {
-            live: self.live,
-            tables: self.tables.iter().map(|table| ListedTable::of(table)).collect(),
-        }
     }
 }
