@@ -17,6 +17,7 @@ use dkvs_proto::message::client::ClientRequest;
 use futures::future::{Either, ready};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind};
@@ -228,8 +229,25 @@ impl<S: Socket> Client<S> {
         &self.inner.puts_locally
     }
 
-    pub(crate) fn progress_limits(&self) -> &OnceLock<ProgressLimits> {
-        &self.inner.progress_limits
+    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
+    /// all clones. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn wait_for_progress(&self, operation_max: Duration) {
+        self.inner.progress_limits.get_or_init(|| ProgressLimits::new(operation_max));
+        self.window(QuorumKind::Read).wait_for_progress();
+        self.window(QuorumKind::Write).wait_for_progress();
+    }
+
+    pub(crate) fn waits_for_progress(&self) -> bool {
+        self.inner.progress_limits.get().is_some()
+    }
+
+    pub(crate) fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
+        self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
+    }
+
+    pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
+        self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
     }
 
     pub(crate) fn batching(&self) -> &Batching {

@@ -84,7 +84,8 @@ impl Attempts {
         Self { start, deadline, extension: None, maybe_done: false, reports: Vec::new(), needed: None }
     }
 
-    /// Lets progress extend the deadline. Earlier steps of the operation may have been slow, so most of a timeout is left.
+    /// Lets progress extend the deadline. Earlier steps of the operation may have been slow, so most of a timeout is
+    /// left.
     pub(crate) fn set_extension(&mut self, extension: Option<Extension>) {
         self.extension = extension;
         if let Some(extension) = extension {
@@ -93,8 +94,8 @@ impl Attempts {
         }
     }
 
-    /// Begins the timeout anew, if the operation waits for progress and no server has missed its quorum. Returns whether
-    /// it has.
+    /// Begins the timeout anew, if the operation waits for progress and no server has missed its quorum. Returns
+    /// whether it has.
     pub(crate) fn extend(&mut self) -> bool {
         let now = Instant::now();
         let extension = self.extension.filter(|extension| self.needed.is_none() && now < extension.limit);

@@ -193,9 +193,7 @@ impl<S: Socket> Get<S> {
                     if !is_alone && error.kind() != ErrorKind::Overloaded && Instant::now() < deadline => {}
                 ReadOutcome::Coordinate | ReadOutcome::Alone => break,
                 // Only a coordinator waits for slow owners.
-                ReadOutcome::Failed(Error::Unavailable(_))
-                    if self.client.progress_limits().get().is_some() =>
-                {
+                ReadOutcome::Failed(Error::Unavailable(_)) if self.client.waits_for_progress() => {
                     break;
                 }
                 // Boxed, like the coordinator below.

@@ -22,21 +22,18 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, CallOptions, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use dkvs_proto::message::{Answer, Request};
-use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
 use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
-use crate::key_walk::{KeyWalk, Pace};
+use crate::page_pace::Pace;
 use crate::register::check_db;
 use crate::snapshot::Snapshot;
 
 /// The maximum of concurrent gets for keys on which the owners differ.
 const GETS_MAX: usize = 32;
-
-/// Records that servers scan for the first page of [`Client::key_stream`].
-const PAGE_RECORDS: usize = 1_000;
 
 /// One page of keys, with the cursor of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,24 +66,6 @@ struct Merged {
 }
 
 impl<S: Socket> Client<S> {
-    /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once.
-    ///
-    /// A late page is retried for ten times the client's timeout. So is a missed quorum, except on the first page. The
-    /// stream ends after its first error; use [`Client::keys`] for a listing that another process can resume.
-    pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.stream(Listing::Keys)
-    }
-
-    /// [`Client::key_stream`] for the registers of a database.
-    pub fn register_key_stream(&self, db: u8) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.stream(Listing::Registers(db))
-    }
-
-    fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
-        let pages = self.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
-        pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
-    }
-
     /// Lists the keys of partition `from` and of some that follow. Start with partition 0, and continue with the page's
     /// `next`. A key that exists throughout is in exactly one page. `records` is roughly how many records each server
     /// scans per page, tombstones included.

@@ -92,6 +92,7 @@ mod into_bytes;
 mod key_walk;
 mod keys;
 mod local;
+mod page_pace;
 mod progress;
 mod put;
 mod read;

@@ -7,11 +7,8 @@
 
 use std::time::Duration;
 
-use dkvs_net::{Extension, Socket};
+use dkvs_net::Extension;
 use tokio::time::Instant;
-
-use crate::client::Client;
-use crate::error::QuorumKind;
 
 /// The pause before an overloaded server is asked again.
 pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);
@@ -26,25 +23,18 @@ pub(crate) struct ProgressLimits {
     started_by: Instant,
 }
 
-impl<S: Socket> Client<S> {
-    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
-    /// all clones. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn wait_for_progress(&self, operation_max: Duration) {
-        let started_by = Instant::now() + START_MAX.min(operation_max);
-        self.progress_limits().get_or_init(|| ProgressLimits { operation_max, started_by });
-        self.window(QuorumKind::Read).wait_for_progress();
-        self.window(QuorumKind::Write).wait_for_progress();
+impl ProgressLimits {
+    pub(crate) fn new(operation_max: Duration) -> Self {
+        Self { operation_max, started_by: Instant::now() + START_MAX.min(operation_max) }
     }
 
     /// How progress extends the deadline of an operation that has entered the window at `start`.
-    pub(crate) fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
-        let limits = self.progress_limits().get()?;
-        Some(Extension { step: timeout, limit: start + limits.operation_max.max(timeout) })
+    pub(crate) fn extension(self, start: Instant, timeout: Duration) -> Extension {
+        Extension { step: timeout, limit: start + self.operation_max.max(timeout) }
     }
 
     /// `deadline`, or later while the servers may still be starting.
-    pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
-        self.progress_limits().get().map_or(deadline, |limits| deadline.max(limits.started_by))
+    pub(crate) fn allow_for_start(self, deadline: Instant) -> Instant {
+        deadline.max(self.started_by)
     }
 }
