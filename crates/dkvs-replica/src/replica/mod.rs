@@ -41,6 +41,8 @@ mod loading;
 
 mod listing;
 
+mod free_space;
+
 mod tombstone_gc;
 
 #[cfg(test)]
@@ -50,7 +52,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -61,14 +62,14 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::tombstone_gc::Watches;
 use dkvs_metrics::{Gauge, Level};
 use dkvs_proto::message::Refusal;
-use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError, Usage};
+use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use self::cache::Cache;
 use self::corruption::CorruptRecords;
+use self::free_space::Space;
 use self::group_commit::Commits;
 use self::hints::{Counted, Hints, Tally};
 use self::loading::Loading;
@@ -86,10 +87,6 @@ use crate::throttle::Pieces;
 
 /// The page size of a Merkle rebuild.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
-
-/// A measurement of free space is valid for this time and this many written bytes.
-const SPACE_KNOWN_FOR: Duration = Duration::from_secs(1);
-const SPACE_KNOWN_BYTES: usize = 16 << 20;
 
 /// Why a replica did not carry out a request.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -213,14 +210,6 @@ struct UnderWay {
     expiries: Vec<WallMs>,
     reaped: u64,
     change_bytes: usize,
-}
-
-/// The last measurement of free space.
-#[derive(Clone, Copy)]
-struct Space {
-    free: Option<u64>,
-    measured: Instant,
-    written: usize,
 }
 
 /// This server's records and hints.
@@ -463,45 +452,5 @@ impl<T: Store> Replica<T> {
 
     fn changed(&self) {
         self.news.notify_one();
-    }
-
-    /// Bytes that can be stored before puts are refused.
-    pub fn usable_bytes(&self) -> Option<u64> {
-        Some(self.free_space()?.saturating_sub(self.free_space_needed()))
-    }
-
-    /// The free space that puts need: the configured minimum, and what flushes and compactions may take.
-    pub fn free_space_needed(&self) -> u64 {
-        let reserved = self.store.usage().map_or(0, |usage| usage.reserved_bytes.load(Ordering::Relaxed));
-        match self.config.disk_free_bytes_min {
-            0 => 0,
-            min => min.saturating_add(reserved),
-        }
-    }
-
-    /// The store's disk metrics, if it has a disk.
-    pub fn usage(&self) -> Option<Arc<Usage>> {
-        self.store.usage().cloned()
-    }
-
-    /// The free disk space. The measurement is cached.
-    pub fn free_space(&self) -> Option<u64> {
-        let space = self.space();
-        self.space.set(Some(space));
-        space.free
-    }
-
-    /// Like [`Replica::free_space`], but does not cache the measurement for later writes.
-    pub fn peek_free_space(&self) -> Option<u64> {
-        self.space().free
-    }
-
-    fn space(&self) -> Space {
-        // A file system that stalls a commit may block this call too, and with it the event loop.
-        let is_slow = || self.commit_times.age() >= SPACE_KNOWN_FOR;
-        let known = self.space.get().filter(|space| {
-            space.measured.elapsed() < SPACE_KNOWN_FOR && space.written < SPACE_KNOWN_BYTES || is_slow()
-        });
-        known.unwrap_or_else(|| Space { free: self.store.free_bytes(), measured: Instant::now(), written: 0 })
     }
 }

@@ -196,7 +196,7 @@ fn a_disk_with_little_space_takes_deletions_and_a_full_one_nothing() {
             [(999, false, true), (250, false, true), (249, false, false), (1_000, true, true)]
         {
             disk.set(|disk| disk.free = free);
-            sleep(SPACE_KNOWN_FOR).await;
+            sleep(free_space::SPACE_KNOWN_FOR).await;
             let takes = |terms| {
                 let put = life.put(&KEY, client_write(free, value("w")), terms, &Lease::unlimited());
                 let is_full = |error| matches!(error, ReplicaError::Refused(Refusal::DiskFull { .. }));
