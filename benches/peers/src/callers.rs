@@ -32,8 +32,8 @@ pub(crate) struct Tally {
     elapsed: Duration,
 }
 
-/// Spreads the connections evenly over `servers`, in the atomic database. `request` gets the numbers of the connection and of its call. The
-/// reply must be an integer, `OK`, or a string of one line.
+/// Spreads the connections evenly over `servers`, in the atomic database. `request` gets the numbers of the connection
+/// and of its call. The reply must be an integer, `OK`, or a string of one line.
 pub(crate) fn run(
     servers: &[SocketAddrV4],
     connections: usize,

@@ -26,7 +26,8 @@ pub(crate) enum Part {
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,
-    /// GETs and SETs of 10,000,000 quorum keys, uniform and Zipfian, beside Redis; needs 12 GB of memory and 15 GB of disk
+    /// GETs and SETs of 10,000,000 quorum keys, uniform and Zipfian, beside Redis; needs 12 GB of memory and 15 GB of
+    /// disk
     Large,
     /// The same with atomic keys
     LargeAtomic,

@@ -93,7 +93,8 @@ impl Pieces {
         done
     }
 
-    /// Runs a chunk of work that clients' writes cause. It has to keep up with them, so it pauses only while they are few.
+    /// Runs a chunk of work that clients' writes cause. It has to keep up with them, so it pauses only while they are
+    /// few.
     pub(crate) async fn keep_up<A>(&self, work: impl Future<Output = A>) -> A {
         if self.has_clients() && self.recent_requests() < LIGHT_LOAD {
             return self.next(work).await;

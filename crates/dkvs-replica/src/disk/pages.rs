@@ -146,8 +146,9 @@ pub(crate) fn heads(
     Ok(page)
 }
 
-/// The partitions from that of `after`, behind which a scan has failed, to the last one from whose start it still fails.
-/// They may be thousands in a sparse store, so it gallops and bisects. That may join two gaps and what lies between.
+/// The partitions from that of `after`, behind which a scan has failed, to the last one from whose start it still
+/// fails. They may be thousands in a sparse store, so it gallops and bisects. That may join two gaps and what lies
+/// between.
 fn gap(contents: &dyn Contents, keyspace: Keyspace, after: &[u8]) -> Result<RangeInclusive<u16>, StoreError> {
     let one = ScanLimit { entries_max: 1, bytes_max: 1 };
     let first = partition_at(after).number();

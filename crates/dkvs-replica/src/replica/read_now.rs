@@ -1,7 +1,7 @@
 //! Cache misses that the store answers at once, from the page cache.
 //!
-//! Such a request stays in its tick and its batch, and wakes no thread. All others [wait for a read](super::loading), and
-//! so does one that finds corruption.
+//! Such a request stays in its tick and its batch, and wakes no thread. All others [wait for a read](super::loading),
+//! and so does one that finds corruption.
 
 use bytes::Bytes;
 use dkvs_proto::register::Accepted;

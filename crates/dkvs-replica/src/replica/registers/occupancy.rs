@@ -3,9 +3,9 @@
 //! Storage keys sort by partition and then by database. So the registers of one database lie in up to 65,536 *slots*,
 //! between those of the other databases.
 //!
-//! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a crash all do, and
-//! a removal changes nothing. Listings and the scan of the [`census`](super::census) report the empty slots that they
-//! pass, so each is read once.
+//! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a crash all do,
+//! and a removal changes nothing. Listings and the scan of the [`census`](super::census) report the empty slots that
+//! they pass, so each is read once.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
