@@ -199,7 +199,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             Ok::<_, Halt>(PackedKeys::new(&keys))
         };
         let mut confirmed: Vec<_> =
-            stream::iter(fenced).map(confirm).buffered(BATCHES_IN_FLIGHT).try_collect().await?;
+            stream::iter(fenced).map(confirm).buffered(self.batches_in_flight()).try_collect().await?;
         confirmed.retain(|keys| !keys.0.is_empty());
         if confirmed.is_empty() {
             return Ok(false);
@@ -211,7 +211,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             let keys = self.pass(ForgetStep::Forget, &others, keys.unpack()).await?;
             Ok::<_, Halt>(self.pass(ForgetStep::Forget, &[me], keys).await?.len())
         };
-        let forgotten = stream::iter(confirmed).map(forget).buffer_unordered(BATCHES_IN_FLIGHT);
+        let forgotten = stream::iter(confirmed).map(forget).buffer_unordered(self.batches_in_flight());
         let keys: usize = forgotten.try_collect::<Vec<_>>().await?.into_iter().sum();
         tracing::debug!(keys, "deleted keys removed");
         Ok(is_full)
@@ -236,7 +236,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             }
             Ok((asked, keys, Instant::now(), end))
         };
-        let mut batches = pin!(batches.map_ok(fence).try_buffered(BATCHES_IN_FLIGHT));
+        let mut batches = pin!(batches.map_ok(fence).try_buffered(self.batches_in_flight()));
         // Every server leads a round, and all those rounds share the watch limit.
         let keys_max = WATCHES_MAX / everybody.len();
         let (mut fenced, mut len, mut bytes, mut asked_len, mut asked_bytes) = (Vec::new(), 0, 0, 0, 0);
@@ -259,6 +259,11 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         }
         *after = None;
         Ok((fenced, false))
+    }
+
+    /// Under a light load, batches take turns at each server. More of them would only wait until they may go together.
+    fn batches_in_flight(&self) -> usize {
+        if self.owners.replica.pieces.has_light_load() { BATCHES_IN_FLIGHT / 2 } else { BATCHES_IN_FLIGHT }
     }
 
     /// Runs one step on `servers`. Returns the keys that pass on all of them.

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Work this fast indicates idle servers, and needs no pause.
 const QUICK: Duration = Duration::from_millis(2);
@@ -18,6 +18,9 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// on a busy server mostly waits, and the work must finish.
 const PAUSE: u32 = 16;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// Timers are no finer than this, so shorter pauses add up.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Clients count as active for this long after a request.
 const CLIENTS_STAY: Duration = Duration::from_millis(200);
@@ -79,24 +82,47 @@ impl Pieces {
         self.asked.get().is_some_and(|asked| asked.elapsed() < CLIENTS_STAY)
     }
 
+    /// Whether clients are active, and make few requests.
+    pub fn has_light_load(&self) -> bool {
+        self.has_clients() && self.recent_requests() < LIGHT_LOAD
+    }
+
     /// Runs a chunk of work after those queued before it.
     pub async fn next<A>(&self, work: impl Future<Output = A>) -> A {
-        let _turn = self.turn.lock().await;
+        let _turn = self.take_turn().await;
+        self.charge(work).await
+    }
+
+    /// Like [`Pieces::next`], but the chunk begins at `latest` even if it is not its turn.
+    pub(crate) async fn next_by<A>(&self, latest: Instant, work: impl Future<Output = A>) -> A {
         yield_now().await;
-        if self.has_clients() {
+        let _turn = timeout_at(latest, self.take_turn()).await;
+        self.charge(work).await
+    }
+
+    async fn take_turn(&self) -> MutexGuard<'_, ()> {
+        let turn = self.turn.lock().await;
+        yield_now().await;
+        if self.has_clients() && self.free_at.get() >= Instant::now() + PAUSE_MIN {
             sleep_until(self.free_at.get()).await;
         }
+        turn
+    }
+
+    /// Runs a chunk, and sets the pause after it.
+    async fn charge<A>(&self, work: impl Future<Output = A>) -> A {
         let began = Instant::now();
+        let owed = self.free_at.get().saturating_duration_since(began).min(PAUSE_MIN);
         let done = work.await;
         let factor = PAUSE.min(1 + self.recent_requests() / REQUESTS_PER_PAUSE);
-        self.free_at.set(Instant::now() + (began.elapsed() * factor).min(PAUSE_MAX));
+        self.free_at.set(Instant::now() + owed + (began.elapsed() * factor).min(PAUSE_MAX));
         done
     }
 
     /// Runs a chunk of work that clients' writes cause. It has to keep up with them, so it pauses only while they are
     /// few.
     pub(crate) async fn keep_up<A>(&self, work: impl Future<Output = A>) -> A {
-        if self.has_clients() && self.recent_requests() < LIGHT_LOAD {
+        if self.has_light_load() {
             return self.next(work).await;
         }
         yield_now().await;
@@ -185,5 +211,17 @@ mod tests {
             assert_eq!(start.elapsed(), Duration::from_millis(ms));
         }
         tokio::join!(piece(), piece());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_piece_waits_for_its_turn_no_longer_than_it_may() {
+        let pieces = Pieces::default();
+        for (may_wait_ms, waits_ms) in [(10, 10), (500, 100)] {
+            let start = Instant::now();
+            let first = pieces.next(sleep(Duration::from_millis(100)));
+            let second =
+                pieces.next_by(start + Duration::from_millis(may_wait_ms), async { start.elapsed() });
+            assert_eq!(tokio::join!(first, second).1, Duration::from_millis(waits_ms));
+        }
     }
 }

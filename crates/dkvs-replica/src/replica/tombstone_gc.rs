@@ -4,7 +4,8 @@
 //! GC works in slices and yields to the event loop between them. Each slice is prefetched in one store read.
 //!
 //! GC must keep up with deletes without delaying clients. So each write earns credit for more steps than its tombstone
-//! would need. Without credit, slices are spaced out while clients are active.
+//! would need. Without credit, slices are spaced out while clients are active. Under a light load they take turns
+//! with all other background work.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,8 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use super::loading::Found;
 use super::{Replica, ReplicaError};
 use crate::disk::{key_at, pages, partition_at};
-
-const SLICE_LEN: usize = 128;
+use crate::throttle::PIECE_LEN;
 
 /// Steps that a write earns, for each server: every server takes five or six steps for a tombstone of any other.
 const STEPS_PER_WRITE: usize = 16;
@@ -32,7 +32,7 @@ const STEPS_PER_WRITE: usize = 16;
 const CREDIT_MAX: usize = 8_192;
 
 /// Time between two slices without credit.
-const SLICE_PERIOD: Duration = Duration::from_millis(2);
+const SLICE_PERIOD: Duration = Duration::from_millis(1);
 
 /// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
 const SPACED_MAX: Duration = Duration::from_millis(400);
@@ -57,13 +57,26 @@ impl GcPace {
         self.writes.set(self.writes.get().saturating_add(1));
     }
 
-    /// Books a slice of a message that arrived at `began`. Returns the time to wait for, if any.
-    fn book(&self, steps: usize, servers: usize, began: Instant) -> Option<Instant> {
+    /// Makes a write that no client has asked for.
+    pub(super) fn without_credit<A>(&self, write: impl FnOnce() -> A) -> A {
+        let writes = self.writes.get();
+        let written = write();
+        self.writes.set(writes);
+        written
+    }
+
+    /// Pays for a slice, if there is enough credit.
+    fn pay(&self, steps: usize, servers: usize) -> bool {
         let earned = self.writes.take().saturating_mul(STEPS_PER_WRITE * servers);
         let credit = self.credit.get().saturating_add(earned).min(CREDIT_MAX);
         self.credit.set(credit.checked_sub(steps).unwrap_or(credit));
+        credit >= steps
+    }
+
+    /// Books a slice without credit. Returns the time to wait for, if any.
+    fn book(&self, latest: Instant) -> Option<Instant> {
         let at = self.next_slice.get().filter(|at| *at > Instant::now()).unwrap_or_else(Instant::now);
-        (credit < steps && at < began + SPACED_MAX).then(|| {
+        (at < latest).then(|| {
             self.next_slice.set(Some(at + SLICE_PERIOD));
             at
         })
@@ -104,15 +117,17 @@ impl<T: Store> Replica<T> {
         let keys: Vec<Bytes> = wanted.filter_map(|(place, _)| key_at(place)).collect();
         let (mut deleted, long_ago) = (Vec::with_capacity(keys.len()), self.clock.long_ago());
         let began = Instant::now();
-        for keys in keys.chunks(SLICE_LEN) {
-            self.before_slice(keys.len(), began).await;
-            let _pinned = self.prefetch(keys.iter()).await;
-            for key in keys {
-                let Ok(stored) = self.fetch(key).await else { continue };
-                if !stored.is_incomplete() && stored.entry().record.is_deleted(long_ago) {
-                    deleted.push(ReapKey { key: key.clone(), hash: stored.fingerprint() });
+        for keys in keys.chunks(PIECE_LEN) {
+            let slice = async {
+                let _pinned = self.prefetch(keys.iter()).await;
+                for key in keys {
+                    let Ok(stored) = self.fetch(key).await else { continue };
+                    if !stored.is_incomplete() && stored.entry().record.is_deleted(long_ago) {
+                        deleted.push(ReapKey { key: key.clone(), hash: stored.fingerprint() });
+                    }
                 }
-            }
+            };
+            self.run_slice(keys.len(), began, slice).await;
         }
         Ok((deleted, next))
     }
@@ -132,41 +147,46 @@ impl<T: Store> Replica<T> {
         let (mut passed, mut indices, long_ago) =
             (Vec::with_capacity(keys.len()), 0.., self.clock.long_ago());
         let began = Instant::now();
-        for keys in keys.chunks(SLICE_LEN) {
-            self.before_slice(keys.len(), began).await;
-            match step {
-                // A key that is still watched has the record and the hints that it had then.
-                ForgetStep::Fence | ForgetStep::Confirm => {
-                    check()?;
-                    let passes =
-                        |(asked, _): &(&ReapKey, u32)| self.in_use.step(from, round, step, &asked.key);
-                    passed.extend(keys.iter().zip(&mut indices).filter(passes).map(|(_, index)| index));
-                }
-                ForgetStep::Watch | ForgetStep::Forget => {
-                    let _pinned = self.prefetch(keys.iter().map(|asked| &asked.key)).await;
-                    for (asked, index) in keys.iter().zip(&mut indices) {
-                        self.load_with_hints(&asked.key).await?;
+        for keys in keys.chunks(PIECE_LEN) {
+            let slice = async {
+                match step {
+                    // A key that is still watched has the record and the hints that it had then.
+                    ForgetStep::Fence | ForgetStep::Confirm => {
                         check()?;
-                        // Removing a tombstone is a write too, but must not earn credit.
-                        let writes = self.in_use.gc_pace.writes.get();
-                        if self.forget_step(from, round, step, asked, long_ago) {
-                            passed.push(index);
+                        let passes =
+                            |(asked, _): &(&ReapKey, u32)| self.in_use.step(from, round, step, &asked.key);
+                        passed.extend(keys.iter().zip(&mut indices).filter(passes).map(|(_, index)| index));
+                    }
+                    ForgetStep::Watch | ForgetStep::Forget => {
+                        let _pinned = self.prefetch(keys.iter().map(|asked| &asked.key)).await;
+                        for (asked, index) in keys.iter().zip(&mut indices) {
+                            self.load_with_hints(&asked.key).await?;
+                            check()?;
+                            let take_step = || self.forget_step(from, round, step, asked, long_ago);
+                            passed.extend(self.in_use.gc_pace.without_credit(take_step).then_some(index));
                         }
-                        self.in_use.gc_pace.writes.set(writes);
                     }
                 }
-            }
+                Ok::<_, ReplicaError>(())
+            };
+            self.run_slice(keys.len(), began, slice).await?;
         }
         Ok(passed)
     }
 
-    /// Lets other work go first.
-    async fn before_slice(&self, steps: usize, began: Instant) {
-        let servers = self.config.others.len() + 1;
-        match self.pieces.has_clients().then(|| self.in_use.gc_pace.book(steps, servers, began)).flatten() {
+    /// Runs a slice of a message that arrived at `began`, and lets other work go first.
+    async fn run_slice<A>(&self, steps: usize, began: Instant, slice: impl Future<Output = A>) -> A {
+        let pace = &self.in_use.gc_pace;
+        let latest = began + SPACED_MAX;
+        let is_paced = self.pieces.has_clients() && !pace.pay(steps, self.config.others.len() + 1);
+        if is_paced && self.pieces.has_light_load() {
+            return self.pieces.next_by(latest, slice).await;
+        }
+        match is_paced.then(|| pace.book(latest)).flatten() {
             Some(at) if at > Instant::now() => sleep_until(at).await,
             Some(_) | None => yield_now().await,
         }
+        slice.await
     }
 
     /// Loads the short entries of these keys. Long, corrupt and unreadable ones are left to [`Replica::load`].
@@ -204,12 +224,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn slices_are_spaced_out_unless_writes_have_earned_them() {
+    async fn slices_are_spaced_out_for_a_while() {
         let (pace, now) = (GcPace::default(), Instant::now());
-        let book = || pace.book(SLICE_LEN, 1, now);
+        let book = || pace.book(now + SPACED_MAX);
         assert_eq!([book(), book()], [Some(now), Some(now + SLICE_PERIOD)]);
-        (0..SLICE_LEN / STEPS_PER_WRITE).for_each(|_| pace.changed());
-        assert_eq!([book(), book()], [None, Some(now + 2 * SLICE_PERIOD)]);
         assert!(std::iter::from_fn(book).all(|at| at < now + SPACED_MAX));
+    }
+
+    #[test]
+    fn only_the_writes_of_clients_pay_for_slices() {
+        let pace = GcPace::default();
+        let write = || (0..PIECE_LEN / STEPS_PER_WRITE).for_each(|_| pace.changed());
+        write();
+        pace.without_credit(write);
+        assert_eq!([pace.pay(PIECE_LEN, 1), pace.pay(PIECE_LEN, 1)], [true, false]);
     }
 }

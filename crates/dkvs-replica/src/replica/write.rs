@@ -341,7 +341,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let stored = Stored::trusted(state.records.newest(&expiring.key));
         if stored.next_expiry() == Some(expiring.time) {
-            self.stage(state, &expiring.key, &mut stored.entry());
+            self.in_use.gc_pace.without_credit(|| self.stage(state, &expiring.key, &mut stored.entry()));
         } else {
             state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
             self.changed();

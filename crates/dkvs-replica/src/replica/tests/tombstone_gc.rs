@@ -91,3 +91,18 @@ fn an_entry_stays_in_memory_while_its_hints_are_read() {
         assert!(!passes, "it has a value");
     });
 }
+
+#[test]
+fn under_a_light_load_a_step_takes_turns_with_other_background_work() {
+    play(async {
+        let life = open(&Disk::new(1)).await;
+        life.pieces.client_asked();
+        let start = tokio::time::Instant::now();
+        let step = async {
+            assert!(life.passes(Watch, &from_elsewhere(1, Body::Tombstone)).await);
+            start.elapsed()
+        };
+        let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), step);
+        assert!(took >= 2 * A_WHILE, "{took:?}");
+    });
+}
