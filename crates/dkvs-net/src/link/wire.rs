@@ -78,6 +78,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         !self.input.is_empty() || !self.is_flushed()
     }
 
+    /// The bytes that have come of a record that is not whole yet.
+    pub(crate) fn partial_len(&self) -> usize {
+        self.input.len()
+    }
+
     pub(crate) fn has_sealed(&self) -> bool {
         self.sealed > 0
     }

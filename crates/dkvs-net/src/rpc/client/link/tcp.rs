@@ -30,6 +30,10 @@ const OPENING_MAX: Duration = Duration::from_secs(3);
 /// How often a retired link looks whether its calls have ended.
 const RETIRED_LOOK: Duration = Duration::from_millis(2);
 
+/// An incomplete record is a sign of life each time it has grown by so much. A record with a corrupt length swallows
+/// the answers to pings, and these must not keep its link open.
+const PROGRESS_LEN_MIN: usize = 512;
+
 struct Task<'a, S: Socket> {
     shared: &'a Shared<S>,
     id: LinkId,
@@ -38,6 +42,8 @@ struct Task<'a, S: Socket> {
     clock: KnownClock,
     wire: Wire<S::Stream>,
     is_open: bool,
+    /// The length of the incomplete record at the last sign of life.
+    heard_len: usize,
 }
 
 impl From<Gone> for io::Error {
@@ -81,8 +87,15 @@ impl<S: Socket> Shared<S> {
                 return Err(io::Error::other("the server has restarted"));
             }
             let (stream, keys) = stream.into_parts();
-            let mut task =
-                Task { shared: self, id, session, clock, wire: Wire::new(stream, keys), is_open: false };
+            let mut task = Task {
+                shared: self,
+                id,
+                session,
+                clock,
+                wire: Wire::new(stream, keys),
+                is_open: false,
+                heard_len: 0,
+            };
             while !task.is_open {
                 poll_fn(|cx| task.poll_step(cx)).await?;
             }
@@ -154,7 +167,9 @@ impl<S: Socket> Task<'_, S> {
             }
             Ok(())
         });
-        if received.is_ready() {
+        let partial_len = self.wire.partial_len();
+        if is_whole || partial_len >= self.heard_len + PROGRESS_LEN_MIN {
+            self.heard_len = partial_len;
             self.is_open |= is_whole;
             self.shared.with(|Datagrams { peers, channels, .. }| {
                 reading.inspect(|&reading| channels.told(self.id.to, self.session, reading, Instant::now()));
