@@ -118,7 +118,8 @@ async fn fill_and_free(fleet: &mut Fleet) {
     // Short puts are refused too. Servers may have freed some space by compaction.
     let mut again = 0;
     let error = loop {
-        match keys.put("before 20".into(), 10).await {
+        // Each value differs, so that the refused one is not mistaken for one that was stored.
+        match keys.put("before 20".into(), 1000 + 10 * again).await {
             Err(error) => break error,
             Ok(()) => drop(keys.put(format!("again {again}"), VALUE_LEN).await),
         }

@@ -120,31 +120,28 @@ async fn many_readers_and_writers_of_the_longest_values_are_served_some_at_a_tim
     let value = Bytes::from(vec![7; 8 << 20]);
     client.put("long", value.clone()).w(3).await.unwrap();
     let start = Instant::now();
-    let mut answered = [0, 0];
     let tasks: FuturesUnordered<_> = (0..2 * CLIENTS)
         .map(|i| {
             let (client, value) = (client.clone(), value.clone());
             tokio::spawn(async move {
-                let is_put = i % 2;
-                let done = match is_put {
-                    0 => client.get("long").await.map(|got| assert!(got.siblings()[0] == Some(value))),
-                    _ => client.put(format!("long {i}"), value).await.map(drop),
-                };
-                (is_put, done)
+                // Which requests get the memory first is a race. The others try again.
+                loop {
+                    let done = match i % 2 {
+                        0 => client
+                            .get("long")
+                            .await
+                            .map(|got| assert!(got.siblings()[0] == Some(value.clone()))),
+                        _ => client.put(format!("long {i}"), value.clone()).await.map(drop),
+                    };
+                    let Err(error) = done else { break };
+                    assert!(error.to_string().contains("overloaded"), "{error}");
+                    assert!(start.elapsed() < 4 * PATIENCE, "request {i} is never served: {error}");
+                }
             })
         })
         .collect();
-    for (is_put, done) in tasks.map(Result::unwrap).collect::<Vec<_>>().await {
-        match done {
-            Ok(()) => answered[is_put] += 1,
-            Err(error) => assert!(error.to_string().contains("overloaded"), "{error}"),
-        }
-    }
-    let took = start.elapsed();
-    say(format_args!(
-        "long values: {answered:?} gets and puts of {CLIENTS} succeeded, all were answered in {took:?}"
-    ));
-    assert!(answered.into_iter().all(|count| count >= 3), "gets and puts that succeeded: {answered:?}");
+    tasks.map(Result::unwrap).collect::<()>().await;
+    say(format_args!("long values: {CLIENTS} gets and {CLIENTS} puts succeeded in {:?}", start.elapsed()));
     for server in fleet.all() {
         let resident = fleet.resident_peak_mib(server);
         assert!(resident < RESIDENT_MIB_MAX, "server {} had {resident} MiB resident", 1 + server);
