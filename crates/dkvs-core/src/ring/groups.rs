@@ -3,9 +3,9 @@
 //! [Registers](crate::register) of one group have the same proposer, whichever owners are down. So one Paxos promise
 //! can cover them all.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
+use super::{Placed, Ring};
 use crate::ring::position::Partition;
 use crate::ring::servers::ServerIndex;
 
@@ -65,30 +65,39 @@ impl Group {
     }
 }
 
-/// The groups of a ring.
-#[derive(Clone, Debug)]
-pub(super) struct Groups {
-    /// The last partition of each run, and its group.
-    runs: Vec<(u16, GroupId)>,
-    groups: Vec<Group>,
-}
+/// The last partition of each run, and its group. A server uses few of the thousands, so each is made at its first use.
+pub(super) type Groups = Box<[(u16, OnceLock<Box<Group>>)]>;
 
-impl Groups {
-    /// `runs` cover all partitions, in order.
-    pub(super) fn new(runs: impl Iterator<Item = (RangeInclusive<u16>, Vec<Acceptors>)>) -> Self {
-        let (mut ids, mut groups) = (BTreeMap::new(), Vec::new());
-        let mut id_of = |layouts: Vec<Acceptors>| {
-            *ids.entry(layouts).or_insert_with_key(|layouts| {
-                groups.push(Group::new(groups.len(), layouts.clone()));
-                groups.len() - 1
-            })
-        };
-        let runs = runs.map(|(partitions, layouts)| (*partitions.end(), id_of(layouts))).collect();
-        Self { runs, groups }
+impl Ring {
+    /// The acceptors of the registers in a partition.
+    #[must_use]
+    pub fn group(&self, partition: Partition) -> &Group {
+        let groups =
+            self.groups.get_or_init(|| self.ranges().map(|run| (*run.end(), OnceLock::new())).collect());
+        let run = groups.partition_point(|(last, _)| *last < partition.number());
+        groups[run].1.get_or_init(|| {
+            let is_alike = |other| {
+                let mut layouts = self.layouts.iter();
+                layouts.all(|layout| {
+                    layout.owners(other, layout.copies).eq(layout.owners(partition, layout.copies))
+                })
+            };
+            // A group has the number of its first run.
+            let id = groups.iter().position(|(last, _)| is_alike(Partition::new(*last))).unwrap_or(run);
+            Box::new(Group::new(id, self.acceptors(partition)))
+        })
     }
 
-    pub(super) fn of(&self, partition: Partition) -> &Group {
-        let run = self.runs.partition_point(|(last, _)| *last < partition.number());
-        &self.groups[self.runs[run].1]
+    /// Whether the servers that `vote` are a quorum for every register, in each layout.
+    pub fn has_quorums(&self, votes: impl Fn(ServerIndex) -> bool) -> bool {
+        self.ranges().all(|run| Group::new(0, self.acceptors(Partition::new(*run.start()))).is_quorum(&votes))
+    }
+
+    fn acceptors(&self, partition: Partition) -> Vec<Acceptors> {
+        let of = |layout: &Placed| Acceptors {
+            owners: layout.owners(partition, layout.copies).collect(),
+            copies: layout.copies.min(layout.servers()),
+        };
+        self.layouts.iter().map(of).collect()
     }
 }

@@ -60,6 +60,8 @@ pub mod groups;
 pub mod placement;
 pub mod position;
 pub mod servers;
+mod shares;
+
 mod table;
 
 use std::fmt::{self, Write as _};
@@ -69,7 +71,7 @@ use std::sync::OnceLock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use self::groups::{Acceptors, Group, Groups};
+use self::groups::Groups;
 use self::table::Table;
 use crate::membership::view::{FIRST_PROTOCOL, Features, Layout, View, is_enough};
 pub use crate::ring::position::{PARTITIONS, Partition, Position};
@@ -126,7 +128,8 @@ impl RingId {
     }
 
     /// Hashes the whole view, or only the list of servers in epoch 0.
-    fn of_view(view: &View) -> Self {
+    #[must_use]
+    pub fn of_view(view: &View) -> Self {
         if view.epoch == 0 {
             return Self::of(&view.old.servers, &[]);
         }
@@ -188,6 +191,8 @@ pub struct Placed {
     table: Table,
     /// Servers that lost their disks. They stay in the lists, but count in no quorum.
     lost: Vec<ServerIndex>,
+    /// Whether it has each server of the ring, with its disk.
+    members: Vec<bool>,
 }
 
 impl Placed {
@@ -212,7 +217,11 @@ impl Placed {
     /// Whether the layout has this server.
     #[must_use]
     pub fn has(&self, server: ServerIndex) -> bool {
-        self.table.list(Partition::new(0)).contains(&server) && !self.lost.contains(&server)
+        self.members.get(server.as_usize()) == Some(&true)
+    }
+
+    fn is_owner(&self, server: ServerIndex, partition: Partition) -> bool {
+        self.owners(partition, self.copies).any(|owner| owner == server)
     }
 
     /// The servers that own this partition when keys have `n` copies, without those that lost their disks.
@@ -255,9 +264,11 @@ impl Ring {
             nodes.iter_mut().for_each(|node| node.server = places[node.server.as_usize()]);
             all_nodes = nodes;
             let is_old = layouts.is_empty();
-            let lost =
+            let lost: Vec<_> =
                 view.lost.iter().filter(|_| is_old).filter_map(|name| servers.position(name)).collect();
-            layouts.push(Placed { copies: layout.copies, table, lost });
+            let members =
+                servers.indices().map(|server| places.contains(&server) && !lost.contains(&server)).collect();
+            layouts.push(Placed { copies: layout.copies, table, lost, members });
         }
         let (id, features, groups) = (RingId::of_view(view), view.features(), OnceLock::new());
         Ok(Self { id, epoch: view.epoch, servers, nodes: all_nodes.into(), layouts, features, groups })
@@ -284,7 +295,8 @@ impl Ring {
     }
 
     fn of_sorted(id: RingId, Layout { copies, servers }: Layout, nodes: Vec<Node>) -> Self {
-        let placed = Placed { copies, table: Table::new(&nodes, &servers), lost: Vec::new() };
+        let (table, members) = (Table::new(&nodes, &servers), vec![true; servers.len()]);
+        let placed = Placed { copies, table, lost: Vec::new(), members };
         let (features, groups) = (Features(FIRST_PROTOCOL), OnceLock::new());
         Self { id, epoch: 0, layouts: vec![placed], nodes: nodes.into(), servers, features, groups }
     }
@@ -306,23 +318,6 @@ impl Ring {
     #[must_use]
     pub fn features(&self) -> Features {
         self.features
-    }
-
-    /// The acceptors of the registers in a partition.
-    #[must_use]
-    pub fn group(&self, partition: Partition) -> &Group {
-        let acceptors = |layout: &Placed, first| Acceptors {
-            owners: layout.owners(Partition::new(first), layout.copies).collect(),
-            copies: layout.copies.min(layout.servers()),
-        };
-        let in_layouts = |first| self.layouts.iter().map(|layout| acceptors(layout, first)).collect();
-        let groups = || Groups::new(self.runs().map(|(run, _)| (run.clone(), in_layouts(*run.start()))));
-        self.groups.get_or_init(groups).of(partition)
-    }
-
-    /// Whether the servers that `vote` are a quorum for every register, in each layout.
-    pub fn has_quorums(&self, votes: impl Fn(ServerIndex) -> bool) -> bool {
-        self.runs().all(|(run, _)| self.group(Partition::new(*run.start())).is_quorum(&votes))
     }
 
     /// The ring's digest. Rings with equal ids have equal preference lists.
@@ -391,33 +386,44 @@ impl Ring {
         let owns_all = |layout: &Placed| layout.copies >= layout.servers() && layout.has(server);
         self.layouts.iter().any(owns_all) || {
             let partition = Partition::of_key(key);
-            self.layouts
-                .iter()
-                .any(|layout| layout.owners(partition, layout.copies).any(|owner| owner == server))
+            self.layouts.iter().any(|layout| layout.is_owner(server, partition))
         }
     }
 
     /// The owners of a partition in all layouts, at their numbers of copies.
     #[must_use]
     pub fn all_owners(&self, partition: Partition) -> Vec<ServerIndex> {
-        let mut owners: Vec<ServerIndex> = Vec::new();
-        for layout in &self.layouts {
-            let others: Vec<_> =
-                layout.owners(partition, layout.copies).filter(|owner| !owners.contains(owner)).collect();
-            owners.extend(others);
+        let mut owners = Vec::with_capacity(self.copies() + 1);
+        for owner in self.layouts.iter().flat_map(|layout| layout.owners(partition, layout.copies)) {
+            if !owners.contains(&owner) {
+                owners.push(owner);
+            }
         }
         owners
     }
 
     /// Maximal ranges of partitions with one preference list, in order, each with its owners in all layouts.
     pub fn runs(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
-        let mut next = Some(0);
-        std::iter::from_fn(move || {
-            let first = next?;
-            let last = self.layouts.iter().map(|layout| layout.table.run_end(first)).min()?;
-            next = last.checked_add(1);
-            Some((first..=last, self.all_owners(Partition::new(first))))
+        self.ranges().map(|run| (run.clone(), self.all_owners(Partition::new(*run.start()))))
+    }
+
+    /// Those runs in which a server is an owner.
+    fn runs_of(&self, server: ServerIndex) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
+        self.ranges().filter_map(move |run| {
+            let first = Partition::new(*run.start());
+            let owns = self.layouts.iter().any(|layout| layout.is_owner(server, first));
+            owns.then(|| (run, self.all_owners(first)))
         })
+    }
+
+    /// The partitions of each run.
+    fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> + use<> {
+        let mut ends = self.layouts.iter().map(|layout| &*layout.table.ends).collect::<Vec<_>>().concat();
+        ends.push(u16::MAX);
+        ends.sort();
+        ends.dedup();
+        let mut first = 0;
+        ends.into_iter().map(move |last| std::mem::replace(&mut first, last.wrapping_add(1))..=last)
     }
 
     /// The owners of a partition in the old layout, which already hold its keys.

@@ -14,6 +14,8 @@
 //! A request may ask for more copies than the cluster's N. Anti-entropy skips these *extra copies*. Their entries
 //! record the requested N, so that a membership change can move them.
 
+use std::collections::BTreeSet;
+
 use crate::merkle::PartitionSet;
 use crate::quorum::{Quorum, QuorumError};
 use crate::ring::position::Partition;
@@ -72,7 +74,7 @@ pub fn copies_implied(ring: &Ring, me: ServerIndex, key: &[u8]) -> u16 {
 #[must_use]
 pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
     let mut shared = vec![PartitionSet::empty(); ring.servers().len()];
-    for (partitions, owners) in ring.runs().filter(|(_, owners)| owners.contains(&me)) {
+    for (partitions, owners) in ring.runs_of(me) {
         for owner in owners.iter().filter(|&&owner| owner != me) {
             shared[owner.as_usize()].add_run(&partitions);
         }
@@ -80,12 +82,33 @@ pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
     shared
 }
 
+/// The servers with which `me` shares a partition whose owners change, or change their order. A partition that has lost
+/// all its owners concerns every server. Empty unless a membership change is under way.
+#[must_use]
+pub fn partners_in_change(ring: &Ring, me: ServerIndex) -> BTreeSet<ServerIndex> {
+    let mut partners = BTreeSet::new();
+    let [old, new] = ring.layouts() else { return partners };
+    for run in ring.ranges() {
+        let partition = Partition::new(*run.start());
+        let before = || old.owners(partition, old.copies());
+        let stays = old.copies() == new.copies() && before().eq(new.owners(partition, new.copies()));
+        if stays {
+            continue;
+        }
+        let owners = ring.all_owners(partition);
+        if owners.contains(&me) || before().next().is_none() {
+            partners.extend(owners.into_iter().filter(|&owner| owner != me));
+        }
+    }
+    partners
+}
+
 /// The partitions that `me` does not own in the old layout, or in the only one.
 #[must_use]
 pub fn partitions_of_others(ring: &Ring, me: ServerIndex) -> PartitionSet {
     let mut others = PartitionSet::empty();
-    let owns = |first| ring.settled_owners(Partition::new(first), ring.layouts()[0].copies()).contains(&me);
-    for (partitions, _) in ring.runs().filter(|(partitions, _)| !owns(*partitions.start())) {
+    let owns = |first| ring.layouts()[0].is_owner(me, Partition::new(first));
+    for partitions in ring.ranges().filter(|partitions| !owns(*partitions.start())) {
         others.add_run(&partitions);
     }
     others

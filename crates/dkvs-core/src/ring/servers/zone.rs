@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use super::Host;
+use crate::ring::position::Position;
+
 /// Longest name of a zone, in bytes.
 const LEN_MAX: usize = 32;
 
@@ -21,6 +24,16 @@ impl Zone {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         let has_len = (1..=LEN_MAX).contains(&name.len());
         (has_len && name.bytes().all(is_allowed)).then(|| Self(name.into()))
+    }
+
+    /// The zone of a machine's servers, if the operator names none: the host, or its start and a hash.
+    #[must_use]
+    pub fn of_host(host: &Host) -> Self {
+        let name = host.to_string().replace(':', "_");
+        Self::new(&name).unwrap_or_else(|| {
+            let hash = Position::of_key(name.as_bytes()).to_string();
+            Self(format!("{name:.23}-{hash:.8}").into())
+        })
     }
 
     /// The name.
