@@ -114,7 +114,8 @@ impl<S: Socket> Shared<S> {
                 let repeated = self
                     .with(|Datagrams { peers, channels, outbox, .. }| peers.tick(began, channels, outbox));
                 self.counters.retransmitted.fetch_add(repeated, Ordering::Relaxed);
-                timer.as_mut().reset(began + TIMER_INTERVAL);
+                // A new timer is armed only if calls wait for it. `reset` would wake an idle thread once more.
+                timer.set(sleep_until(began + TIMER_INTERVAL));
             }
             if has_waited {
                 waited = began;

@@ -362,6 +362,9 @@ impl Peers {
             {
                 peer.close_link(now, woken);
             }
+            if peer.calls.is_empty() {
+                continue;
+            }
             let before = repeated;
             let (way, mut has_probed) = (channels.info(to, now), false);
             // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
