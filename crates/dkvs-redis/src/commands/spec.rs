@@ -229,6 +229,10 @@ impl Spec {
 }
 
 impl Spec {
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.run, Run::Keys(Access::Read, _))
+    }
+
     /// Whether it can have this number of arguments.
     pub(crate) fn takes(&self, arguments: usize) -> bool {
         let arity = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);

@@ -6,11 +6,10 @@ use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
-use super::pipeline::UnderWay;
+use super::under_way::{Held, Stage, UnderWay};
 use super::{Connection, End};
-use crate::commands::execute::{begin, begin_in_line};
 use crate::commands::lookup::checked;
-use crate::commands::spec::{Access, Answer, Handler, Run, Running, Spec};
+use crate::commands::spec::{Access, Answer, Handler, Run, Spec};
 use crate::commands::table::COMMANDS;
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
@@ -138,7 +137,7 @@ impl Connection {
 
     pub(super) async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         match spec.run {
-            Run::Keys(access, handler) => self.start(spec, access, handler, &arguments).await,
+            Run::Keys(access, handler) => self.start(spec, access, handler, arguments).await,
             // Boxed, to keep the future of other commands small.
             Run::Script => Box::pin(self.start_script(spec, &arguments)).await,
             Run::Subscribe(kind) => Box::pin(self.subscribe(spec, kind, &arguments[1..])).await,
@@ -179,7 +178,7 @@ impl Connection {
         spec: &'static Spec,
         access: Access,
         handler: Handler,
-        arguments: &[Bytes],
+        arguments: Vec<Bytes>,
     ) -> Result<(), End> {
         let begun = Instant::now();
         let mut keyspace = self.keyspace_of(spec, self.session.db).await;
@@ -190,19 +189,25 @@ impl Connection {
         }
         // Commands on a register run one after the other, unless they share a transaction.
         let is_ordered = matches!(keyspace, Ok(Keyspace::Atomic(_))) && access != Access::All;
-        let mut footprint = Footprint::new(spec, if is_ordered { Access::Change } else { access }, arguments);
-        // A transaction costs a round trip more, and saves a sync for each further change in the pipeline.
-        let is_worth = access != Access::Read && !self.input.is_empty();
-        let in_line = spec.planner().filter(|_| {
-            is_ordered && self.under_way.iter().any(|earlier| footprint.join(&earlier.footprint, is_worth))
-        });
-        self.make_way(&mut footprint).await?;
-        let caller = &self.session.caller;
-        let running = keyspace.and_then(|keyspace| match in_line {
-            Some(plan) => begin_in_line(caller, self.session.db, plan(arguments)?),
-            None => begin(caller, spec, handler, keyspace, arguments),
-        });
-        self.push(spec, footprint, running, begun);
+        let mut footprint =
+            Footprint::new(spec, if is_ordered { Access::Change } else { access }, &arguments);
+        let held = Held { handler, keyspace, arguments };
+        if held.may_join(spec) {
+            // A held command decides later, when it is known whether more changes of its key follow.
+            let is_worth = !spec.is_read() && !self.input.is_empty() && !self.may_hold();
+            let invites = |earlier: &UnderWay| {
+                earlier.invites(&footprint) || is_worth && earlier.footprint.has_keys_of(&footprint)
+            };
+            if self.under_way.iter().any(invites) {
+                footprint.join();
+            }
+        }
+        let stage = if self.make_way(&mut footprint, true).await? {
+            Stage::Held(Box::new(held))
+        } else {
+            Stage::Running(held.start(&self.session.caller, spec, &footprint))
+        };
+        self.push(spec, footprint, stage, begun);
         Ok(())
     }
 
@@ -210,7 +215,7 @@ impl Connection {
         let begun = Instant::now();
         let db = self.session.db;
         // A `SCRIPT LOAD` may be under way.
-        self.make_way(&mut Footprint::of(Access::Read, None)).await?;
+        self.make_way(&mut Footprint::of(Access::Read, None), false).await?;
         let invocation = match parse_eval(&self.session, db, spec, arguments).await {
             Ok(invocation) => invocation,
             Err(failure) => return self.answer_to(spec.name, Err(failure)).await,
@@ -218,22 +223,16 @@ impl Connection {
         let keyspace = if invocation.has_keys() { self.keyspace(db).await } else { Ok(Keyspace::Quorum) };
         let key = invocation.only_key().filter(|_| matches!(keyspace, Ok(Keyspace::Atomic(_))));
         let mut footprint = Footprint::of(if key.is_some() { Access::Replace } else { Access::All }, key);
-        self.make_way(&mut footprint).await?;
+        self.make_way(&mut footprint, false).await?;
         let running = keyspace.and_then(|keyspace| eval(&self.session.caller, keyspace, invocation));
-        self.push(spec, footprint, running, begun);
+        let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
+        self.push(spec, footprint, Stage::Running(running), begun);
         Ok(())
     }
 
-    fn push(
-        &mut self,
-        spec: &'static Spec,
-        footprint: Footprint,
-        running: Result<Running, Failure>,
-        begun: Instant,
-    ) {
-        let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
+    fn push(&mut self, spec: &'static Spec, footprint: Footprint, stage: Stage, begun: Instant) {
         let version = self.wants_reply().then_some(self.session.version);
-        self.under_way.push_back(UnderWay { spec, footprint, running, begun, version });
+        self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version });
     }
 
     /// Like [`Self::answer`], for a reply that may be a refusal.

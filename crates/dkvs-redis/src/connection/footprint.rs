@@ -36,17 +36,29 @@ impl Footprint {
         Self { access, keys, generation: None }
     }
 
-    /// Lets a command on one register join the transactions of its key instead of waiting for `earlier`, if `earlier`
-    /// is one of them or `is_worth` it. Returns whether it does.
-    pub(crate) fn join(&mut self, earlier: &Self, is_worth: bool) -> bool {
-        let joins = self.access == Access::Change
-            && self.keys.len() == 1
-            && self.keys == earlier.keys
-            && (is_worth || earlier.access == Access::Replace);
-        if joins {
+    /// Lets a command on one register join the transactions of its key, instead of waiting for them.
+    pub(crate) fn join(&mut self) {
+        if self.access == Access::Change && self.keys.len() == 1 {
             self.access = Access::Replace;
         }
-        joins
+    }
+
+    /// Only for a command on registers.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.access == Access::Replace
+    }
+
+    pub(crate) fn has_keys_of(&self, other: &Self) -> bool {
+        self.keys == other.keys
+    }
+
+    pub(crate) fn shares_key(&self, other: &Self) -> bool {
+        self.keys.iter().any(|key| other.keys.contains(key))
+    }
+
+    /// Whether it keeps its order with commands on any key.
+    pub(crate) fn is_barrier(&self) -> bool {
+        matches!(self.access, Access::All | Access::Publish)
     }
 
     /// Records the generation in which the command would start now.
@@ -67,7 +79,7 @@ impl Footprint {
             (
                 Access::Read | Access::Replace | Access::Change,
                 Access::Read | Access::Replace | Access::Change,
-            ) => self.keys.iter().any(|key| later.keys.contains(key)),
+            ) => self.shares_key(later),
         }
     }
 }

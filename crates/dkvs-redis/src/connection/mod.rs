@@ -12,6 +12,10 @@ mod io;
 
 mod pipeline;
 
+mod held;
+
+mod under_way;
+
 mod subscribe;
 
 mod transaction;
@@ -36,7 +40,7 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
-use self::pipeline::UnderWay;
+use self::under_way::UnderWay;
 use crate::clients::Activity;
 use crate::connection::buffers::{Backlog, Output};
 use crate::connection::multi::Queue;

@@ -1,38 +1,29 @@
 //! Pipelining: a connection's commands in flight.
 //!
 //! Commands run concurrently if they touch different keys, or coalesce into one read or write. Conflicting ones run in
-//! order ([`Footprint`]). Replies leave in request order, batched into as few socket writes as possible.
+//! order ([`Footprint`]), and are [held](super::held) until then. Replies leave in request order, batched into as few
+//! socket writes as possible.
 
 use std::time::Duration;
 
 use dkvs_metrics::Outcome;
-use dkvs_resp::{Reply, Version};
-use tokio::time::{Instant, timeout};
+use dkvs_resp::Reply;
+use tokio::time::timeout;
 
 use super::io::WRITE_LEN;
 use super::transport::is_read_closed;
+use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
-use crate::commands::spec::{Answer, Running, Spec};
+use crate::commands::spec::{Answer, Running};
 use crate::connection::footprint::Footprint;
 
 /// Limit on a connection's commands in flight.
 const COMMANDS_MAX: usize = 256;
 /// Approximate limit on the total bytes that they return.
-const VALUES_LEN: usize = 16 * 1024 * 1024;
+pub(super) const VALUES_LEN: usize = 16 * 1024 * 1024;
 
 /// How often a blocked `WAIT` checks whether its client has disconnected.
 const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A command whose reply is not written yet.
-pub(super) struct UnderWay {
-    pub(super) spec: &'static Spec,
-    pub(super) footprint: Footprint,
-    pub(super) running: Running,
-    /// When the command was dispatched, before any wait for conflicting commands.
-    pub(super) begun: Instant,
-    /// `None` if the client wants no reply.
-    pub(super) version: Option<Version>,
-}
 
 impl Connection {
     /// Waits for all commands in flight.
@@ -45,6 +36,9 @@ impl Connection {
 
     /// Waits for the oldest command.
     async fn retire(&mut self) -> Result<(), End> {
+        if self.under_way.front().is_some_and(|first| matches!(first.stage, Stage::Held(_))) {
+            Box::pin(self.next_wave()).await;
+        }
         if let Some(first) = self.under_way.pop_front() {
             self.reply(first).await?;
         }
@@ -54,14 +48,19 @@ impl Connection {
         Ok(())
     }
 
-    /// Retires commands until the pipeline has a free slot and nothing in it conflicts with `footprint`.
-    pub(super) async fn make_way(&mut self, footprint: &mut Footprint) -> Result<(), End> {
+    /// Retires commands until the pipeline has a free slot and nothing in it conflicts with `footprint`. A command that
+    /// `can_wait` needs only the slot. Returns whether it must be held.
+    pub(super) async fn make_way(&mut self, footprint: &mut Footprint, can_wait: bool) -> Result<bool, End> {
         let most = (VALUES_LEN / self.value_len.max(1)).clamp(1, COMMANDS_MAX);
         loop {
-            footprint.begin_in(self.session.front_end().reads.generation());
-            let is_excluded = self.under_way.iter().any(|other| other.footprint.excludes(footprint));
-            if self.under_way.len() < most && !is_excluded {
-                return Ok(());
+            if self.under_way.len() < most {
+                footprint.begin_in(self.session.front_end().reads.generation());
+                let Some(other) = self.under_way.iter().find(|other| other.excludes(footprint)) else {
+                    return Ok(false);
+                };
+                if can_wait && !footprint.is_barrier() && !other.footprint.is_barrier() && self.may_hold() {
+                    return Ok(true);
+                }
             }
             self.retire().await?;
         }
@@ -75,8 +74,13 @@ impl Connection {
 
     /// Waits for the oldest command, and appends its reply.
     async fn reply(&mut self, under_way: UnderWay) -> std::io::Result<()> {
-        let UnderWay { spec, running, begun, version, .. } = under_way;
-        let answer = if spec.name == "wait" { self.unless_gone(running).await? } else { running.await };
+        let UnderWay { spec, stage, begun, version, .. } = under_way;
+        let answer = match stage {
+            Stage::Running(running) if spec.name == "wait" => self.unless_gone(running).await?,
+            Stage::Running(running) => running.await,
+            Stage::Done(done) => done.0,
+            Stage::Held(_) => unreachable!("nothing holds up the oldest command"),
+        };
         if let Some(operation) = spec.operation() {
             self.session.front_end().config.metrics.answered(operation, outcome(&answer), begun.elapsed());
         }

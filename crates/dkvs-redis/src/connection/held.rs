@@ -1,0 +1,60 @@
+//! Commands that wait for an earlier one on their key. Those behind them, on other keys, start meanwhile.
+//!
+//! ```text
+//!   SET a, GET a, SET b, GET b      first wave: SET a, SET b      second wave: GET a, GET b
+//! ```
+//! The next wave starts when the oldest command of the pipeline is a held one. Its commands share their requests.
+
+use super::Connection;
+use super::pipeline::VALUES_LEN;
+use super::under_way::Stage;
+use crate::reply_budget::{COPY_LEN_MAX, charge};
+
+impl Connection {
+    /// Long replies must come in order, or later ones could take the memory that an earlier one waits for.
+    pub(super) fn may_hold(&self) -> bool {
+        let budget = &self.session.front_end().budget;
+        self.value_len <= COPY_LEN_MAX && budget.taken() < budget.limit() / 2
+    }
+
+    /// Starts the held commands that are free once the present wave has ended.
+    pub(super) async fn next_wave(&mut self) {
+        self.end_wave().await;
+        let (commands, caller) = (self.under_way.make_contiguous(), &self.session.caller);
+        for place in 0..commands.len() {
+            let (earlier, [command, later @ ..]) = commands.split_at_mut(place) else { continue };
+            let Stage::Held(held) = &command.stage else { continue };
+            let footprint = &mut command.footprint;
+            if held.may_join(command.spec) {
+                // A transaction costs a round trip more, and saves a sync for each further change of the key.
+                let is_worth = !command.spec.is_read()
+                    && later.iter().any(|other| other.footprint.has_keys_of(footprint));
+                if is_worth || earlier.iter().any(|other| other.invites(footprint)) {
+                    footprint.join();
+                }
+            }
+            footprint.begin_in(caller.front_end.reads.generation());
+            if !earlier.iter().any(|other| other.excludes(footprint)) {
+                command.stage = Stage::Running(held.start(caller, command.spec, footprint));
+            }
+        }
+    }
+
+    /// Waits for the commands that have started before the last held one, and keeps their replies.
+    async fn end_wave(&mut self) {
+        let last = self.under_way.iter().rposition(|command| matches!(command.stage, Stage::Held(_)));
+        let mut kept_len = 0;
+        for command in self.under_way.iter_mut().take(last.unwrap_or(0)) {
+            if let Stage::Running(running) = &mut command.stage {
+                let answer = running.await;
+                let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
+                command.stage =
+                    Stage::Done(Box::new((answer, charge(&self.session.front_end().budget, len))));
+                kept_len += len;
+            }
+            if kept_len >= VALUES_LEN {
+                return;
+            }
+        }
+    }
+}

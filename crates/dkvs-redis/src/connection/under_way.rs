@@ -1,0 +1,75 @@
+//! One command of a pipeline, from its arrival to its reply.
+
+use std::future::ready;
+
+use bytes::Bytes;
+use dkvs_metrics::Permit;
+use dkvs_resp::Version;
+use tokio::time::Instant;
+
+use super::footprint::Footprint;
+use crate::commands::execute::{begin, begin_in_line};
+use crate::commands::spec::{Answer, Handler, Running, Spec};
+use crate::failure::Failure;
+use crate::keyspace::databases::Keyspace;
+use crate::session::Caller;
+
+/// A command whose reply is not written yet.
+pub(super) struct UnderWay {
+    pub(super) spec: &'static Spec,
+    pub(super) footprint: Footprint,
+    pub(super) stage: Stage,
+    /// When the command was dispatched, before any wait for conflicting commands.
+    pub(super) begun: Instant,
+    /// `None` if the client wants no reply.
+    pub(super) version: Option<Version>,
+}
+
+pub(super) enum Stage {
+    Held(Box<Held>),
+    Running(Running),
+    /// It has ended before an earlier command.
+    Done(Box<(Answer, Option<Permit>)>),
+}
+
+impl UnderWay {
+    /// Whether a later command has to wait for this one.
+    pub(super) fn excludes(&self, later: &Footprint) -> bool {
+        match self.stage {
+            Stage::Held(_) => later.is_barrier() || self.footprint.shares_key(later),
+            Stage::Running(_) => self.footprint.excludes(later),
+            Stage::Done(_) => later.is_barrier(),
+        }
+    }
+
+    /// Whether this is a transaction that a later command on a register can join.
+    pub(super) fn invites(&self, later: &Footprint) -> bool {
+        self.footprint.has_joined()
+            && self.footprint.has_keys_of(later)
+            && !matches!(self.stage, Stage::Done(_))
+    }
+}
+
+/// A command on keys that has not started.
+pub(super) struct Held {
+    pub(super) handler: Handler,
+    pub(super) keyspace: Result<Keyspace, Failure>,
+    pub(super) arguments: Vec<Bytes>,
+}
+
+impl Held {
+    /// Whether it can run as a transaction of its register.
+    pub(super) fn may_join(&self, spec: &Spec) -> bool {
+        matches!(self.keyspace, Ok(Keyspace::Atomic(_))) && spec.planner().is_some()
+    }
+
+    pub(super) fn start(&self, caller: &Caller, spec: &Spec, footprint: &Footprint) -> Running {
+        let running = self.keyspace.clone().and_then(|keyspace| match (keyspace, spec.planner()) {
+            (Keyspace::Atomic(db), Some(plan)) if footprint.has_joined() => {
+                begin_in_line(caller, db, plan(&self.arguments)?)
+            }
+            _ => begin(caller, spec, self.handler, keyspace, &self.arguments),
+        });
+        running.unwrap_or_else(|failure| Box::pin(ready(Err(failure))))
+    }
+}
