@@ -37,6 +37,10 @@ pub mod rpc;
 
 mod packer;
 
+pub mod pacer;
+
+pub mod threads;
+
 mod event_loop;
 
 mod admission;

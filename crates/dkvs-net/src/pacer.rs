@@ -1,0 +1,61 @@
+//! Spaces background calls to many servers by the time that answers take.
+//!
+//! In an overloaded cluster, timeouts cause probes, and probes cause timeouts. Pacing breaks that circle: less than one
+//! call to a live server is under way, however slow servers are. Dead ones give no sample, and so delay nothing.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::lock;
+
+/// Round trips between the starts of two calls.
+const ROUND_TRIPS: u32 = 2;
+
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Lets callers go one at a time, in the order of their arrival.
+#[derive(Debug, Default)]
+pub struct Pacer {
+    /// A decaying maximum.
+    round_trip: Mutex<Duration>,
+    queue: tokio::sync::Mutex<()>,
+}
+
+impl Pacer {
+    /// Learns how long the answer to a cheap call has taken.
+    pub fn sample(&self, round_trip: Duration) {
+        let mut known = lock(&self.round_trip);
+        *known = round_trip.max(*known / 2);
+    }
+
+    /// Waits until the next call may begin.
+    pub async fn wait(&self) {
+        let _first = self.queue.lock().await;
+        let pause = (*lock(&self.round_trip) * ROUND_TRIPS).min(PAUSE_MAX);
+        sleep(pause).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_slow_answer_spaces_calls_until_quick_ones_follow() {
+        let pacer = Pacer::default();
+        let ten_calls = async || {
+            let start = Instant::now();
+            join_all((0..10).map(|_| pacer.wait())).await;
+            start.elapsed().as_millis()
+        };
+        pacer.sample(Duration::from_millis(200));
+        assert_eq!(ten_calls().await, 4_000);
+        (0..10).for_each(|_| pacer.sample(Duration::from_millis(1)));
+        assert_eq!(ten_calls().await, 20);
+    }
+}
