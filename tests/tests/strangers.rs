@@ -333,6 +333,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Count,
         Ask::Counts(Vec::new()),
         Ask::CountOf(disk),
+        Ask::Suspects(Vec::new()),
         Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
         Ask::Register(RegisterAsk::CountOf(disk)),
     ];
@@ -400,6 +401,7 @@ fn place(request: &Request) -> usize {
             Ask::CountOf(_) => 26,
             Ask::MergeExtra { .. } => 27,
             Ask::Register(_) => 38,
+            Ask::Suspects(_) => 43,
         },
     }
 }
@@ -442,7 +444,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=42), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=43), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

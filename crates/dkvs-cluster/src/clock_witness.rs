@@ -1,5 +1,6 @@
 //! Asks peers for the time before expired values are dropped, so that one fast clock cannot destroy data.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,8 +25,19 @@ pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
     if peers.others().next().is_none() {
         return Some(WallMs::MAX);
     }
-    let witnesses = peers.others().filter(|server| peers.is_up(*server)).take(WITNESSES);
+    let witnesses = candidates(&peers).into_iter().filter(|server| peers.is_up(*server)).take(WITNESSES);
     join_all(witnesses.map(|server| time_of(&peers, server))).await.into_iter().flatten().max()
+}
+
+/// The servers that follow this one in the list, so that each has the same share of questions. Those that are up come
+/// first. The servers of a machine share a clock, so each other machine has only one, if there are others.
+pub(crate) fn candidates<S: Socket>(peers: &Peers<S>) -> Vec<ServerIndex> {
+    let mut servers = peers.by_liveness(&Vec::from_iter(peers.successors()));
+    if !servers.iter().all(|&server| peers.shares_host(server)) {
+        let mut hosts = BTreeSet::from([peers.name(peers.me).host()]);
+        servers.retain(|&server| hosts.insert(peers.name(server).host()));
+    }
+    servers
 }
 
 /// Uses `Explain`, because its reply carries the clock in every release.

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::clock_witness::time_of;
+use crate::clock_witness::{candidates, time_of};
 use crate::config::{ServerConfig, SteadyClock};
 use crate::peers::Peers;
 
@@ -91,7 +91,8 @@ impl ClusterClock {
         self.forget_former_members(&peers);
         while peers.others().next().is_some() {
             let origin = self.origin();
-            join_all(witnesses(&peers).map(|witness| self.ask(&peers, witness))).await;
+            let witnesses = candidates(&peers).into_iter().take(WITNESSES_MAX);
+            join_all(witnesses.map(|witness| self.ask(&peers, witness))).await;
             self.heard().origin = origin;
             if self.heard().clocks.is_empty() {
                 sleep(FIRST_PAUSE).await;
@@ -116,6 +117,11 @@ impl ClusterClock {
     async fn ask<S: Socket>(&self, peers: &Peers<S>, witness: ServerIndex) {
         let sent = (self.steady)();
         if let Ok(Some(wall_ms)) = timeout(ANSWER_MAX, time_of(peers, witness)).await {
+            if !peers.shares_host(witness) {
+                // Another server of its machine may have been the witness before.
+                let name = peers.name(witness);
+                self.heard().clocks.retain(|other| other == name || other.host() != name.host());
+            }
             self.heard().clocks.hear(peers.name(witness).clone(), wall_ms, sent, (self.steady)());
             let agrees = self.time().is_own();
             self.heard().is_enough |= agrees;
@@ -129,12 +135,4 @@ impl ClusterClock {
     fn heard(&self) -> MutexGuard<'_, Heard> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// The servers that follow this one in the list, so that each has the same share of questions. Those that are up come
-/// first.
-fn witnesses<S: Socket>(peers: &Peers<S>) -> impl Iterator<Item = ServerIndex> {
-    let mut others: Vec<_> = peers.others().collect();
-    others.sort_by_key(|&other| other < peers.me);
-    peers.by_liveness(&others).into_iter().take(WITNESSES_MAX)
 }

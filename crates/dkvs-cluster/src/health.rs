@@ -8,7 +8,7 @@
 //! The state is computed once a second and on each query, without waiting for the disk or a peer.
 //!
 //! Pings and small values travel by UDP, so a firewall that blocks TCP would go unnoticed until the first large value.
-//! The monitor therefore opens a TCP connection to each peer periodically.
+//! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers in turns.
 //!
 //! Not detected: a disk that hangs while nothing is written, and a firewall between a client and this server.
 
@@ -115,8 +115,8 @@ pub(crate) async fn watch<S: Socket, T: Store>(monitor: impl Fn() -> Monitor<S, 
     let probes = async {
         let ping_interval = monitor().config.ping_interval;
         sleep(ping_interval).await;
-        loop {
-            monitor().probe_tcp().await;
+        for round in 0.. {
+            monitor().probe_tcp(round).await;
             sleep(ping_interval * PROBE_PINGS).await;
         }
     };
@@ -166,9 +166,13 @@ impl<S: Socket, T: Store> Monitor<S, T> {
     }
 
     /// Probes the peers one at a time, so that it needs only one file descriptor.
-    async fn probe_tcp(&self) {
+    async fn probe_tcp(&self, round: usize) {
         let peers = &self.owners.peers;
-        for server in peers.others() {
+        let in_turn = peers.successors().nth(round % peers.ring.servers().len());
+        let was_blocked = |server| self.published.lock().tcp_blocked.contains(peers.name(server));
+        let is_due =
+            |&server: &_| peers.is_neighbor(server) || Some(server) == in_turn || was_blocked(server);
+        for server in peers.others().filter(is_due) {
             // An excluded server sends nothing.
             if peers.check().is_err() {
                 return;

@@ -70,7 +70,7 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: S
     loop {
         if replica.hints_for(target).hints == 0 || !may_go() {
             // The notification is lost if the writing task is cancelled, so poll as well.
-            let _ = timeout(RETRY, news.notified()).await;
+            let _ = timeout(peers.stretched(server, RETRY), news.notified()).await;
             continue;
         }
         let pass = all(&owners, Some(server), target, &mut in_flight_max).await.unwrap_or_else(|error| {
@@ -163,7 +163,7 @@ async fn one<S: Socket, T: Store>(
         replica.load_hints(Some(target), &key).await?;
         let commit = replica.hint_delivered(target, &key, None, Terms::BACKGROUND.durability)?;
         replica.done(commit).await?;
-        server.iter().for_each(|&server| peers.work(server).compare.notify_one());
+        server.iter().for_each(|&server| peers.work(server).compare.request());
         return Ok(Delivery::Done);
     };
     let fingerprint = EntryHash::of(&key, &record);

@@ -11,6 +11,7 @@
 //! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
 //! replies soon, the server starts taking requests and keeps asking, so a cluster's last survivor stays usable.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
-use dkvs_storage::Store;
+use dkvs_storage::{Start, Store};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -82,20 +83,30 @@ pub(crate) async fn ask<S: Socket, T: Store>(
 /// back. Calls `is_alone` if there is no verdict after [`ALONE_AFTER`].
 pub(crate) async fn is_latest<S: Socket, T: Store>(
     membership: &Membership<S, T>,
+    start: Start,
     is_alone: impl Fn(),
 ) -> bool {
     let (peers, views) = (&membership.owners.peers, &membership.views);
     // A full disk may have no id yet. Then it has never taken part in GC.
     let Ok((disk, own)) = views.own_count().await else { return true };
     let answered = async {
+        // Nobody has a count for a new disk. It only needs the view, which its neighbors have.
+        let mut asks_all = start != Start::New || peers.turns() == 1;
         while peers.others().next().is_some() {
             let next = Instant::now() + ANSWER_MAX;
+            let has_met = Cell::new(false);
             // Sequential, because a server may admit only one call at a time.
             let ask = async |server| {
-                membership.meet(server).await?;
+                let _visit = peers.visit(server).await;
+                if peers.is_neighbor(server) || !has_met.get() {
+                    membership.meet(server).await?;
+                    has_met.set(true);
+                }
                 peers.ask(server, Ask::CountOf(disk), Instant::now() + ANSWER_MAX).await.ok()
             };
-            let mut asked: FuturesUnordered<_> = peers.others().map(ask).collect();
+            let servers = peers.successors().filter(move |&server| asks_all || peers.is_neighbor(server));
+            asks_all = true;
+            let mut asked: FuturesUnordered<_> = servers.map(ask).collect();
             let mut is_answered = false;
             while let Some(answer) = asked.next().await {
                 match answer {

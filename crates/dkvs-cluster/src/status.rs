@@ -167,8 +167,12 @@ impl<S: Socket, T: Store> Status<S, T> {
         let noticed = self.config.ping_interval * 2;
         let registers = self.owners.replica.register_totals();
         let entries = totals.keys + totals.tombstones + registers.keys + registers.tombstones;
-        let compared =
-            anti_entropy::takes_at_most(&self.anti_entropy, entries, totals.bytes + registers.bytes)?;
+        let compared = anti_entropy::takes_at_most(
+            &self.anti_entropy,
+            self.owners.peers.turns(),
+            entries,
+            totals.bytes + registers.bytes,
+        )?;
         Some(compared.saturating_add(noticed + merkle_rebuild::takes(entries)))
     }
 
@@ -204,7 +208,10 @@ impl<S: Socket, T: Store> Status<S, T> {
         let is_damaged = stored.is_incomplete();
         let stored = if is_damaged { Stored::NOTHING } else { stored };
         let mut hints = Vec::new();
-        for server in peers.others() {
+        let targets = replica.hint_targets();
+        for server in
+            peers.others().filter(|&server| !targets.is_empty() && targets.contains(&peers.target(server)))
+        {
             if let Some((hint, bytes)) = replica.hint_for(peers.target(server), key).await? {
                 hints.push(hint_report(server, key, hint.as_ref(), bytes));
             }

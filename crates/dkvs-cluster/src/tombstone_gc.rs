@@ -97,12 +97,14 @@ pub(crate) async fn run<S: Socket, T: Store>(
         return;
     }
     let (mut after, mut is_behind) = (None, false);
-    loop {
+    for count in (0..owners.peers.turns()).cycle() {
+        // A round calls every server. So in a large cluster rounds are rarer, and each takes more keys.
+        let is_due = is_behind || owners.peers.has_turn(count);
         if !std::mem::take(&mut is_behind) {
             sleep(interval).await;
         }
         owners.replica.in_use().expire();
-        if !owners.peers.others().all(|server| owners.peers.is_up(server)) {
+        if !is_due || !owners.peers.others().all(|server| owners.peers.is_up(server)) {
             continue;
         }
         number = number.wrapping_add(1);

@@ -121,7 +121,7 @@ impl Request {
                 | ClientRequest::FrontEnd(_),
             ) => true,
             Self::Replica(request) => match request.ask {
-                Ask::Ping => false,
+                Ask::Ping | Ask::Suspects(_) => false,
                 Ask::Merge { .. } | Ask::Fetch { .. } => true,
                 Ask::View { .. } | Ask::Join(_) | Ask::Vote { .. } => true,
                 Ask::CountOf(_) => false,

@@ -15,8 +15,8 @@ use std::rc::Rc;
 
 use dkvs_core::membership::paxos::{Ballot, TooLate, Votes};
 use dkvs_core::membership::view::{DiskId, View};
-use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::{Ring, RingId};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::view::{ViewReport, VoteAnswer};
 use dkvs_storage::{Contents, Store, StoreError};
@@ -103,6 +103,8 @@ struct ViewState {
     /// The epoch of the last view written, and its commit.
     written: (u64, u64),
     votes: Votes,
+    /// The ring of the proposal that was accepted in this run.
+    accepted_ring: Option<RingId>,
     /// The disk ID, and its commit.
     disk: Option<(DiskId, u64)>,
     /// How often each disk has taken part in tombstone GC.
@@ -116,6 +118,7 @@ impl<T: Store> Views<T> {
         let state = ViewState {
             written: (view.epoch, 0),
             votes: votes.unwrap_or_default(),
+            accepted_ring: None,
             disk: kept.disk.map(|disk| (disk, 0)),
             counts: kept.counts.into_iter().collect(),
             view: Rc::new(view),
@@ -220,7 +223,7 @@ impl<T: Store> Views<T> {
         self.replica.done(commit).await?;
         let state = &mut *self.state.borrow_mut();
         if view.epoch > state.view.epoch {
-            (state.view, state.votes) = (Rc::new(view), Votes::default());
+            (state.view, state.votes, state.accepted_ring) = (Rc::new(view), Votes::default(), None);
             self.news.notify_one();
         }
         Ok(())
@@ -234,6 +237,11 @@ impl<T: Store> Views<T> {
     /// The proposal for the next view that this server has accepted. It may not be decided.
     pub fn accepted(&self) -> Option<View> {
         self.state.borrow().votes.accepted.as_ref().map(|(_, view)| view.clone())
+    }
+
+    /// That proposal, if it has this ring. Only the ring of a decided view is ever used, so its id proves the decision.
+    pub fn accepted_as(&self, ring: RingId) -> Option<View> {
+        (self.state.borrow().accepted_ring == Some(ring)).then(|| self.accepted()).flatten()
     }
 
     /// The Paxos acceptor for the successor of `ring`: a promise without `view`, an accept with it.
@@ -264,6 +272,7 @@ impl<T: Store> Views<T> {
                 Err(TooLate(later)) => return Ok(VoteAnswer::TooLate(later)),
             };
             let Votes { promised, accepted } = &state.votes;
+            state.accepted_ring = accepted.as_ref().map(|(_, view)| RingId::of_view(view));
             let accepted = accepted.as_ref().map(|(ballot, view)| (*ballot, ViewReport::from(view)));
             let votes: VotesKept = (state.view.epoch, *promised, accepted);
             (answer, self.replica.note(VOTES, &votes)?)

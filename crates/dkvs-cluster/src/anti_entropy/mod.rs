@@ -11,12 +11,14 @@
 //!                  └──> entry hashes ──┬──> key on one side only ──> copied in batches
 //!                                      └──> key on both sides ─────> merged on both
 //! ```
-//! The server listed first in the ring starts a pair's periodic rounds. Either side starts an extra round after it
-//! starts, when the peer comes back up, and when it had to drop a hint for the peer. Transfers are rate-limited. Under
-//! load, each is followed by a pause longer than its own work, which keeps client latency low.
+//! The server listed first in the ring starts a pair's periodic rounds, with a few peers in each interval. Either side
+//! starts an extra round after it starts, when the peer comes back up, and when it had to drop a hint for the peer.
+//! Transfers are rate-limited. Under load, each is followed by a pause longer than its own work, which keeps client
+//! latency low.
 //!
 //! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
-//! after a complete round with each new owner: no record was skipped, and all are on the peer's disk.
+//! after a complete round with each new owner of its partitions that move: no record was skipped, and all are on the
+//! peer's disk.
 //!
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
 //! So a round may stop at any point, or run twice.
@@ -60,7 +62,8 @@ use crate::register::Registers;
 /// Merkle node hashes per message.
 const NODES_MAX: usize = 1_024;
 
-/// Delay before differing partitions are rechecked. Writes in flight land sooner.
+/// Delay before differing partitions are rechecked. Writes in flight land sooner. A server may have to wait for it
+/// with each peer in a row, so it shrinks in a large cluster.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(500);
 
 /// Timeouts for a hash comparison and for a record transfer.
@@ -81,6 +84,9 @@ const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
 
+/// The time between the first rounds with two peers. All servers may start at once.
+const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
+
 const UNWANTED_MAX: usize = 1_024;
 
 enum Ended {
@@ -93,11 +99,16 @@ enum Ended {
 }
 
 /// Worst-case time for a pair to converge, if every entry differs. `None` if anti-entropy is disabled.
-pub(crate) fn takes_at_most(anti_entropy: &AntiEntropy, entries: u64, bytes: u64) -> Option<Duration> {
+pub(crate) fn takes_at_most(
+    anti_entropy: &AntiEntropy,
+    turns: u32,
+    entries: u64,
+    bytes: u64,
+) -> Option<Duration> {
     let waits = CAPACITY_PAUSE * VISIT_TRIES + CONFIRM_PAUSE;
     let moves = anti_entropy.pace.takes(bytes.saturating_add(entries.saturating_mul(RECORD_LEN as u64)));
     let interval = anti_entropy.interval;
-    (!interval.is_zero()).then(|| (interval + waits).saturating_add(moves))
+    (!interval.is_zero()).then(|| ((interval + waits) * turns).saturating_add(moves))
 }
 
 /// Runs rounds with one peer until dropped. All peers share `outgoing`. `message_max` caps a message's lifetime.
@@ -111,7 +122,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
 ) {
     let pair = anti_entropy.with(server);
     let peers = &owners.peers;
-    let is_changing = peers.ring.is_changing();
+    let is_changing = peers.is_partner(server);
     if anti_entropy.interval.is_zero() && !is_changing || pair.shared.is_empty() {
         return;
     }
@@ -124,12 +135,21 @@ pub(crate) async fn run<S: Socket, T: Store>(
     let news =
         if registers.is_some() { &peers.work(server).compare_registers } else { &peers.work(server).compare };
     let unwanted = RefCell::new(Unwanted::default());
-    let (mut has_reason, mut has_failed) = (true, false);
+    let (mut has_reason, mut has_failed) = (is_changing || !news.is_done.get(), false);
+    let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
+    if is_changing {
+        peers.await_spread().await;
+    } else if peers.turns() > 1 {
+        let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
+        has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
+    }
     loop {
-        let mut pause = anti_entropy.interval.max(RETRY / 10);
+        let mut pause = until_turn();
+        news.is_done.set(!has_reason);
         if registers.is_some() && owners.replica.voting() != Voting::Yes {
             pause = RETRY;
         } else if (has_reason || is_first) && peers.is_up(server) {
+            peers.pace(server).await;
             let round = Round {
                 owners: &owners,
                 anti_entropy: &anti_entropy,
@@ -163,7 +183,8 @@ pub(crate) async fn run<S: Socket, T: Store>(
         if is_changing && !pair.is_settled.get() {
             (has_reason, pause) = (true, pause.min(RETRY));
         }
-        has_reason |= timeout(pause, news.notified()).await.is_ok();
+        news.is_done.set(!has_reason);
+        has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
     }
 }
 
@@ -200,12 +221,14 @@ struct Round<'a, S: Socket, T> {
 
 impl<S: Socket, T: Store> Round<'_, S, T> {
     async fn run(&self) -> Result<Ended, Halt> {
+        // With many peers, even the roots are compared one at a time.
+        let first = if self.owners.peers.turns() > 1 { Some(self.outgoing.lock().await) } else { None };
         let moved_before = self.pair.moved.get();
         if self.differing(0, &[Node::ROOT]).await?.is_empty() {
             self.pair.agreed();
             return Ok(Ended::Agreed);
         }
-        let _only_one = self.outgoing.lock().await;
+        let _only_one = if let Some(held) = first { held } else { self.outgoing.lock().await };
         let exchanged = self.exchange_all().await;
         // Always release the peer. If this message is lost, the peer times out.
         let _ = self.ask(Compare::Done).await;
@@ -221,7 +244,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         if differing.is_empty() {
             return Ok(());
         }
-        sleep(CONFIRM_PAUSE).await;
+        sleep(CONFIRM_PAUSE / self.owners.peers.turns()).await;
         let differing = self.differing(LEAF_LEVEL, &differing).await?;
         self.pair.differing.set(differing.len());
         // The peer supplied this list, so it may be unsorted.
@@ -319,7 +342,10 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         };
         for _ in 0..VISIT_TRIES {
             match self.patiently(asked).await? {
-                Some(RepairAnswer::Busy) => sleep(CAPACITY_PAUSE).await,
+                Some(RepairAnswer::Busy) => {
+                    sleep(CAPACITY_PAUSE).await;
+                    self.owners.peers.pace(self.server).await;
+                }
                 Some(answer) => return Ok(answer),
                 None => {
                     let refusal = Refusal::Invalid("refused to compare".into());

@@ -47,6 +47,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             let within = Some(lease.clone());
             let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
             let began = peers.begin();
+            peers.expect_answer(owner, began);
             let answer = match peers.addresses.current(owner) {
                 Ok(to) => {
                     peers

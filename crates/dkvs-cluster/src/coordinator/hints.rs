@@ -75,7 +75,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         replica.done(commit).await?;
         peers.work(owner).hinted_handoff.notify_one();
         if has_to_compare {
-            peers.work(owner).compare.notify_one();
+            peers.work(owner).compare.request();
         }
         Ok(())
     }

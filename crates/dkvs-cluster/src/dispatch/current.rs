@@ -1,11 +1,16 @@
 //! Switches requests to a new [`Dispatcher`] when the view changes, and holds them back at startup until
 //! [`crate::rollback_detection`] lets the server serve.
+//!
+//! A request may be the first news that the next view is decided. It then waits until the server has entered that view.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use dkvs_auth::Role;
+use dkvs_core::ring::RingId;
 use dkvs_net::{Arrived, Responder, Service, Socket};
 use dkvs_proto::message::Request;
+use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::replica::{Ask, ReplicaRequest};
 use dkvs_storage::Store;
 use tokio_util::sync::CancellationToken;
@@ -48,6 +53,18 @@ impl<S: Socket, T: Store> CurrentDispatcher<S, T> {
 impl<S: Socket, T: Store> Service for CurrentDispatcher<S, T> {
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder) {
         let dispatcher = self.dispatcher();
+        if let Some(view) = ring_of(&arrived).and_then(|ring| dispatcher.membership.views.accepted_as(ring))
+            && dispatcher.owners.peers.check().is_ok()
+        {
+            let (current, old) = (self.clone(), dispatcher.clone());
+            return dispatcher.spawn(async move {
+                if old.membership.views.learn(view).await.is_ok() {
+                    old.owners.peers.over.cancelled().await;
+                }
+                current.opened.cancelled().await;
+                current.dispatcher().handle(arrived, reply);
+            });
+        }
         if self.is_open.get() || is_for_closed(&arrived.request) {
             return dispatcher.handle(arrived, reply);
         }
@@ -57,6 +74,24 @@ impl<S: Socket, T: Store> Service for CurrentDispatcher<S, T> {
             current.dispatcher().handle(arrived, reply);
         });
     }
+}
+
+/// The ring that a caller is on, if it may change the membership and so can be believed.
+fn ring_of(arrived: &Arrived) -> Option<RingId> {
+    let ring = match &arrived.request {
+        // These are answered even while the disk hangs.
+        Request::Replica(request) if request.ask.is_for_any_ring() => return None,
+        Request::Replica(request) => request.ring,
+        Request::Client(ClientRequest::Put(put)) => put.ring,
+        Request::Client(ClientRequest::Get(get)) => get.ring,
+        Request::Client(ClientRequest::Read(read)) => read.ring,
+        Request::Client(ClientRequest::ReadMany(read)) => read.ring,
+        Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,
+        Request::Client(ClientRequest::Propose(propose)) => propose.ring,
+        Request::Client(ClientRequest::List(list) | ClientRequest::ListRegisters { list, .. }) => list.ring,
+        Request::Client(ClientRequest::FrontEnd(_)) | Request::Admin(_) => return None,
+    };
+    (arrived.role >= Role::Admin).then_some(ring)
 }
 
 /// Whether a request is safe before rollback detection ends: it cannot spread a record to other servers.

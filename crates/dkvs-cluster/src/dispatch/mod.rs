@@ -246,6 +246,10 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         let replica = &self.owners.replica;
         match ask {
             Ask::Ping => answer(reply, Ok(ReplicaAnswer::Alive)),
+            Ask::Suspects(suspects) => {
+                self.owners.peers.hear_suspects(&suspects);
+                answer(reply, Ok(ReplicaAnswer::Alive));
+            }
             Ask::Merge { key, record, durability, cause } => {
                 let terms = Terms { durability, cause, copies: 0 };
                 self.merge_all(address, vec![Entry { key, record }], terms, lease, reply);

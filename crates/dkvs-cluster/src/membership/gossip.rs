@@ -4,9 +4,12 @@
 //! it accepts a newer view only in reply to its own request to a server of its ring. Members push the view to a new
 //! server and to a lone one, which know nobody, and to one on the wrong disk, which may know the wrong servers.
 //!
+//! A server that has voted for the next view needs no exchange: it takes that view once it meets the id of its ring.
+//!
 //! A member of another cluster is a *stranger*, although it has the name of a peer. No view passes between the two, and
 //! neither can stop the other. A server stops by itself if most servers of its ring are strangers.
 
+use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
@@ -18,6 +21,8 @@ use dkvs_proto::message::view::{Standing, ViewReport};
 use dkvs_replica::ReplicaError;
 use dkvs_replica::membership::Seat;
 use dkvs_storage::Store;
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
 use super::{ANSWER_MAX, Membership};
@@ -43,6 +48,39 @@ impl<S: Socket, T: Store> Membership<S, T> {
             self.owners.peers.is_elsewhere(server);
         }
         Some(standing)
+    }
+
+    /// In a large cluster the first server pings all, and so tells them of this view. Regular pings make up for its
+    /// failure.
+    pub(super) async fn spread_view(&self) {
+        let peers = &self.owners.peers;
+        let Some(first) = self.first().filter(|_| peers.ring.epoch() > 0 && peers.turns() > 1) else {
+            return;
+        };
+        let ping = async |server| drop(peers.ask(server, Ask::Ping, Instant::now() + ANSWER_MAX).await);
+        let told =
+            peers.others().filter(|&server| peers.is_up(server) && [peers.me, server].contains(&first));
+        stream::iter(told).for_each_concurrent(NEIGHBORS_MAX, &ping).await;
+    }
+
+    /// Settles the difference with the peers that were found on another ring.
+    pub(super) async fn follow_others(&self) {
+        let peers = &self.owners.peers;
+        if let Some(view) = peers.other_ring.take().and_then(|ring| self.views.accepted_as(ring))
+            && self.views.learn(view).await.is_ok()
+        {
+            return;
+        }
+        self.meet_all(peers.take_elsewhere()).await;
+    }
+
+    /// Exchanges views with these peers, a few at a time.
+    pub(super) async fn meet_all(&self, servers: impl IntoIterator<Item = ServerIndex>) {
+        let meet = async |server| {
+            let _visit = self.owners.peers.visit(server).await;
+            self.meet(server).await;
+        };
+        join_all(servers.into_iter().map(meet)).await;
     }
 
     /// Exchanges views with a peer, and returns its standing.

@@ -34,6 +34,7 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
     if !peers.ring.is_changing() || !peers.ring.layouts()[0].has(peers.me) {
         return;
     }
+    peers.await_spread().await;
     let (ring, deadline) = (&peers.ring, || Instant::now() + answer_max);
     for server in peers.others().filter(|&server| !ring.layouts()[0].has(server)) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;
@@ -42,7 +43,9 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
         // No tombstone is collected in this view, and its proposals need the new layout too.
         let Highest { promise, floor, .. } = replica.highest_promises();
         let inherit = Ask::Register(RegisterAsk::Inherit { promise, floor });
-        for server in peers.others().filter(|&server| ring.layouts()[1].has(server)) {
+        let is_heir = |server| peers.is_partner(server) || !ring.stays(server);
+        for server in peers.others().filter(|&server| ring.layouts()[1].has(server) && is_heir(server)) {
+            peers.pace(server).await;
             until_done(|| peers.ask(server, inherit.clone(), deadline())).await;
         }
     }

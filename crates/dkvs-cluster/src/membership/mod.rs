@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::paxos::{Ballot, chosen};
 use dkvs_core::membership::view::{View, Wish};
 use dkvs_core::ring::servers::ServerIndex;
@@ -114,21 +115,22 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let peers = &self.owners.peers;
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
         self.metrics.is_changing.store(peers.ring.is_changing(), Ordering::Relaxed);
-        if peers.ring.epoch() > 0 {
+        if peers.ring.epoch() > 0 && peers.turns() == 1 {
             // Some peers may not know this view yet.
-            join_all(peers.others().map(|server| self.meet(server))).await;
+            self.meet_all(peers.others()).await;
         }
         let meet = async {
             loop {
                 peers.elsewhere_news.notified().await;
-                join_all(peers.take_elsewhere().into_iter().map(|server| self.meet(server))).await;
+                self.follow_others().await;
             }
         };
         let finish = async {
+            let mut awaited = Vec::new();
             while peers.ring.is_changing() {
                 self.metrics.to_compare.store(self.progress().1.into(), Ordering::Relaxed);
                 sleep(FINISH_LOOK).await;
-                self.try_finish().await;
+                self.try_finish(&mut awaited).await;
             }
             self.metrics.to_compare.store(0, Ordering::Relaxed);
             while self.views.view().granted(self.wish).is_some() {
@@ -144,6 +146,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         };
         tokio::join!(
             meet,
+            self.spread_view(),
             hand_over,
             finish,
             self.replace_empty_disks(),
@@ -181,7 +184,8 @@ impl<S: Socket, T: Store> Membership<S, T> {
             let is_settled = |anti_entropy: &AntiEntropy| anti_entropy.with(server).is_settled.get();
             !is_settled(&self.anti_entropy) || has_registers && !is_settled(&self.register_anti_entropy)
         };
-        let open = peers.others().filter(|&server| new.has(server)).filter(is_open);
+        let open =
+            peers.others().filter(|&server| new.has(server) && peers.is_partner(server)).filter(is_open);
         let left: usize = open.map(|server| self.anti_entropy.with(server).shared.len()).sum();
         // A server that leaves must not take a hint with it.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
@@ -189,18 +193,30 @@ impl<S: Socket, T: Store> Membership<S, T> {
         (is_done && peers.check().is_ok(), u32::try_from(left).unwrap_or(u32::MAX))
     }
 
-    /// Ends the change, if it is this server's job and all servers have confirmed.
-    async fn try_finish(&self) {
+    /// Ends the change, if it is this server's job and all servers have confirmed. While some are `awaited`, only a few
+    /// of those are asked.
+    async fn try_finish(&self, awaited: &mut Vec<ServerIndex>) {
         let (peers, view) = (&self.owners.peers, self.views.view());
         let Some(next) = view.finished() else { return };
         if !self.is_first() || !self.progress().0 {
             return;
         }
-        let standings = join_all(peers.others().map(|server| self.followed(server))).await;
-        let has_confirmed = |standing: &Option<Standing>| {
-            standing.as_ref().is_some_and(|standing| standing.is_done && standing.view.epoch == view.epoch)
+        let unless_confirmed = async |server| {
+            let standing = self.followed(server).await;
+            standing
+                .is_none_or(|standing| !standing.is_done || standing.view.epoch != view.epoch)
+                .then_some(server)
         };
-        if standings.iter().all(has_confirmed)
+        while !awaited.is_empty() {
+            let few = awaited.split_off(awaited.len().saturating_sub(NEIGHBORS_MAX));
+            let unasked = awaited.len();
+            awaited.extend(join_all(few.into_iter().map(&unless_confirmed)).await.into_iter().flatten());
+            if awaited.len() > unasked {
+                return;
+            }
+        }
+        awaited.extend(join_all(peers.others().map(&unless_confirmed)).await.into_iter().flatten());
+        if awaited.is_empty()
             && let Err(undecided) = self.decide(next).await
         {
             tracing::debug!(?undecided, "cannot end the change of servers now");
@@ -209,10 +225,14 @@ impl<S: Socket, T: Store> Membership<S, T> {
 
     /// Whether the next step is this server's job: it is the first server of the old layout that is up.
     fn is_first(&self) -> bool {
+        self.first() == Some(self.owners.peers.me)
+    }
+
+    fn first(&self) -> Option<ServerIndex> {
         let peers = &self.owners.peers;
         let old = &peers.ring.layouts()[0];
         let mut olds = peers.ring.servers().indices().filter(|&server| old.has(server));
-        olds.find(|&server| server == peers.me || peers.is_up(server)) == Some(peers.me)
+        olds.find(|&server| server == peers.me || peers.is_up(server))
     }
 
     /// Names the disks, upgrades the protocol or changes the mode of database 0, if it is this server's job and all
@@ -312,6 +332,10 @@ impl<S: Socket, T: Store> Membership<S, T> {
         {
             agreed += usize::from(matches!(answer, Some(VoteAnswer::Promised(_) | VoteAnswer::Accepted)));
             answers.extend(answer);
+        }
+        if view.is_some() && peers.turns() > 1 {
+            // A server that has the proposal needs only a ping to learn the decision.
+            let _ = timeout(ANSWER_MAX, asked.count()).await;
         }
         answers
     }

@@ -18,15 +18,19 @@ impl<S: Socket> Peers<S> {
     /// Records that a peer has sent a datagram from this address.
     pub(crate) fn has_called(&self, server: ServerIndex, from: SocketAddr) {
         match self.addresses.current(server) {
-            Ok(current) if current == from || self.answers(server) => {}
+            Ok(current) if current == from => {}
+            Ok(_) if self.answers(server) => self.expect_answer(server, self.now()),
             Ok(_) | Err(_) => self.addresses.is_at(server, from),
+        }
+        if !self.is_up(server) {
+            self.pings(server).look.notify_one();
         }
     }
 
     /// Tries the address of a peer's host name while that is not in use, until dropped.
     pub(super) async fn watch_name(&self, server: ServerIndex) {
         while self.name(server).ip().is_none() {
-            let next = Instant::now() + self.ping_interval;
+            let next = Instant::now() + self.stretched(server, self.ping_interval);
             if let Some(address) = self.addresses.stale_address(server) {
                 self.addresses.look_again(server);
                 let ping = ReplicaRequest { ring: self.ring.id(), from: self.me, to: server, ask: Ask::Ping };
@@ -42,7 +46,7 @@ impl<S: Socket> Peers<S> {
 
     /// Whether the peer itself answers at its address. A server of another ring there only keeps it up.
     fn answers(&self, server: ServerIndex) -> bool {
-        let heard = self.detector.borrow().view(server).heard;
-        self.is_up(server) && self.now() < heard + 2 * self.ping_interval
+        let unheard_since = self.pings(server).unheard_since.get();
+        self.is_up(server) && unheard_since.is_none_or(|since| self.now() < since + self.ping_interval)
     }
 }

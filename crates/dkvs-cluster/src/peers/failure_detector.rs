@@ -1,21 +1,18 @@
 //! The failure detector: this server's local opinion of which peers are up (DeCandia et al. 2007, §4.8.3).
 //!
 //! Ordinary traffic is the evidence: a reply shows that a peer is up, and a timeout counts against it. Only silent
-//! peers are pinged. [`dkvs_core::membership::failure_detector`] has the rules.
+//! peers are [pinged](super::pings). [`dkvs_core::membership::failure_detector`] has the rules.
 //!
 //! The opinion decides the order in which peers are asked, and defers work for those that are down. It never changes
 //! the owners of a key, and a reply from a peer that seemed down still counts.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::{CallEnd, News, Reason, View};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, Socket};
-use dkvs_proto::message::replica::Ask;
-use tokio::time::{Instant, sleep_until};
 
-use super::Peers;
+use super::{Peers, neighbors};
 
 impl<S: Socket> Peers<S> {
     pub(crate) fn is_up(&self, server: ServerIndex) -> bool {
@@ -70,21 +67,38 @@ impl<S: Socket> Peers<S> {
         if matches!(end, CallEnd::Answered | CallEnd::Unanswered) {
             self.strangers.borrow_mut().remove(&server);
         }
+        let was_up = self.is_up(server);
         let news = self.detector.borrow_mut().learn(server, began, end, self.now());
+        match end {
+            CallEnd::Answered | CallEnd::NoStream { .. } => self.pings(server).unheard_since.set(None),
+            CallEnd::Unanswered | CallEnd::Excluded => self.expect_answer(server, began),
+            CallEnd::Runs | CallEnd::SaysNothing => {}
+        }
+        if self.is_up(server) != was_up {
+            self.neighbors().for_each(|neighbor| self.pings(neighbor).news.notify_one());
+        }
         match news {
             Some(News::Up { away }) => {
                 self.work(server).hinted_handoff.notify_one();
-                self.work(server).compare.notify_one();
-                self.work(server).compare_registers.notify_one();
-                if let Some(away) = away {
+                self.work(server).compare.request();
+                self.work(server).compare_registers.request();
+                if let Some(away) = away.filter(|_| self.is_neighbor(server)) {
                     let (server, away_s) = (self.name(server), away.as_secs());
                     // Same level as "is down" below, so that a log has both messages or neither.
                     tracing::warn!(%server, away_s, "another server is up again");
                 }
             }
             Some(News::Down(reason)) => {
-                let (server, reason) = (self.name(server), self.in_words(server, reason));
-                tracing::warn!(%server, reason, "another server is down: this one keeps the writes that it misses");
+                // Servers fail together, and this one can no longer tell of its neighbors.
+                for other in neighbors::of(&self.ring, server).into_iter().filter(|&other| self.is_up(other))
+                {
+                    self.pings(other).look.notify_one();
+                }
+                // Only neighbors log it, or one failure would fill the cluster's log.
+                if self.is_neighbor(server) {
+                    let (server, reason) = (self.name(server), self.in_words(server, reason));
+                    tracing::warn!(%server, reason, "another server is down: this one keeps the writes that it misses");
+                }
             }
             None => {}
         }
@@ -101,30 +115,6 @@ impl<S: Socket> Peers<S> {
             Ok(_) if self.strangers.borrow().contains(&server) => "belongs to another cluster".into(),
             Ok(_) => reason.to_string(),
             Err(error) => format!("{reason} ({error})"),
-        }
-    }
-
-    /// Follows a server's liveness and address, until dropped.
-    pub(crate) async fn watch(self: Rc<Self>, server: ServerIndex) {
-        tokio::join!(biased; self.ping(server), self.watch_name(server));
-    }
-
-    /// Pings a server whenever it has been silent for an interval.
-    async fn ping(&self, server: ServerIndex) {
-        loop {
-            let heard = self.detector.borrow().view(server).heard;
-            let due = self.start + heard + self.ping_interval;
-            if Instant::now() < due {
-                sleep_until(due).await;
-                continue;
-            }
-            let next = Instant::now() + self.ping_interval;
-            // The failure detector learns from the call itself, so the answer does not matter.
-            let _ = self.ask(server, Ask::Ping, next).await;
-            if !self.is_up(server) {
-                self.addresses.look_again(server);
-            }
-            sleep_until(next).await;
         }
     }
 }

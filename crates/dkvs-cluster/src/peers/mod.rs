@@ -4,25 +4,33 @@
 
 mod addresses;
 mod failure_detector;
+mod neighbors;
+mod pings;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::{CallEnd, FailureDetector};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_core::ring::{Ring, RingId};
+use dkvs_core::ring::{Ring, RingId, placement};
+use dkvs_net::pacer::Pacer;
 use dkvs_net::{Addresses, CallError, CallOptions, Endpoint, Socket};
 use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::register::RegisterAsk;
+use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::Target;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::failure_detector::outcome;
+pub(crate) use self::neighbors::TURN_PINGS;
+use self::pings::PingState;
 use crate::deadline::CallDeadline;
 use crate::exclusion::Exclusion;
 
@@ -32,9 +40,24 @@ pub(crate) struct Work {
     /// The peer is up again, or has a new hint.
     pub(crate) hinted_handoff: Notify,
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
-    pub(crate) compare: Notify,
+    pub(crate) compare: ExtraRound,
     /// The same for registers.
-    pub(crate) compare_registers: Notify,
+    pub(crate) compare_registers: ExtraRound,
+    pings: PingState,
+}
+
+/// A round of anti-entropy that does not wait for its turn. One is due at the start, and it stays due on the next ring.
+#[derive(Debug, Default)]
+pub(crate) struct ExtraRound {
+    pub(crate) requested: Notify,
+    pub(crate) is_done: Cell<bool>,
+}
+
+impl ExtraRound {
+    pub(crate) fn request(&self) {
+        self.is_done.set(false);
+        self.requested.notify_one();
+    }
 }
 
 pub(crate) struct Peers<S: Socket> {
@@ -47,8 +70,15 @@ pub(crate) struct Peers<S: Socket> {
     detector: RefCell<FailureDetector>,
     /// Indexed by `ServerIndex`.
     work: Vec<Work>,
+    neighbors: BTreeSet<ServerIndex>,
+    /// See [`placement::partners_in_change`].
+    partners: BTreeSet<ServerIndex>,
+    visits: Semaphore,
+    pacer: Rc<Pacer>,
     /// Peers found to be on another ring.
     elsewhere: RefCell<BTreeSet<ServerIndex>>,
+    /// The ring that the last of them has named.
+    pub(crate) other_ring: Cell<Option<RingId>>,
     /// Notified when `elsewhere` grows.
     pub(crate) elsewhere_news: Notify,
     /// Peers at whose addresses a member of another cluster has answered last.
@@ -73,6 +103,10 @@ impl<S: Socket> Peers<S> {
         let servers = ring.servers().len();
         Self {
             first_id: ring.first_id(),
+            neighbors: neighbors::of(&ring, me),
+            partners: placement::partners_in_change(&ring, me),
+            visits: Semaphore::new(neighbors::VISITS_MAX),
+            pacer: Rc::default(),
             ring,
             me,
             endpoint,
@@ -81,6 +115,7 @@ impl<S: Socket> Peers<S> {
             work: (0..servers).map(|_| Work::default()).collect(),
             elsewhere: RefCell::default(),
             elsewhere_news: Notify::new(),
+            other_ring: Cell::new(None),
             strangers: RefCell::default(),
             next_ring: Cell::new(None),
             exclusion: Cell::new(None),
@@ -96,10 +131,17 @@ impl<S: Socket> Peers<S> {
         let places = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(places, self.now()));
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval);
+        for server in next.others().filter(|_| next.turns() > 1) {
+            let Some(earlier) = before.position(next.name(server)) else { continue };
+            let (work, earlier) = (next.work(server), self.work(earlier));
+            work.compare.is_done.set(earlier.compare.is_done.get());
+            work.compare_registers.is_done.set(earlier.compare_registers.is_done.get());
+        }
         Self {
             detector,
             exclusion: Cell::new(self.exclusion.get().filter(|why| *why == Exclusion::OlderCopy)),
             start: self.start,
+            pacer: self.pacer.clone(),
             ..next
         }
     }
@@ -174,6 +216,10 @@ impl<S: Socket> Peers<S> {
         let CallDeadline { at: deadline, extension } = deadline.into();
         let began = self.now();
         let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
+        if !is_for_any_ring {
+            self.expect_answer(to, began);
+        }
+        let is_quick = is_quick(&ask);
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let address = self.addresses.current(to).ok();
         let answer = match address {
@@ -197,7 +243,8 @@ impl<S: Socket> Peers<S> {
             return Err(OwnerAnswer::Refused(Refusal::AnotherServer));
         }
         let end = match &answer {
-            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { .. }))) => {
+            Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::WrongRing { ring }))) => {
+                self.other_ring.set(Some(*ring));
                 self.is_elsewhere(to);
                 CallEnd::Runs
             }
@@ -207,6 +254,9 @@ impl<S: Socket> Peers<S> {
             Ok(_) if is_for_any_ring => CallEnd::Runs,
             answer => outcome(answer.as_ref().err()),
         };
+        if is_quick && answer.is_ok() {
+            self.pacer.sample(self.now().saturating_sub(began));
+        }
         self.note(to, began, end);
         match answer {
             Ok(Answer::Replica(ReplicaAnswer::Refused(refusal))) => Err(OwnerAnswer::Refused(refusal)),
@@ -221,6 +271,19 @@ impl<S: Socket> Peers<S> {
             }
         }
     }
+}
+
+/// Whether a background call needs no disk, so that its time shows the load.
+fn is_quick(ask: &Ask) -> bool {
+    matches!(
+        ask,
+        Ask::Ping
+            | Ask::Suspects(_)
+            | Ask::View { .. }
+            | Ask::CountOf(_)
+            | Ask::Repair(Compare::Hashes { .. })
+            | Ask::Register(RegisterAsk::CountOf(_) | RegisterAsk::Compare(Compare::Hashes { .. }))
+    )
 }
 
 /// The error for a reply of the wrong type.

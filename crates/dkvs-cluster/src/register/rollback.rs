@@ -4,8 +4,9 @@
 //! older copy has the right id. So each disk counts its commits with votes, and the other servers store that counter:
 //!
 //! ```text
-//!   all the time:   votes carry the counter, and a server tells it to the others once a second if it has risen
-//!   at the start:   ask the others for it ──> one knows a higher one: this server votes no more
+//!   all the time:   votes carry the counter, and a server tells each rise: to its neighbors within a second,
+//!                   and to the others in turns
+//!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more
 //! ```
 //! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. It asks the rest when they return, and
 //! tells them no counter before: a new one would overwrite their evidence.
@@ -14,6 +15,7 @@
 //! waits until the members would have [told it](crate::membership).
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ use futures::stream::{self, select_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
+use crate::peers::TURN_PINGS;
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -95,8 +98,12 @@ impl<S: Socket, T: Store> Registers<S, T> {
     /// Tells each other server the counter whenever it has risen, until dropped.
     pub(super) async fn tell_counter(&self) {
         let peers = &self.owners.peers;
+        let close = self.close_witnesses();
         let tell = async |server| {
             let mut told = 0;
+            if !close.contains(&server) && self.has_confirmed(server) {
+                sleep(peers.until_turn(server, self.config.ping_interval * TURN_PINGS)).await;
+            }
             while self.owners.replica.voting() == Voting::Yes {
                 if peers.is_up(server) && self.testimony_of(server).await == Testimony::Confirms {
                     let count = self.vote_count();
@@ -106,13 +113,16 @@ impl<S: Socket, T: Store> Registers<S, T> {
                             peers.ask(server, ask, self.call_deadline()).await.map_or(told, |_| count.count);
                     }
                 }
-                sleep(self.config.ping_interval).await;
+                let interval = self.config.ping_interval;
+                let is_urgent = close.contains(&server) || !self.has_confirmed(server);
+                sleep(if is_urgent { interval } else { peers.until_turn(server, interval * TURN_PINGS) })
+                    .await;
             }
         };
         join_all(peers.others().map(tell)).await;
     }
 
-    /// The check of a lone server. Members ping each of theirs once in an interval, and then tell it their view.
+    /// The check of a lone server. Its neighbors ping a member once in an interval, and then tell it their view.
     async fn await_members(&self) {
         let Self { owners, config, .. } = self;
         if owners.replica.may_be_copy() || owners.replica.vote_counter_due() == 0 {
@@ -131,7 +141,9 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Box::pin(stream::unfold(None, move |last| async move {
                 match last {
                     Some(Testimony::Confirms) => return None,
-                    Some(Testimony::Awaited | Testimony::Absent) => sleep(ASK_PAUSE).await,
+                    Some(Testimony::Awaited | Testimony::Absent) => {
+                        sleep(peers.stretched(server, ASK_PAUSE)).await;
+                    }
                     None => {}
                 }
                 let testimony = self.testimony_of(server).await;
@@ -139,10 +151,10 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 Some(((), Some(testimony)))
             }))
         };
-        let mut attempts = select_all(peers.others().map(attempts));
+        let mut attempts = select_all(peers.successors().map(attempts));
         while attempts.next().await.is_some() && replica.voting() == Voting::Checking {
             let all: Vec<_> = peers.others().map(|server| testimonies.borrow()[server.as_usize()]).collect();
-            if is_confirmed(&all, replica.may_be_copy()) {
+            if is_confirmed(&all, replica.may_be_copy()) && self.has_close_one_confirmed() {
                 return replica.confirm_counter(0);
             }
         }
@@ -170,6 +182,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Ok(_) => Err(Testimony::Absent),
             Err(testimony) => Err(testimony),
         };
+        let _visit = peers.visit(server).await;
         let heard = ask_counter().await?;
         if heard > replica.vote_counter_due() {
             replica.lose_vote();
@@ -183,6 +196,26 @@ impl<S: Socket, T: Store> Registers<S, T> {
         }
         self.disk_check.disks[server.as_usize()].inspect(|&disk| replica.hear_witness(disk, heard));
         Ok(())
+    }
+
+    /// The servers that are told each rise at once: the neighbors, and more until they are on two other machines.
+    fn close_witnesses(&self) -> BTreeSet<ServerIndex> {
+        let peers = &self.owners.peers;
+        let mut hosts = BTreeSet::from([peers.name(peers.me).host()]);
+        let elsewhere = peers
+            .neighbors()
+            .chain(peers.successors())
+            .filter(|&server| hosts.insert(peers.name(server).host()));
+        elsewhere.take(2).chain(peers.neighbors()).collect()
+    }
+
+    /// Those on this machine may share its rollback, and count only if there is no other machine.
+    fn has_close_one_confirmed(&self) -> bool {
+        let (peers, close) = (&self.owners.peers, self.close_witnesses());
+        let has_one_host = close.iter().all(|&server| peers.shares_host(server));
+        let counts = |server| has_one_host || !peers.shares_host(server);
+        close.len() == peers.others().count()
+            || close.into_iter().any(|server| counts(server) && self.has_confirmed(server))
     }
 
     fn has_confirmed(&self, server: ServerIndex) -> bool {

@@ -62,7 +62,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     /// Expires values and collects tombstones, until dropped.
     pub(super) async fn sweep(self: &Rc<Self>) {
         let (peers, interval) = (&self.owners.peers, self.config.reap_interval);
-        loop {
+        for count in (0..peers.turns()).cycle() {
             sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
             if self.owners.replica.register_totals() == Totals::default() {
                 continue;
@@ -72,6 +72,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
             let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
             if interval.is_zero()
+                || !peers.has_turn(count)
                 || peers.ring.is_changing()
                 || !peers.others().all(|other| peers.is_up(other))
             {

@@ -165,6 +165,7 @@ impl<T: Store> Parts<T> {
             background.spawn_local(owners.peers.clone().watch(server));
             background.spawn_local(hinted_handoff::run(owners.clone(), server));
         }
+        background.spawn_local(owners.peers.clone().watch_successor());
         for compared in compared {
             // Anti-entropy exchanges with one peer at a time.
             let outgoing = Rc::new(Mutex::new(()));
@@ -191,6 +192,7 @@ impl<T: Store> Parts<T> {
     ) {
         // A new disk holds no stale data, so its background tasks can start at once.
         if start == Start::New {
+            current.dispatcher().owners.peers.skip_first_rounds();
             background.replace(self.background(&current.dispatcher()));
         }
         loop {
@@ -201,7 +203,7 @@ impl<T: Store> Parts<T> {
             tokio::select! {
                 biased;
                 () = self.views.news.notified() => self.enter(&current, &background, start == Start::New),
-                is_latest = rollback_detection::is_latest(&dispatcher.membership, || current.open()) => {
+                is_latest = rollback_detection::is_latest(&dispatcher.membership, start, || current.open()) => {
                     // The replies may have carried a newer view.
                     self.enter(&current, &background, start == Start::New);
                     let dispatcher = current.dispatcher();

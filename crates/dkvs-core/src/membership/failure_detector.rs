@@ -19,7 +19,7 @@
 //!   an answer from a peer that seemed down still counts.
 //! - A server always sees itself as up.
 //!
-//! Liveness is not gossiped, so two servers may disagree, for instance in a one-way network partition.
+//! Only its own calls change what a server believes, so two servers may disagree, as in a one-way partition.
 
 use std::fmt;
 use std::time::Duration;

@@ -22,6 +22,9 @@ pub const REGISTERS_PROTOCOL: u16 = 2;
 /// The protocol with the second set of messages about registers.
 pub const THIRD_PROTOCOL: u16 = 3;
 
+/// The protocol in which servers tell their neighbors of failures, and front ends tell each other their subscriptions.
+pub const NEIGHBORS_PROTOCOL: u16 = 4;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

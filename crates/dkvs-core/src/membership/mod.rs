@@ -6,6 +6,8 @@
 
 pub mod failure_detector;
 pub mod features;
+pub mod neighbors;
+
 pub mod paxos;
 pub mod view;
 pub mod witnesses;

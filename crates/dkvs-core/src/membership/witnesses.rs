@@ -6,6 +6,8 @@
 //!
 //! - Every witness that is up is heard. The first answers may come from those that know least.
 //! - With its witnesses, the server is a majority of all servers.
+//! - One of its [neighbors](super::neighbors) confirms it, since only they are told each rise at once. The caller
+//!   checks that.
 //! - If the disk may be a copy, all witnesses confirm it.
 
 /// What a server has heard from one witness.

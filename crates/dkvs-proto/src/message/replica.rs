@@ -138,6 +138,9 @@ pub enum Ask {
     },
     /// A request about registers.
     Register(RegisterAsk),
+    /// The servers that the sender does not see as up. The receiver pings those of which it thinks otherwise. It needs
+    /// protocol 4.
+    Suspects(#[serde(with = "wire::list")] Vec<ServerIndex>),
 }
 
 impl Ask {

@@ -1,0 +1,173 @@
+//! Pings: evidence for the failure detector where ordinary traffic gives none.
+//!
+//! ```text
+//!   a neighbor   is pinged after each interval of silence
+//!   any other    when a call to it is overdue, when a neighbor disagrees about it, while it is down, and in its turn
+//! ```
+//! A server tells its neighbors whom it suspects. They look for themselves, and pass on only what they have seen. So
+//! news of a failure reaches all servers, and a false suspicion ends after one step.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::membership::failure_detector::CallEnd;
+use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
+use dkvs_core::membership::neighbors::turns;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::replica::Ask;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{Peers, TURN_PINGS};
+
+/// An answer is overdue after this part of a ping interval.
+const OVERDUE_PART: u32 = 4;
+
+/// The reasons to ping one peer.
+#[derive(Debug, Default)]
+pub(super) struct PingState {
+    /// When the first call began since the peer's last answer.
+    pub(super) unheard_since: Cell<Option<Duration>>,
+    called: Notify,
+    /// Asks for a ping now.
+    pub(super) look: Notify,
+    /// Whether a neighbor has missed it already.
+    is_reported: Cell<bool>,
+    /// For a neighbor: this server's suspects have changed.
+    pub(super) news: Notify,
+}
+
+impl<S: Socket> Peers<S> {
+    /// Follows a server's liveness and address, until dropped.
+    pub(crate) async fn watch(self: Rc<Self>, server: ServerIndex) {
+        if self.is_neighbor(server) {
+            tokio::join!(biased; self.ping_regularly(server), self.watch_name(server), self.tell_suspects(server));
+        } else {
+            tokio::join!(biased; self.ping_on_demand(server), self.watch_name(server));
+        }
+    }
+
+    /// Has the next server that is up pinged, until dropped. All its own neighbors may be down.
+    pub(crate) async fn watch_successor(self: Rc<Self>) {
+        while self.has_distant_peers() {
+            sleep(self.ping_interval).await;
+            self.successors()
+                .find(|&server| self.is_up(server))
+                .inspect(|&next| self.pings(next).look.notify_one());
+        }
+    }
+
+    /// Notes that a call begins. Its caller may give up before a timeout would count, so a ping follows if it is overdue.
+    pub(crate) fn expect_answer(&self, server: ServerIndex, now: Duration) {
+        let pings = self.pings(server);
+        if pings.unheard_since.get().is_none() {
+            pings.unheard_since.set(Some(now));
+            pings.called.notify_one();
+        }
+    }
+
+    /// Takes a neighbor's suspects, and pings the servers of which this one thinks otherwise.
+    pub(crate) fn hear_suspects(&self, suspects: &[ServerIndex]) {
+        for server in self.others().filter(|&server| self.is_up(server) == suspects.contains(&server)) {
+            self.pings(server).is_reported.set(self.is_up(server));
+            self.pings(server).look.notify_one();
+        }
+    }
+
+    pub(super) fn pings(&self, server: ServerIndex) -> &PingState {
+        &self.work(server).pings
+    }
+
+    fn has_distant_peers(&self) -> bool {
+        self.others().nth(self.neighbors.len()).is_some()
+    }
+
+    fn suspects(&self) -> Vec<ServerIndex> {
+        self.others().filter(|&server| !self.is_up(server)).collect()
+    }
+
+    async fn tell_suspects(&self, neighbor: ServerIndex) {
+        let mut told = Vec::new();
+        while self.has_distant_peers() && self.ring.features().speaks(NEIGHBORS_PROTOCOL) {
+            let (suspects, next) = (self.suspects(), Instant::now() + self.ping_interval);
+            if suspects == told || !self.is_up(neighbor) {
+                self.pings(neighbor).news.notified().await;
+            } else if self.ask(neighbor, Ask::Suspects(suspects.clone()), next).await.is_ok() {
+                told = suspects;
+                sleep(self.ping_interval / OVERDUE_PART).await;
+            } else {
+                sleep_until(next).await;
+            }
+        }
+    }
+
+    async fn ping_regularly(&self, server: ServerIndex) {
+        loop {
+            let heard = self.detector.borrow().view(server).heard;
+            let due = self.start + heard + self.ping_interval;
+            if Instant::now() < due {
+                sleep_until(due).await;
+                continue;
+            }
+            let next = Instant::now() + self.ping_interval;
+            self.ping(server).await;
+            sleep_until(next).await;
+        }
+    }
+
+    async fn ping_on_demand(&self, server: ServerIndex) {
+        let (pings, mut next) = (self.pings(server), Instant::now());
+        loop {
+            tokio::select! {
+                biased;
+                () = pings.look.notified() => {}
+                () = self.until_doubted(server, next) => {}
+                () = sleep(self.until_turn(server, self.ping_interval * TURN_PINGS)) => {}
+            }
+            self.pace(server).await;
+            if pings.is_reported.take() && self.is_up(server) {
+                self.check_report(server).await;
+                continue;
+            }
+            let began = Instant::now();
+            self.ping(server).await;
+            // Many that are down take turns. One that returns calls this server, or a neighbor tells of it.
+            let intervals = if self.is_up(server) { 1 } else { turns(2 * self.suspects().len()) };
+            next = began + self.ping_interval * intervals;
+        }
+    }
+
+    /// Returns, not before `earliest`, once a server is not up or owes an answer.
+    async fn until_doubted(&self, server: ServerIndex, earliest: Instant) {
+        let (pings, overdue) = (self.pings(server), self.ping_interval / OVERDUE_PART);
+        sleep_until(earliest).await;
+        while self.is_up(server) {
+            match pings.unheard_since.get() {
+                None => pings.called.notified().await,
+                Some(since) if self.now() < since + overdue => {
+                    sleep_until(self.start + since + overdue).await;
+                }
+                Some(_) => return,
+            }
+        }
+    }
+
+    /// A neighbor has waited for a whole interval, so a short silence counts as a timeout.
+    async fn check_report(&self, server: ServerIndex) {
+        let answer = self.ask(server, Ask::Ping, Instant::now() + self.ping_interval / OVERDUE_PART).await;
+        if answer == Err(OwnerAnswer::TimedOut) {
+            self.note(server, self.now().saturating_sub(self.ping_interval), CallEnd::Unanswered);
+        }
+    }
+
+    async fn ping(&self, server: ServerIndex) {
+        // The failure detector learns from the call itself, so the answer does not matter.
+        let _ = self.ask(server, Ask::Ping, Instant::now() + self.ping_interval).await;
+        if !self.is_up(server) {
+            self.addresses.look_again(server);
+        }
+    }
+}
