@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use axum::Router;
 use dkvs_metrics::{Budget, Permit};
+use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
+use futures::FutureExt;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -65,7 +67,7 @@ impl Caller {
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
-    router: Router,
+    routers: Threads<Router>,
     connections: Budget,
     stop: CancellationToken,
 ) {
@@ -89,8 +91,12 @@ pub(crate) async fn serve(
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         match connections.try_take(1) {
             Some(place) => {
-                let (tls, router, stop) = (tls.clone(), router.clone(), stop.clone());
-                drop(tasks.spawn(connection(stream, caller, tls, router, place, stop)));
+                let thread = routers.pick();
+                let Ok(stream) = thread.adopt(stream) else { continue };
+                let serving =
+                    connection(stream, caller, tls.clone(), thread.state.clone(), place, stop.clone());
+                let runtime = thread.runtime.clone();
+                drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
             }
             // Best effort: the connection closes either way.
             None => drop(stream.try_write(NO_CAPACITY)),
@@ -235,7 +241,8 @@ mod tests {
         let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
         let places = Budget::new(1);
         let router = Router::new().route("/", get(|| async { "here" }));
-        let serving = tokio::spawn(serve(listener, None, router, places.clone(), stop.clone()));
+        let serving =
+            tokio::spawn(serve(listener, None, Threads::new(router, []), places.clone(), stop.clone()));
 
         let (answer, first) = ask(address).await;
         assert_eq!(answer, "HTTP/1.1 200");

@@ -68,14 +68,18 @@ fn require(name: &ServerName, server: &dyn Source, passes: fn(HealthState) -> bo
     health.map_or(Ok(()), |health| Err(health.describe(name)))
 }
 
-/// Checks that every key has a quorum, assuming the worst case: all down servers own the same key.
+/// Checks that every key has a quorum.
 fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
     let quorum = front_end.client.quorum(None, None, None).map_err(|error| error.to_string())?;
-    let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down).count();
-    if down + quorum.r().max(quorum.w()) <= quorum.n() {
+    let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down);
+    let (down, ring) = (Vec::from_iter(down.map(|peer| peer.server)), front_end.client.ring());
+    let is_placed = !down.is_empty() && !ring.is_changing() && status.ring == ring.id().to_string();
+    // Otherwise assume the worst: that all of them own one key.
+    let missing = if is_placed { ring.most_copies_on(|server| down.contains(&server)) } else { down.len() };
+    if missing + quorum.r().max(quorum.w()) <= quorum.n() {
         return Ok(());
     }
-    let servers = front_end.client.ring().servers().len();
+    let (down, servers) = (down.len(), ring.servers().len());
     Err(format!("{down} of {servers} servers are down, so some keys have no quorum: start them"))
 }
 

@@ -57,8 +57,10 @@ pub use connections::CONNECTIONS_MAX;
 use dkvs::{Client, Operation, RingId, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::{Budget, Requests, Source};
+use dkvs_net::threads::Threads;
 use dkvs_tls::Tls;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -89,8 +91,8 @@ pub struct Config {
     pub connections_max: usize,
 }
 
-/// The state that all requests share.
-#[derive(Debug)]
+/// The state that all requests share. Each thread has a client of its own.
+#[derive(Clone, Debug)]
 struct FrontEnd {
     client: Client,
     servers: Vec<(ServerName, Arc<dyn Source>)>,
@@ -100,10 +102,10 @@ struct FrontEnd {
     credentials: Keys,
     value_bytes: Budget,
     connections: Budget,
-    requests: Requests,
+    requests: Arc<Requests>,
     page_policy: String,
     /// Caches the response to `/v1/ring`, which takes milliseconds to build.
-    ring: Mutex<Option<(RingId, String)>>,
+    ring: Arc<Mutex<Option<(RingId, String)>>>,
 }
 
 impl FrontEnd {
@@ -122,6 +124,17 @@ impl FrontEnd {
 
 /// Serves HTTP clients on `listener` until `stop` is cancelled.
 pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
+    serve_on(listener, Vec::new(), config, stop).await;
+}
+
+/// Like [`serve`], but shares the connections with other `threads`. Each has a runtime, which must run until this
+/// returns, and a client that was made on it.
+pub async fn serve_on(
+    listener: TcpListener,
+    threads: Vec<(Handle, Client)>,
+    config: Config,
+    stop: CancellationToken,
+) {
     let Config { client, servers, front_ends, hosts, value_len_max, credentials, tls, connections_max } =
         config;
     let front_end = Arc::new(FrontEnd {
@@ -132,16 +145,18 @@ pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToke
         credentials,
         value_bytes: Budget::new(VALUE_BYTES_MAX.max(2 * value_len_max)),
         connections: Budget::new(connections_max),
-        requests: Requests::new(
+        requests: Arc::new(Requests::new(
             "http",
             &[Operation::Get, Operation::Put, Operation::Delete, Operation::List],
-        ),
+        )),
         page_policy: page::policy(),
-        ring: Mutex::default(),
+        ring: Arc::default(),
         client,
     });
     let connections = front_end.connections.clone();
-    connections::serve(listener, tls, router(front_end), connections, stop).await;
+    let other = |(runtime, client)| (runtime, router(Arc::new(FrontEnd { client, ..(*front_end).clone() })));
+    let routers = Threads::new(router(front_end.clone()), threads.into_iter().map(other));
+    connections::serve(listener, tls, routers, connections, stop).await;
 }
 
 fn router(front_end: Arc<FrontEnd>) -> Router {

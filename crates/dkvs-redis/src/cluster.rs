@@ -85,8 +85,8 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn redis_db0(&self) -> Db0;
     fn value_len_max(&self) -> usize;
     fn quorum(&self, choice: QuorumChoice) -> Result<Quorum, Error>;
-    /// Fetches the view, if a server answers.
-    fn refresh(&self) -> BoxFuture<'_, ()>;
+    /// Fetches the view, if a server answers. With `is_local`, one of this process is asked first.
+    fn refresh(&self, is_local: bool) -> BoxFuture<'_, ()>;
     fn await_protocol(&self) -> Call<'_, ()>;
     fn statuses(&self, timeout: Duration) -> BoxFuture<'_, Vec<Result<Status, Error>>>;
     fn register_counts(&self, timeout: Duration) -> BoxFuture<'_, Option<Vec<u64>>>;
@@ -122,6 +122,7 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Changed<bool>, RegisterError>>;
 
     fn remote_servers(&self) -> (Vec<ServerName>, usize);
+    fn own_servers(&self) -> Vec<ServerName>;
     fn ask_front_end<'a>(
         &'a self,
         server: &'a ServerName,
@@ -158,9 +159,10 @@ impl<S: Socket> Cluster for Client<S> {
         self.quorum(n, r, w)
     }
 
-    fn refresh(&self) -> BoxFuture<'_, ()> {
+    fn refresh(&self, is_local: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Err(error) = self.refresh().await {
+            let refreshed = if is_local { self.refresh_locally().await } else { self.refresh().await };
+            if let Err(error) = refreshed {
                 tracing::debug!(%error, "the Redis front end cannot fetch the view");
             }
         })
@@ -252,6 +254,10 @@ impl<S: Socket> Cluster for Client<S> {
 
     fn remote_servers(&self) -> (Vec<ServerName>, usize) {
         self.remote_servers()
+    }
+
+    fn own_servers(&self) -> Vec<ServerName> {
+        self.own_servers()
     }
 
     fn ask_front_end<'a>(

@@ -1,4 +1,7 @@
 //! The state that all connections share.
+//!
+//! Each thread has a client of its own, and batches its own reads. All else is common. So the writes of a key wait in
+//! one queue, whichever threads they come from.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,33 +32,34 @@ use crate::refusals;
 /// How long an operation may take at servers that are slow, but not silent.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
+#[derive(Clone)]
 pub(crate) struct FrontEnd {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) backpressure: Arc<Backpressure>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) registers: Arc<Registers>,
-    pub(crate) databases: Databases,
-    pub(crate) scripts: ScriptCache,
+    pub(crate) databases: Arc<Databases>,
+    pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) drain: Drain,
+    pub(crate) drain: Arc<Drain>,
     /// The registers of each database, as `INFO` has last estimated them.
-    pub(crate) register_counts: [AtomicU64; DATABASES as usize],
+    pub(crate) register_counts: Arc<[AtomicU64; DATABASES as usize]>,
     /// Held while they are sampled.
     pub(crate) counting: Arc<tokio::sync::Mutex<()>>,
     /// Memory for replies.
     pub(crate) budget: Budget,
     pub(crate) config: Config,
-    pub(crate) clients: Clients,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) started: Instant,
     /// Memory for long requests.
     pub(crate) request_bytes: Budget,
-    commands: AtomicU64,
+    commands: Arc<AtomicU64>,
     /// The number of commands at the last tick, and in the second before it.
-    commands_at_tick: AtomicU64,
-    commands_per_s: AtomicU64,
+    commands_at_tick: Arc<AtomicU64>,
+    commands_per_s: Arc<AtomicU64>,
 }
 
 impl FrontEnd {
@@ -64,10 +68,10 @@ impl FrontEnd {
         client.wait_for_progress(OPERATION_MAX);
         let timeout = client.timeout();
         let cluster: Arc<dyn Cluster> = Arc::new(client);
-        let backpressure = Backpressure::new(cluster.clone(), timeout, budget.clone());
+        let backpressure = Arc::new(Backpressure::new(cluster.clone(), timeout, budget.clone()));
         let workers = Arc::<Workers>::default();
         let registers =
-            Registers::new(cluster.clone(), backpressure.clone(), budget.clone(), workers.clone());
+            Arc::new(Registers::new(cluster.clone(), backpressure.clone(), budget.clone(), workers.clone()));
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let reads = Reads::new(backpressure.clone(), budget.clone());
@@ -75,24 +79,44 @@ impl FrontEnd {
             writes: Writes::new(backpressure.clone(), reads.clone(), cluster.value_len_max()),
             reads,
             backpressure,
-            databases: Databases::new(cluster.clone(), config.db0),
+            databases: Databases::new(cluster.clone(), config.db0).into(),
             cluster,
             registers,
-            scripts: ScriptCache::default(),
+            scripts: Arc::default(),
             workers,
             subscriptions,
             peers,
-            drain: Drain::default(),
+            drain: Arc::default(),
             register_counts: Default::default(),
             counting: Arc::default(),
             budget,
             request_bytes: Budget::new(config.request_bytes_max),
             config,
-            clients: Clients::default(),
+            clients: Arc::default(),
             started: Instant::now(),
-            commands: AtomicU64::new(0),
-            commands_at_tick: AtomicU64::new(0),
-            commands_per_s: AtomicU64::new(0),
+            commands: Arc::default(),
+            commands_at_tick: Arc::default(),
+            commands_per_s: Arc::default(),
+        }
+    }
+
+    /// The same front end, for the thread of `client`.
+    pub(crate) fn with_client<S: Socket>(&self, client: Client<S>) -> Self {
+        client.wait_for_progress(OPERATION_MAX);
+        let cluster: Arc<dyn Cluster> = Arc::new(client);
+        let backpressure = self.backpressure.with_cluster(cluster.clone());
+        let reads = Reads::new(backpressure.clone(), self.budget.clone());
+        Self {
+            writes: self.writes.with_thread(backpressure.clone(), reads.clone()),
+            registers: self.registers.with_thread(
+                cluster.clone(),
+                backpressure.clone(),
+                self.workers.clone(),
+            ),
+            reads,
+            backpressure,
+            cluster,
+            ..self.clone()
         }
     }
 

@@ -39,7 +39,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use address::Address;
 pub use config::Config;
-pub use listener::serve;
+pub use listener::{serve, serve_on};
 pub use metrics::Metrics;
 pub use peers::inbox::Inbox;
 

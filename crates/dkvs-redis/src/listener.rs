@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, Socket};
+use dkvs_net::threads::{Thread, Threads};
 use dkvs_proto::message::refused::RefusalReason;
+use futures::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
@@ -21,6 +24,7 @@ use crate::connection;
 use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
 use crate::peers::drain;
+use crate::peers::probes::PROBE_INTERVAL;
 use crate::session::Session;
 
 /// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
@@ -45,11 +49,29 @@ pub async fn serve<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
+    serve_on(listener, client, Vec::new(), config, stop).await;
+}
+
+/// Like [`serve`], but shares the connections with other `threads`. Each has a current-thread runtime, which must run
+/// until this returns, and a client that was made on it.
+pub async fn serve_on<S: Socket>(
+    listener: TcpListener,
+    client: Client<S>,
+    threads: Vec<(Handle, Client<S>)>,
+    config: Config,
+    stop: CancellationToken,
+) {
     let bound = listener.local_addr().ok();
     let accepted = stream::poll_fn(move |cx| {
         listener.poll_accept(cx).map(|accepted| Some(accepted.and_then(Accepted::of_tcp)))
     });
-    serve_all(accepted.boxed(), bound, FrontEnd::new(client, config), stop).await;
+    threads.iter().flat_map(|(_, other)| [other, &client]).for_each(Client::expect_local_puts);
+    let front_end = FrontEnd::new(client, config);
+    let others = threads
+        .into_iter()
+        .map(|(runtime, client)| (runtime, front_end.with_client(client).into()))
+        .collect();
+    serve_all(accepted.boxed(), bound, front_end, others, stop).await;
 }
 
 /// A new connection.
@@ -78,6 +100,7 @@ pub(crate) async fn serve_all(
     mut accepted: BoxStream<'static, io::Result<Accepted>>,
     bound: Option<SocketAddr>,
     front_end: FrontEnd,
+    others: Vec<(Handle, Arc<FrontEnd>)>,
     stop: CancellationToken,
 ) {
     for command in table::refused_by_quorum_keys() {
@@ -87,10 +110,16 @@ pub(crate) async fn serve_all(
     // Its task ends when the set is dropped.
     let mut background = JoinSet::new();
     let following = front_end.clone();
-    background.spawn(async move { following.databases.follow(|| drop(following.peers.follow_ring())).await });
+    background.spawn(async move {
+        following.databases.follow(&following.config.inbox, || drop(following.peers.follow_ring())).await;
+    });
+    let threads = Threads::new(front_end.clone(), others);
+    let mut probes = interval(PROBE_INTERVAL);
+    probes.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut probe_count = 0;
     if let Some(bound) = bound {
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
-        background.spawn(front_end.config.inbox.clone().serve(front_end.subscriptions.clone(), address));
+        background.spawn(front_end.config.inbox.clone().serve(front_end.peers.clone(), address));
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
@@ -103,18 +132,20 @@ pub(crate) async fn serve_all(
             biased;
             () = stop.cancelled() => break,
             () = key_changes.next() => front_end.clients.close_refused(&front_end.config.credentials),
-            _ = tick.tick() => front_end.tick(),
+            _ = tick.tick() => {
+                front_end.tick();
+                share_view(&front_end, &threads);
+            }
+            _ = probes.tick() => {
+                probe_count += 1;
+                front_end.peers.probe(probe_count);
+            }
             _ = look.tick() => if front_end.follow_drain() {
                 std::mem::replace(&mut closing, stop.child_token()).cancel();
             },
             Some(_) = connections.join_next() => {}
             Some(accepted) = accepted.next() => match accepted {
-                Ok(Accepted { stream, address, local }) => match open(&front_end, address, local) {
-                    Some(session) => {
-                        connections.spawn(connection::serve(stream, session, closing.clone()));
-                    }
-                    None => refuse(stream),
-                },
+                Ok(accepted) => start(accepted, threads.pick(), &mut connections, closing.clone()),
                 // Load balancers reset their health-check connections. That needs no backoff.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 Err(error) => {
@@ -127,6 +158,33 @@ pub(crate) async fn serve_all(
     let ended = async { while connections.join_next().await.is_some() {} };
     // Connections that are left are closed when the set is dropped.
     let _ = timeout(STOP_GRACE, ended).await;
+}
+
+/// Has idle threads catch up with the first one's view. Busy ones learn it from their requests.
+fn share_view(first: &FrontEnd, threads: &Threads<Arc<FrontEnd>>) {
+    let epoch = first.cluster.ring().epoch();
+    for thread in threads.iter().filter(|thread| thread.state.cluster.ring().epoch() < epoch) {
+        let cluster = thread.state.cluster.clone();
+        thread.runtime.spawn(async move { cluster.refresh(false).await });
+    }
+}
+
+fn start(
+    Accepted { stream, address, local }: Accepted,
+    thread: Arc<Thread<Arc<FrontEnd>>>,
+    connections: &mut JoinSet<()>,
+    closing: CancellationToken,
+) {
+    let stream = match stream {
+        Transport::Left(stream) => match thread.adopt(stream) {
+            Ok(stream) => Transport::Left(stream),
+            Err(error) => return tracing::warn!(%error, "cannot accept a Redis client"),
+        },
+        simulated @ Transport::Right(_) => simulated,
+    };
+    let Some(session) = open(&thread.state, address, local) else { return refuse(stream) };
+    let runtime = thread.runtime.clone();
+    connections.spawn_on(connection::serve(stream, session, closing).map(|()| drop(thread)), &runtime);
 }
 
 /// Registers a connection. `None` if the connection limit is reached.

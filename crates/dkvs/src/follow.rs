@@ -39,6 +39,9 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// Hedging delay: if a server has not sent the ring by then, the client also asks the next one.
 const SILENCE: Duration = Duration::from_millis(50);
 
+/// With more servers the delay shrinks no further, or one slow answer would have all of them asked.
+const HEDGED_MAX: usize = 10;
+
 impl<S: Socket> Client<S> {
     /// Fetches the ring, and adopts it if it is newer than the client's. Reads and writes do this when they need to.
     /// Call it before [`Client::ring`] if the client was created from a server list that may be stale.
@@ -80,6 +83,21 @@ impl<S: Socket> Client<S> {
                 }
             }
         }
+    }
+
+    /// Like [`Client::refresh`], but a server of this process is asked first.
+    #[doc(hidden)]
+    pub async fn refresh_locally(&self) -> Result<(), Error> {
+        let asked = self.asked().lock().await;
+        let (snapshot, deadline) = (self.snapshot(), Instant::now() + self.config().timeout);
+        if let Some(&server) = self.local_servers(&snapshot).first()
+            && let Ok(report) = self.ask_one_for_ring(&snapshot, server, deadline).await
+            && matches!(self.take(&snapshot, &report), Outcome::Newer | Outcome::Same)
+        {
+            return Ok(());
+        }
+        drop(asked);
+        self.refresh().await
     }
 
     /// Fetches the cluster's default quorum if it is unknown. Without an answer, the client uses majorities.
@@ -229,9 +247,15 @@ impl<S: Socket> Client<S> {
     }
 
     fn take_newer(&self, known: &Snapshot, report: &RingReport) -> Outcome {
-        let ring =
-            View::try_from(&report.view).and_then(|view| Ring::of(&view).map_err(|error| error.to_string()));
-        let ring = match ring {
+        let view = View::try_from(&report.view);
+        // Building a large ring takes milliseconds.
+        if report.view.epoch < known.epoch {
+            return Outcome::Behind;
+        } else if !known.lacks_defaults() && view.as_ref().is_ok_and(|view| Some(view) == known.view.as_ref())
+        {
+            return Outcome::Same;
+        }
+        let ring = match view.and_then(|view| Ring::of(&view).map_err(|error| error.to_string())) {
             Ok(ring) => ring,
             Err(error) => {
                 tracing::debug!(%error, "a server has an impossible ring");
@@ -304,13 +328,13 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
     }
 }
 
-/// [`first_answer`] with a delay that leaves the last server half of the time.
+/// [`first_answer`] with a delay that leaves half of the time to the last server, or to number [`HEDGED_MAX`].
 async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
     servers: Vec<ServerIndex>,
     deadline: Instant,
     ask: impl Fn(ServerIndex) -> F,
 ) -> Result<A, Vec<(ServerIndex, OwnerReport)>> {
-    let shares = u32::try_from(2 * servers.len().max(1)).unwrap_or(u32::MAX);
+    let shares = u32::try_from(2 * servers.len().clamp(1, HEDGED_MAX)).unwrap_or(u32::MAX);
     let silence = SILENCE.min(deadline.saturating_duration_since(Instant::now()) / shares);
     first_answer(servers, silence, deadline, ask).await
 }

@@ -24,6 +24,14 @@ impl<S: Socket> Client<S> {
         (remote.map(|server| snapshot.name(server)).collect(), local.len())
     }
 
+    /// The servers of the ring that are in this process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_servers(&self) -> Vec<ServerName> {
+        let snapshot = self.snapshot();
+        self.local_servers(&snapshot).into_iter().map(|server| snapshot.name(server)).collect()
+    }
+
     /// Waits until all servers are known to understand [`Client::ask_front_end`].
     ///
     /// # Errors
@@ -39,7 +47,8 @@ impl<S: Socket> Client<S> {
         let snapshot = self.snapshot();
         let server = snapshot.ring.servers().position(server)?;
         // Subscribers of a restarted server may have had the message from its last process.
-        let options = CallOptions { passed_on: true, ..CallOptions::until(Instant::now() + self.timeout()) };
+        let passed_on = matches!(ask, FrontEndAsk::Publish(_));
+        let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.timeout()) };
         let request = Request::Client(ClientRequest::FrontEnd(ask));
         let answered = self.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;
         if let Ok(Answer::Client(ClientAnswer::FrontEnd(answer))) = answered.map(|answered| answered.answer) {

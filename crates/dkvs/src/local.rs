@@ -40,6 +40,12 @@ impl<S: Socket> Client<S> {
         }
     }
 
+    /// Lets gets with R = 1 ask an owner in this process, because other clients have it coordinate their puts.
+    #[doc(hidden)]
+    pub fn expect_local_puts(&self) {
+        self.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// The servers of this process that are in the snapshot's ring.
     pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
         let names = self.local().get().into_iter().flatten();

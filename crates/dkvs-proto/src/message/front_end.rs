@@ -18,6 +18,11 @@ pub enum FrontEndAsk {
     Subscribers(#[serde(with = "wire::list")] Vec<Topic>),
     /// Lists the topics of one kind that have a subscriber, and whose name matches the given one as a glob pattern.
     Topics(Topic),
+    /// Asks for all topics that have a subscriber, and for [`FrontEndAsk::Subscribed`] if one is added within a minute.
+    /// It names the caller's server, and needs protocol 4. An empty list of counts declines.
+    Interest(#[serde(with = "wire::text")] String),
+    /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
+    Subscribed(#[serde(with = "wire::text")] String),
 }
 
 /// A front end's answer.
@@ -35,7 +40,7 @@ pub enum FrontEndAnswer {
     },
     /// A number for each message or topic of the request.
     Counts(#[serde(with = "wire::list")] Vec<u32>),
-    /// To [`FrontEndAsk::Topics`].
+    /// To [`FrontEndAsk::Topics`] and [`FrontEndAsk::Interest`].
     Topics(#[serde(with = "wire::list")] Vec<Topic>),
 }
 

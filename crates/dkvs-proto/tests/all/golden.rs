@@ -419,6 +419,7 @@ fn messages() -> Vec<Golden> {
             Ask::Vote { ballot: BALLOT, view: Some(Box::new(view())) },
         ),
         replica_request("replica_request/count", Ask::Count),
+        replica_request("replica_request/suspects", Ask::Suspects(vec![ServerIndex::new(2)])),
         replica_request("replica_request/counts", Ask::Counts(vec![(DiskId::from_bits(251), 5)])),
         replica_request("replica_request/count_of", Ask::CountOf(DiskId::from_bits(251))),
         replica_request(
@@ -732,7 +733,7 @@ fn every_message_has_a_vector() {
     for (prefix, kind, head, count) in [
         ("client_request", Kind::ClientRequest, "", 9),
         ("client_answer", Kind::ClientAnswer, "", 9),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 17),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 18),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
         ("replica_answer", Kind::ReplicaAnswer, "", 13),
         ("admin_request", Kind::AdminRequest, "", 11),

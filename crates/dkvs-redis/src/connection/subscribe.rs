@@ -18,11 +18,14 @@ impl Connection {
         names: &[Bytes],
     ) -> Result<(), End> {
         self.flush_pipeline().await?;
-        for name in names {
-            if let Err(failure) = self.session.subscriber().subscribe(kind, name) {
-                return self.answer(Err(failure)).await;
-            }
+        let subscribed = names.iter().try_for_each(|name| {
+            self.session.subscriber().subscribe(kind, name)?;
             self.confirm(spec, kind, Reply::Bulk(name.clone()));
+            Ok(())
+        });
+        self.session.front_end().peers.announce().await;
+        if let Err(failure) = subscribed {
+            return self.answer(Err(failure)).await;
         }
         // A confirmation is sent whatever `CLIENT REPLY` says, but it counts as the reply to skip.
         self.wants_reply();

@@ -68,8 +68,8 @@ pub(crate) struct Turn {
 
 impl Backpressure {
     /// `timeout` is the client's usual timeout.
-    pub(crate) fn new(cluster: Arc<dyn Cluster>, timeout: Duration, replies: Budget) -> Arc<Self> {
-        Arc::new(Self {
+    pub(crate) fn new(cluster: Arc<dyn Cluster>, timeout: Duration, replies: Budget) -> Self {
+        Self {
             cluster,
             reads: Budget::new(BYTES_MAX),
             read_queue: tokio::sync::Mutex::default(),
@@ -80,6 +80,17 @@ impl Backpressure {
             recent_len: LenEstimate::new(0),
             long_at: Mutex::default(),
             replies,
+        }
+    }
+
+    /// The same budgets, for another thread.
+    pub(crate) fn with_cluster(&self, cluster: Arc<dyn Cluster>) -> Arc<Self> {
+        let [reads, batches, writes] = [&self.reads, &self.batches, &self.writes].map(Budget::clone);
+        Arc::new(Self {
+            reads,
+            batches,
+            writes,
+            ..Self::new(cluster, self.timeout / TIMEOUTS, self.replies.clone())
         })
     }
 

@@ -10,10 +10,11 @@ use std::time::Duration;
 use dkvs::register::{DATABASES, Db0};
 use dkvs_commands::integer;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
+use crate::peers::inbox::Inbox;
 
 /// How often the front end fetches the view.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,13 +69,16 @@ impl Databases {
     }
 
     /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
-    pub(crate) async fn follow(&self, refreshed: impl Fn()) {
+    pub(crate) async fn follow(&self, inbox: &Inbox, refreshed: impl Fn()) {
         loop {
-            self.cluster.refresh().await;
+            // A server of this process may know an old view if it has just started, or is unfit.
+            let is_current = self.has_asked.load(Ordering::Relaxed) && inbox.are_all_ready();
+            self.cluster.refresh(is_current).await;
             refreshed();
             self.has_asked.store(true, Ordering::Relaxed);
-            sleep(POLL_INTERVAL).await;
+            let earliest = Instant::now() + POLL_INTERVAL;
             let _ = timeout(REFRESH_INTERVAL, self.is_awaited.notified()).await;
+            sleep_until(earliest).await;
         }
     }
 

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
+use crate::peers::Peers;
 use crate::peers::drain::is_unfit;
-use crate::pubsub::Subscriptions;
 
 /// Most requests that wait. Each other front end has one with messages under way.
 const WAITING_MAX: usize = 1_024;
@@ -48,19 +48,25 @@ impl Inbox {
         states.map(|health| health.state).min_by_key(|state| is_unfit(*state)).unwrap_or_default()
     }
 
+    pub(crate) fn are_all_ready(&self) -> bool {
+        let mut states = self.servers.get().into_iter().flatten().filter_map(|server| server.health());
+        states.all(|health| health.state.is_ready())
+    }
+
     /// Answers requests until it is dropped. An empty host in `address` stands for that of the server.
-    pub(crate) async fn serve(self, subscriptions: Arc<Subscriptions>, address: Address) {
+    pub(crate) async fn serve(self, peers: Arc<Peers>, address: Address) {
         let (sender, mut requests) = mpsc::channel(WAITING_MAX);
         if self.requests.set(sender).is_err() {
             return;
         }
         while let Some((ask, caller)) = requests.recv().await {
             // The server may have stopped.
-            let _ = caller.send(self.answer(&subscriptions, &address, ask));
+            let _ = caller.send(self.answer(&peers, &address, ask));
         }
     }
 
-    fn answer(&self, subscriptions: &Subscriptions, address: &Address, ask: FrontEndAsk) -> FrontEndAnswer {
+    fn answer(&self, peers: &Arc<Peers>, address: &Address, ask: FrontEndAsk) -> FrontEndAnswer {
+        let subscriptions = &peers.subscriptions;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         match ask {
             FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
@@ -74,6 +80,17 @@ impl Inbox {
                 topics.iter().map(|topic| number(subscriptions.subscribers(topic))).collect(),
             ),
             FrontEndAsk::Topics(pattern) => FrontEndAnswer::Topics(subscriptions.topics(&pattern)),
+            FrontEndAsk::Interest(server) => peers
+                .tell_interest(&server)
+                .map_or(FrontEndAnswer::Counts(Vec::new()), FrontEndAnswer::Topics),
+            FrontEndAsk::Subscribed(server) => {
+                if let Some(outbox) = peers.outbox(&server) {
+                    outbox.interest().forget();
+                    // It may have restarted. A message that finds this out is lost, so a probe goes first.
+                    outbox.request_probe();
+                }
+                FrontEndAnswer::Counts(Vec::new())
+            }
         }
     }
 }

@@ -4,16 +4,27 @@
 
 mod outbox;
 
+pub(crate) mod probes;
+
+mod interest;
+
 pub(crate) mod inbox;
 
 pub(crate) mod drain;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
-use dkvs::ServerName;
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
+use dkvs::{Ring, ServerName};
+use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
+use dkvs_core::membership::neighbors::are_neighbors;
+use dkvs_net::pacer::Pacer;
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
 use futures::future::join_all;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::inbox::Inbox;
@@ -26,14 +37,40 @@ use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
 
+/// A subscription is confirmed after this time, even if a server that seems up has not heard of it.
+const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
+
 pub(crate) struct Peers {
     cluster: Arc<dyn Cluster>,
     /// Told when a front end goes down.
     subscriptions: Arc<Subscriptions>,
     /// Knows the health of this front end's own server.
     inbox: Inbox,
+    outboxes: Mutex<Outboxes>,
+    /// The server through which the others reach this front end.
+    own_name: OnceLock<String>,
+    /// Runs the outboxes.
+    runtime: Handle,
+    pacer: Arc<Pacer>,
+}
+
+#[derive(Default)]
+struct Outboxes {
+    /// The ring that they match.
+    ring: Option<Arc<Ring>>,
     /// The guard ends the outbox's task.
-    outboxes: Mutex<BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>>,
+    by_name: BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>,
+    /// From the server after this one.
+    in_order: Arc<[Arc<Outbox>]>,
+}
+
+/// Why a front end takes no part in [`interest`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nameless {
+    /// No server of the ring leads to it, or the protocol is too old.
+    Unreachable,
+    /// A server of its process has not answered.
+    Unknown,
 }
 
 impl Peers {
@@ -42,7 +79,15 @@ impl Peers {
         subscriptions: Arc<Subscriptions>,
         inbox: Inbox,
     ) -> Arc<Self> {
-        Arc::new(Self { cluster, subscriptions, inbox, outboxes: Mutex::default() })
+        Arc::new(Self {
+            cluster,
+            subscriptions,
+            inbox,
+            outboxes: Mutex::default(),
+            own_name: OnceLock::new(),
+            runtime: Handle::current(),
+            pacer: Arc::default(),
+        })
     }
 
     /// Fails while a server may be too old for pub/sub.
@@ -56,35 +101,109 @@ impl Peers {
     }
 
     /// Opens and closes outboxes to match the client's ring, and returns them.
-    pub(crate) fn follow_ring(self: &Arc<Self>) -> Vec<Arc<Outbox>> {
-        let remote = if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
-        let mut left = Vec::new();
-        lock(&self.outboxes).retain(|name, (outbox, _)| {
-            let stays = remote.contains(name);
-            left.extend((!stays).then(|| outbox.peer()).filter(Peer::takes_clients));
-            stays
-        });
-        left.iter().filter_map(|peer| peer.address.as_ref()).for_each(|address| self.went_down(address));
+    pub(crate) fn follow_ring(self: &Arc<Self>) -> Arc<[Arc<Outbox>]> {
         let mut outboxes = lock(&self.outboxes);
-        let open = |name: &ServerName| {
-            let outbox = Arc::new(Outbox::new(name.clone()));
-            let closed = CancellationToken::new();
-            let peers = Arc::downgrade(self);
-            let went_down =
-                move |address| peers.upgrade().into_iter().for_each(|peers| peers.went_down(&address));
-            let sending = outbox.clone().run(self.cluster.clone(), went_down);
-            tokio::spawn(closed.clone().run_until_cancelled_owned(sending));
-            (outbox, closed.drop_guard())
+        let ring = self.cluster.ring();
+        if outboxes.ring.as_ref().is_some_and(|known| Arc::ptr_eq(known, &ring)) {
+            return outboxes.in_order.clone();
+        }
+        let is_first = outboxes.in_order.is_empty();
+        let mut remote =
+            if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
+        let own = self.cluster.own_servers();
+        remote.sort_by_key(|name| Some(name) < own.first());
+        let (mut left, count) = (std::mem::take(&mut outboxes.by_name), remote.len() + 1);
+        let keep_or_open = |(place, name): (usize, ServerName)| {
+            let (outbox, guard) = left.remove(&name).unwrap_or_else(|| self.open(&name));
+            outbox.is_neighbor.store(are_neighbors(0, place, count), Ordering::Relaxed);
+            outboxes.by_name.insert(name, (outbox.clone(), guard));
+            outbox
         };
-        remote.into_iter().map(|name| outboxes.entry(name).or_insert_with_key(open).0.clone()).collect()
+        let in_order: Arc<[_]> = (1..).zip(remote).map(keep_or_open).collect();
+        if self.own_name.get().is_none() {
+            in_order.iter().for_each(|outbox| outbox.tell_anew());
+        }
+        (outboxes.ring, outboxes.in_order) = (Some(ring), in_order.clone());
+        drop(outboxes);
+        if is_first {
+            probes::of_interval(&in_order, 0, false);
+        }
+        for (outbox, _) in left.into_values() {
+            let peer = outbox.peer();
+            outbox.close();
+            peer.address.iter().filter(|_| peer.takes_clients()).for_each(|address| self.went_down(address));
+        }
+        in_order
     }
 
-    /// Queues a message for all servers. The result is the number of its receivers on those that are up.
+    fn open(self: &Arc<Self>, server: &ServerName) -> (Arc<Outbox>, DropGuard) {
+        let (outbox, closed) =
+            (Arc::new(Outbox::new(server.clone(), self.pacer.clone())), CancellationToken::new());
+        let calling = outbox.clone().run(self.cluster.clone(), Arc::downgrade(self));
+        self.runtime.spawn(closed.clone().run_until_cancelled_owned(calling));
+        (outbox, closed.drop_guard())
+    }
+
+    /// Requests the probes that are due. Sentinel clients that listen here may have any server as their master.
+    pub(crate) fn probe(self: &Arc<Self>, interval: u64) {
+        probes::of_interval(&self.follow_ring(), interval, self.subscriptions.has_failover_listeners());
+    }
+
+    /// Probes the front ends whose turn has not come yet, so that their addresses are soon known.
+    pub(crate) fn discover(self: &Arc<Self>) {
+        self.follow_ring()
+            .iter()
+            .filter(|outbox| outbox.probe_requested().is_none())
+            .for_each(|outbox| outbox.queue_probe());
+    }
+
+    fn probe_after_change(self: &Arc<Self>, is_up: bool) {
+        probes::after_change(&self.follow_ring(), is_up);
+    }
+
+    /// Waits until the other front ends send the messages for all present subscriptions.
+    pub(crate) async fn announce(self: &Arc<Self>) {
+        let (outboxes, version) = (self.follow_ring(), self.subscriptions.version());
+        let _ = timeout(ANNOUNCE_MAX, join_all(outboxes.iter().map(|outbox| outbox.announce(version)))).await;
+    }
+
+    /// The topics here, if the front end of `server` can be told of new ones.
+    fn tell_interest(self: &Arc<Self>, server: &str) -> Option<Vec<Topic>> {
+        let outbox =
+            self.outbox(server).filter(|_| self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL))?;
+        // First, so that a subscription on another thread is either in the answer or announced.
+        outbox.told().answer(self.subscriptions.version(), Instant::now());
+        self.subscriptions.all_topics()
+    }
+
+    fn outbox(self: &Arc<Self>, server: &str) -> Option<Arc<Outbox>> {
+        let server: ServerName = server.parse().ok()?;
+        self.follow_ring().iter().find(|outbox| outbox.server == server).cloned()
+    }
+
+    async fn own_name(&self) -> Result<String, Nameless> {
+        if let Some(name) = self.own_name.get() {
+            return Ok(name.clone());
+        }
+        let is_spoken = self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL);
+        for server in self.cluster.own_servers().into_iter().filter(|_| is_spoken) {
+            let answer = self.cluster.ask_front_end(&server, FrontEndAsk::Subscribers(Vec::new())).await;
+            if answer.ok_or(Nameless::Unknown)? != FrontEndAnswer::Absent {
+                return Ok(self.own_name.get_or_init(|| server.to_string()).clone());
+            }
+        }
+        Err(Nameless::Unreachable)
+    }
+
+    /// Queues a message for the servers that may want it. The result is the number of its receivers on those that are
+    /// up.
     pub(crate) fn publish(
         self: &Arc<Self>,
         message: &Published,
     ) -> Result<impl Future<Output = usize> + use<>, Failure> {
-        let outboxes = self.follow_ring();
+        let (all, now) = (self.follow_ring(), Instant::now());
+        let outboxes: Vec<_> =
+            all.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now)).collect();
         if outboxes.iter().any(|outbox| outbox.is_full() && outbox.peer().is_up()) {
             return Err(Failure::fixed("TRYAGAIN messages come faster than another server takes them"));
         }

@@ -5,24 +5,29 @@
 //! it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use dkvs::ServerName;
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
-use futures::future::join;
+use dkvs_net::pacer::Pacer;
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
+use futures::future::{join, join3};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
+use super::interest::{Interest, Told};
+use super::{Nameless, Peers};
 use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::lock;
 use crate::pubsub::message_len;
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-
 /// Pause after a failed request, because one to a closed port fails at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The same for news of a topic, which is repeated for up to a minute.
+const NEWS_PAUSE: Duration = Duration::from_millis(250);
 
 /// Limit on the bytes that wait for one server.
 const WAITING_LEN_MAX: usize = 64 << 20;
@@ -33,7 +38,17 @@ const REQUEST_LEN: usize = 128 << 10;
 pub(crate) struct Outbox {
     pub(super) server: ServerName,
     state: Mutex<OutboxState>,
-    has_messages: Notify,
+    /// There is a message, or a probe is due.
+    has_work: Notify,
+    wants_probe: Notify,
+    pacer: Arc<Pacer>,
+    pub(super) is_neighbor: AtomicBool,
+    interest: Mutex<Interest>,
+    told: Mutex<Told>,
+    /// There may be a new topic to tell of.
+    has_news: Notify,
+    /// An attempt at that has ended.
+    has_told: Notify,
 }
 
 /// What is known about another server.
@@ -71,19 +86,87 @@ struct OutboxState {
     peer: Peer,
     waiting: VecDeque<QueuedMessage>,
     waiting_len: usize,
+    is_probe_due: bool,
+    probe_requested: Option<Instant>,
 }
 
 /// A message, and the publisher that waits for the number of its receivers.
 type QueuedMessage = (Published, Option<oneshot::Sender<u32>>);
 
 impl Outbox {
-    pub(super) fn new(server: ServerName) -> Self {
+    pub(super) fn new(server: ServerName, pacer: Arc<Pacer>) -> Self {
         let state = OutboxState {
             peer: Peer { reach: Reach::Fit, address: None },
             waiting: VecDeque::new(),
             waiting_len: 0,
+            is_probe_due: false,
+            probe_requested: None,
         };
-        Self { server, state: Mutex::new(state), has_messages: Notify::new() }
+        Self {
+            server,
+            state: Mutex::new(state),
+            has_work: Notify::new(),
+            wants_probe: Notify::new(),
+            pacer,
+            is_neighbor: AtomicBool::new(false),
+            interest: Mutex::default(),
+            told: Mutex::new(Told::unknown(Instant::now())),
+            has_news: Notify::new(),
+            has_told: Notify::new(),
+        }
+    }
+
+    pub(super) fn is_neighbor(&self) -> bool {
+        self.is_neighbor.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn request_probe(&self) {
+        lock(&self.state).is_probe_due = true;
+        self.has_work.notify_one();
+    }
+
+    /// Requests a probe that waits for those of other servers, unless this is a neighbor.
+    pub(super) fn queue_probe(&self) {
+        lock(&self.state).probe_requested = Some(Instant::now());
+        self.wants_probe.notify_one();
+    }
+
+    pub(super) fn probe_requested(&self) -> Option<Instant> {
+        lock(&self.state).probe_requested
+    }
+
+    pub(super) fn interest(&self) -> MutexGuard<'_, Interest> {
+        lock(&self.interest)
+    }
+
+    pub(super) fn told(&self) -> MutexGuard<'_, Told> {
+        lock(&self.told)
+    }
+
+    /// Waits until its front end filters out no topic of `version`, or is down.
+    pub(super) async fn announce(&self, version: u64) {
+        loop {
+            let has_told = self.has_told.notified();
+            if !self.told().is_before(version, Instant::now()) {
+                return;
+            }
+            self.has_news.notify_one();
+            if !self.peer().is_up() {
+                return;
+            }
+            has_told.await;
+        }
+    }
+
+    /// It may know anything, because it could not be told of new topics until now.
+    pub(super) fn tell_anew(&self) {
+        *self.told() = Told::unknown(Instant::now());
+        self.has_news.notify_one();
+    }
+
+    /// Ends the waits for it, because it has left the ring.
+    pub(super) fn close(&self) {
+        self.note(Reach::Stopped);
     }
 
     pub(super) fn peer(&self) -> Peer {
@@ -100,29 +183,68 @@ impl Outbox {
         let (publisher, count) = state.peer.is_up().then(oneshot::channel).unzip();
         state.waiting_len += message_len(&message);
         state.waiting.push_back((message, publisher));
-        self.has_messages.notify_one();
+        self.has_work.notify_one();
         count
     }
 
-    /// Sends messages and probes. It never returns. `went_down` gets the address of a front end that has failed, or
-    /// sends its clients away.
-    pub(super) async fn run(self: Arc<Self>, cluster: Arc<dyn Cluster>, went_down: impl Fn(Address)) {
-        let mut next_probe = Instant::now();
+    /// Does all calls to the server, while the front end lives.
+    pub(super) async fn run(self: Arc<Self>, cluster: Arc<dyn Cluster>, peers: Weak<Peers>) {
+        join3(self.send_and_probe(&*cluster, &peers), self.tell_news(&*cluster, &peers), self.pace_probes())
+            .await;
+    }
+
+    async fn pace_probes(&self) {
+        loop {
+            self.wants_probe.notified().await;
+            if !self.is_neighbor() {
+                self.pacer.wait().await;
+            }
+            self.request_probe();
+        }
+    }
+
+    async fn tell_news(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<()> {
+        loop {
+            let (before, version) = (*self.told(), peers.upgrade()?.subscriptions.version());
+            if !before.is_before(version, Instant::now()) {
+                self.has_told.notify_waiters();
+                self.has_news.notified().await;
+                continue;
+            }
+            let own = peers.upgrade()?.own_name().await;
+            let is_told = match own {
+                Ok(own) => cluster.ask_front_end(&self.server, FrontEndAsk::Subscribed(own)).await.is_some(),
+                Err(nameless) => nameless == Nameless::Unreachable,
+            };
+            if is_told {
+                self.told().has_forgotten(before, version);
+                self.has_told.notify_waiters();
+            } else {
+                self.queue_probe();
+                sleep(NEWS_PAUSE).await;
+            }
+        }
+    }
+
+    async fn send_and_probe(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<()> {
         let mut failures = 0_u32;
         loop {
             let before = self.peer();
-            let reach = if Instant::now() >= next_probe {
-                let reach = self.probe(&*cluster, before.is_up()).await;
-                next_probe = Instant::now() + PROBE_INTERVAL;
+            let is_probe_due = std::mem::take(&mut lock(&self.state).is_probe_due);
+            let reach = if is_probe_due {
+                let reach = self.probe(cluster, before.is_up()).await;
+                // Slow probes must leave time for messages.
+                let mut state = lock(&self.state);
+                state.is_probe_due &= state.waiting.is_empty();
                 reach
             } else if let Some(batch) = self.take() {
-                match (self.send(&*cluster, batch).await, before.reach) {
+                match (self.send(cluster, peers, batch).await, before.reach) {
                     (true, Reach::Silent | Reach::Stopped) => Reach::Fit,
                     (false, Reach::Fit | Reach::Unfit) => Reach::Silent,
                     (_, same) => same,
                 }
             } else {
-                let _ = timeout_at(next_probe, self.has_messages.notified()).await;
+                self.has_work.notified().await;
                 continue;
             };
             self.note(reach);
@@ -131,10 +253,14 @@ impl Outbox {
             // After the second failure, the other outboxes know whether it is this server that is cut off, or was
             // paused.
             if failures == 2 || has_turned_unfit {
-                before.address.into_iter().for_each(&went_down);
+                let peers = peers.upgrade()?;
+                before.address.iter().for_each(|address| peers.went_down(address));
+            }
+            if before.is_up() != (failures == 0) {
+                peers.upgrade()?.probe_after_change(failures == 0);
             }
             if failures == 1 {
-                next_probe = Instant::now();
+                self.queue_probe();
             }
             if failures > 0 {
                 sleep(RETRY_PAUSE).await;
@@ -144,21 +270,27 @@ impl Outbox {
 
     async fn probe(&self, cluster: &dyn Cluster, was_up: bool) -> Reach {
         let has_stopped = async { !was_up && cluster.has_stopped(&self.server).await };
-        let (host, port) =
-            match join(cluster.ask_front_end(&self.server, FrontEndAsk::Address), has_stopped).await {
-                (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
-                (Some(FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_)), _) => {
-                    return Reach::Unfit;
-                }
-                (None, true) => return Reach::Stopped,
-                (None, false) => return Reach::Silent,
-            };
+        let ask = async {
+            let began = Instant::now();
+            cluster
+                .ask_front_end(&self.server, FrontEndAsk::Address)
+                .await
+                .inspect(|_| self.pacer.sample(began.elapsed()))
+        };
+        let (host, port) = match join(ask, has_stopped).await {
+            (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
+            (Some(FrontEndAnswer::Absent | FrontEndAnswer::Counts(_) | FrontEndAnswer::Topics(_)), _) => {
+                return Reach::Unfit;
+            }
+            (None, true) => return Reach::Stopped,
+            (None, false) => return Reach::Silent,
+        };
         let host = if host.is_empty() { self.server.host().to_string() } else { host };
         lock(&self.state).peer.address = Some(Address { host, port });
         Reach::Fit
     }
 
-    async fn send(&self, cluster: &dyn Cluster, batch: Vec<QueuedMessage>) -> bool {
+    async fn send(&self, cluster: &dyn Cluster, peers: &Weak<Peers>, batch: Vec<QueuedMessage>) -> bool {
         let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let answer = cluster.ask_front_end(&self.server, FrontEndAsk::Publish(messages)).await;
         if let Some(FrontEndAnswer::Counts(counts)) = &answer {
@@ -167,7 +299,24 @@ impl Outbox {
                 let _ = publisher.map(|publisher| publisher.send(*count));
             }
         }
+        let was_wanted = matches!(&answer, Some(FrontEndAnswer::Counts(counts)) if !counts.contains(&0));
+        if answer.is_some()
+            && !was_wanted
+            && self.interest().begin_asking(Instant::now())
+            && let Some(topics) = self.topics(cluster, peers).await
+        {
+            self.interest().learn(topics);
+        }
         answer.is_some()
+    }
+
+    async fn topics(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
+        let own = peers.upgrade()?.own_name().await.ok()?;
+        match cluster.ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
+            FrontEndAnswer::Topics(topics) => Some(topics),
+            FrontEndAnswer::Absent => Some(Vec::new()),
+            FrontEndAnswer::Address { .. } | FrontEndAnswer::Counts(_) => None,
+        }
     }
 
     fn take(&self) -> Option<Vec<QueuedMessage>> {
@@ -190,6 +339,9 @@ impl Outbox {
         state.peer.reach = reach;
         if !state.peer.is_up() {
             (state.waiting, state.waiting_len) = (VecDeque::new(), 0);
+            // Its news may not have come through.
+            self.interest().forget();
+            self.has_told.notify_waiters();
         }
     }
 }

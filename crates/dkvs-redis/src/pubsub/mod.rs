@@ -4,12 +4,13 @@
 //!   PUBLISH ─┬─> Subscriptions::deliver ──> a Mailbox for each subscriber ──> its connection
 //!            └─> an outbox for each other server ──> that server's inbox ──> Subscriptions::deliver
 //! ```
-//! Subscriptions stay where they are made, and each message goes to all servers. Delivery is at most once, and in each
-//! publisher's order. Nothing is stored.
+//! Subscriptions stay where they are made, and a message goes to each server that may have one for it. Delivery is at
+//! most once, and in each publisher's order. Nothing is stored.
 
 mod subscriber;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -32,12 +33,21 @@ const ENTRY_LEN: usize = 64;
 /// About a step for each byte of a name, unless the pattern backtracks.
 const MATCH_STEPS_MAX: usize = 100_000;
 
+/// Limit on the topics that other front ends filter by. A pattern counts as long, since each message is matched with it.
+const TOPICS_LEN_MAX: usize = 256 << 10;
+const PATTERN_LEN: usize = TOPICS_LEN_MAX / 64;
+
+/// The channels of Sentinel clients.
+const DOWN: &str = "+sdown";
+const SWITCH: &str = "+switch-master";
+
 pub(crate) struct Subscriptions {
     /// Indexed by [`TopicKind`].
     tables: Mutex<[Table; 3]>,
     /// The budget of replies, which undelivered messages count against.
     budget: Budget,
     master_name: String,
+    version: AtomicU64,
 }
 
 /// The subscribers of each name, by the id of their client.
@@ -52,13 +62,38 @@ pub(crate) fn message_len(message: &Published) -> usize {
 }
 
 /// A pattern that takes too long for a name does not match it, since all connections wait meanwhile.
-fn is_match(pattern: &[u8], name: &[u8]) -> bool {
+pub(crate) fn is_match(pattern: &[u8], name: &[u8]) -> bool {
     glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
 }
 
 impl Subscriptions {
     pub(crate) fn new(budget: Budget, master_name: String) -> Self {
-        Self { tables: Mutex::default(), budget, master_name }
+        Self { tables: Mutex::default(), budget, master_name, version: AtomicU64::new(0) }
+    }
+
+    /// Rises whenever a topic gets its first subscriber.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::SeqCst)
+    }
+
+    /// All topics, unless they are too many to tell other front ends.
+    pub(crate) fn all_topics(&self) -> Option<Vec<Topic>> {
+        let (tables, mut len) = (lock(&self.tables), 0);
+        let kinds = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard].into_iter();
+        let topics = kinds.flat_map(|kind| {
+            tables[kind as usize].keys().map(move |name| Topic { kind, name: name.clone() })
+        });
+        let fitting = |topic: Topic| {
+            len += topic.name.len() + if topic.kind == TopicKind::Pattern { PATTERN_LEN } else { ENTRY_LEN };
+            (len <= TOPICS_LEN_MAX).then_some(topic)
+        };
+        topics.map(fitting).collect()
+    }
+
+    pub(crate) fn has_failover_listeners(&self) -> bool {
+        [DOWN, SWITCH]
+            .into_iter()
+            .any(|name| self.deliveries(&Topic { kind: TopicKind::Channel, name: name.into() }) > 0)
     }
 
     /// Queues a message for its subscribers here, and counts them.
@@ -77,8 +112,8 @@ impl Subscriptions {
     /// end.
     pub(crate) fn tell_failover(&self, down: &Address) {
         let old = format!("{} {} {}", self.master_name, down.host, down.port);
-        self.tell("+sdown", |_| format!("master {old}"));
-        self.tell("+switch-master", |own| format!("{old} {} {}", own.host, own.port));
+        self.tell(DOWN, |_| format!("master {old}"));
+        self.tell(SWITCH, |own| format!("{old} {} {}", own.host, own.port));
     }
 
     fn tell(&self, channel: &'static str, payload: impl Fn(&Address) -> String) {
@@ -134,10 +169,10 @@ impl Subscriptions {
     }
 
     fn add(&self, topic: Topic, mailbox: &Arc<Mailbox>) {
-        lock(&self.tables)[topic.kind as usize]
-            .entry(topic.name)
-            .or_default()
-            .insert(mailbox.client.id, mailbox.clone());
+        let mut tables = lock(&self.tables);
+        let mailboxes = tables[topic.kind as usize].entry(topic.name).or_default();
+        self.version.fetch_add(mailboxes.is_empty().into(), Ordering::SeqCst);
+        mailboxes.insert(mailbox.client.id, mailbox.clone());
     }
 
     fn remove(&self, kind: TopicKind, name: &Bytes, client: u64) {

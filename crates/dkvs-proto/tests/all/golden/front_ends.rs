@@ -16,6 +16,8 @@ pub(super) fn messages() -> Vec<Golden> {
         asks("front_end_ask/publish", FrontEndAsk::Publish(vec![message])),
         asks("front_end_ask/subscribers", FrontEndAsk::Subscribers(vec![topic(TopicKind::Shard)])),
         asks("front_end_ask/topics", FrontEndAsk::Topics(topic(TopicKind::Pattern))),
+        asks("front_end_ask/interest", FrontEndAsk::Interest("kv1:1234".into())),
+        asks("front_end_ask/subscribed", FrontEndAsk::Subscribed("kv1:1234".into())),
         answers("front_end_answer/absent", FrontEndAnswer::Absent),
         answers("front_end_answer/address", FrontEndAnswer::Address { host: "a".into(), port: 6_379 }),
         answers("front_end_answer/counts", FrontEndAnswer::Counts(vec![0, 300])),

@@ -50,7 +50,7 @@ pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
     start(async move {
         let cluster = &caller.front_end.cluster;
         if !cluster.has_registers() {
-            cluster.refresh().await;
+            cluster.refresh(false).await;
         }
         let db0 = caller.front_end.databases.await_db0().await?;
         let others = 1..if cluster.has_registers() { DATABASES } else { 1 };

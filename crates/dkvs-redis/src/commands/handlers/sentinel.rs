@@ -36,6 +36,7 @@ pub(crate) fn masters(session: &mut Session, _: &[Bytes]) -> Answer {
 /// `SENTINEL SENTINELS name`: the other front ends that have ever answered.
 pub(crate) fn sentinels(session: &mut Session, arguments: &[Bytes]) -> Answer {
     check_name(session, arguments)?;
+    session.front_end().peers.discover();
     let described = session.front_end().peers.all().into_iter().filter_map(|peer| {
         let flags = if peer.takes_clients() { "sentinel" } else { "s_down,sentinel,disconnected" };
         peer.address.map(|address| describe(&id(&address), &address, flags, &[]))

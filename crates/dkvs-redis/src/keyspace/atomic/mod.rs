@@ -38,8 +38,8 @@ pub(crate) struct Registers {
     /// The budget of replies.
     budget: Budget,
     work_queue: Arc<WorkQueue>,
-    arrivals: Arrivals,
-    forecasts: Mutex<Forecasts>,
+    arrivals: Arc<Arrivals>,
+    forecasts: Arc<Mutex<Forecasts>>,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
 }
@@ -53,15 +53,30 @@ impl Registers {
         backpressure: Arc<Backpressure>,
         budget: Budget,
         workers: Arc<Workers>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Self {
+        Self {
             cluster,
             backpressure,
             budget,
             work_queue: WorkQueue::new(workers),
-            arrivals: Arrivals::default(),
-            forecasts: Mutex::default(),
+            arrivals: Arc::default(),
+            forecasts: Arc::default(),
             transacted_len: LenEstimate::new(0),
+        }
+    }
+
+    /// The same queues of transactions, for another thread.
+    pub(crate) fn with_thread(
+        &self,
+        cluster: Arc<dyn Cluster>,
+        backpressure: Arc<Backpressure>,
+        workers: Arc<Workers>,
+    ) -> Arc<Self> {
+        let (arrivals, forecasts) = (self.arrivals.clone(), self.forecasts.clone());
+        Arc::new(Self {
+            arrivals,
+            forecasts,
+            ..Self::new(cluster, backpressure, self.budget.clone(), workers)
         })
     }
 

@@ -62,10 +62,12 @@ impl Registers {
     async fn serve(self: Arc<Self>, name: RegisterName) {
         let mut queue = VecDeque::new();
         loop {
-            self.take_arrivals(&name, &mut queue);
-            if queue.is_empty() {
-                lock(&self.arrivals.0).remove(&name);
-                return;
+            // In one step, because another thread may add a transaction at any time.
+            if let Entry::Occupied(mut arrivals) = lock(&self.arrivals.0).entry(name.clone()) {
+                queue.extend(std::mem::take(arrivals.get_mut()));
+                if queue.is_empty() {
+                    return drop(arrivals.remove());
+                }
             }
             let outcomes = self.decide(&name, &mut queue).await;
             for (Queued { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {

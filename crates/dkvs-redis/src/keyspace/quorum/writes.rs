@@ -28,7 +28,7 @@ pub(crate) struct Writes {
     backpressure: Arc<Backpressure>,
     reads: Arc<Reads>,
     value_len_max: usize,
-    under_way: Mutex<UnderWay>,
+    under_way: Arc<Mutex<UnderWay>>,
 }
 
 /// The keys with a write in flight, each with its next round of commands.
@@ -48,7 +48,12 @@ struct Write {
 
 impl Writes {
     pub(crate) fn new(backpressure: Arc<Backpressure>, reads: Arc<Reads>, value_len_max: usize) -> Arc<Self> {
-        Arc::new(Self { backpressure, reads, value_len_max, under_way: Mutex::default() })
+        Arc::new(Self { backpressure, reads, value_len_max, under_way: Arc::default() })
+    }
+
+    /// The same queues, for another thread. A key's queue is served by the thread that has found it empty.
+    pub(crate) fn with_thread(&self, backpressure: Arc<Backpressure>, reads: Arc<Reads>) -> Arc<Self> {
+        Arc::new(Self { backpressure, reads, under_way: self.under_way.clone(), ..*self })
     }
 
     /// Writes a key. A change without a context starts at once, and continues even if the future is dropped.

@@ -1,0 +1,136 @@
+//! Sends a message only to front ends that may have a subscriber.
+//!
+//! ```text
+//!   publisher                                subscriber's front end
+//!   a message reaches nobody ──Interest──>   notes who has asked
+//!   filters, for a minute    <──topics────
+//!   sends everything again   <─Subscribed──  SUBSCRIBE of a new topic, which is confirmed after the answer
+//! ```
+//! Invariant: once a subscription is confirmed, no front end that seems up filters it out. One that seems down is
+//! told again until its lease ends. A front end that starts assumes that all have a lease from its last process.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_proto::message::front_end::{Topic, TopicKind};
+use tokio::time::Instant;
+
+use crate::pubsub::is_match;
+
+const LEASE: Duration = Duration::from_secs(60);
+
+/// The time until a front end asks again. It grows with the answer, and bounds the cost of changing subscriptions.
+const ASK_PAUSE: Duration = Duration::from_secs(1);
+const TOPIC_PAUSE: Duration = Duration::from_millis(1);
+
+/// What this front end knows of another one's subscriptions.
+#[derive(Default)]
+pub(super) struct Interest {
+    /// `None` while nothing is known.
+    until: Option<Instant>,
+    topics: HashSet<Topic>,
+    patterns: Vec<Bytes>,
+    ask_after: Option<Instant>,
+    /// When the question under way was asked, unless news has overtaken it.
+    asked: Option<Instant>,
+}
+
+/// What another front end may know of this one's subscriptions.
+#[derive(Clone, Copy)]
+pub(super) struct Told {
+    /// The oldest [version](crate::pubsub::Subscriptions::version) that it may filter by.
+    version: u64,
+    until: Option<Instant>,
+    answers: u64,
+}
+
+impl Interest {
+    pub(super) fn may_want(&self, channel: &Topic, now: Instant) -> bool {
+        let matches =
+            |pattern: &Bytes| channel.kind == TopicKind::Channel && is_match(pattern, &channel.name);
+        self.until.is_none_or(|until| now >= until)
+            || self.topics.contains(channel)
+            || self.patterns.iter().any(matches)
+    }
+
+    /// Returns whether it is time to ask.
+    pub(super) fn begin_asking(&mut self, now: Instant) -> bool {
+        let is_due = self.ask_after.is_none_or(|after| now >= after);
+        if is_due {
+            (self.asked, self.ask_after) = (Some(now), Some(now + ASK_PAUSE));
+        }
+        is_due
+    }
+
+    pub(super) fn learn(&mut self, topics: Vec<Topic>) {
+        let Some(asked) = self.asked.take() else { return };
+        self.ask_after = Some(asked + ASK_PAUSE + TOPIC_PAUSE.mul_f64(topics.len() as f64));
+        // This clock may be slower than the other's.
+        self.until = Some(asked + LEASE - LEASE / 16);
+        let patterns = topics.iter().filter(|topic| topic.kind == TopicKind::Pattern);
+        self.patterns = patterns.map(|pattern| pattern.name.clone()).collect();
+        self.topics = topics.into_iter().collect();
+    }
+
+    pub(super) fn forget(&mut self) {
+        *self = Self { ask_after: self.ask_after, ..Self::default() };
+    }
+}
+
+impl Told {
+    /// What it may know from before `now`.
+    pub(super) fn unknown(now: Instant) -> Self {
+        Self { version: 0, until: Some(now + LEASE), answers: 0 }
+    }
+
+    /// Notes an answer with the topics of `version`, or of a later one.
+    pub(super) fn answer(&mut self, version: u64, now: Instant) {
+        let version = if self.is_before(version, now) { self.version } else { version };
+        *self = Self { version, until: Some(now + LEASE), answers: self.answers + 1 };
+    }
+
+    /// Whether it may filter out a topic of `version`.
+    pub(super) fn is_before(self, version: u64, now: Instant) -> bool {
+        self.version < version && self.until.is_some_and(|until| now < until)
+    }
+
+    /// It has confirmed news that left at `version`, in the state `before`. It may have asked again meanwhile.
+    pub(super) fn has_forgotten(&mut self, before: Self, version: u64) {
+        self.version = version;
+        self.until = self.until.filter(|_| self.answers != before.answers);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_news_has_overtaken_filters_nothing() {
+        let (mut interest, now) = (Interest::default(), Instant::now());
+        let channel = Topic { kind: TopicKind::Channel, name: "news".into() };
+        assert!(interest.begin_asking(now));
+        interest.forget();
+        interest.learn(Vec::new());
+        assert!(interest.may_want(&channel, now));
+
+        assert!(!interest.begin_asking(now) && interest.begin_asking(now + ASK_PAUSE));
+        interest.learn(Vec::new());
+        assert!(!interest.may_want(&channel, now + ASK_PAUSE));
+        assert!(interest.may_want(&channel, now + ASK_PAUSE + LEASE));
+    }
+
+    #[test]
+    fn a_front_end_that_asks_while_it_is_told_is_told_again() {
+        let now = Instant::now();
+        let mut told = Told::unknown(now);
+        let before = told;
+        told.answer(1, now);
+        assert!(told.is_before(1, now), "it may still use the earlier answer");
+        told.has_forgotten(before, 1);
+        assert!(!told.is_before(1, now) && told.is_before(2, now));
+        told.has_forgotten(told, 2);
+        assert!(!told.is_before(3, now));
+    }
+}

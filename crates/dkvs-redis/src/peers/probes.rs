@@ -1,0 +1,44 @@
+//! Which other front ends are probed when.
+//!
+//! In a small cluster all are probed all the time. In a larger one the neighbors take turns, and so do the rest, more
+//! slowly. Each server that is found down, or up again, has a few more probed at once. So a single failure costs a few
+//! probes, and a network partition is known within seconds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::membership::neighbors::{NEIGHBORS_MAX, turns};
+
+use super::outbox::{Outbox, Peer};
+
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A distant server that seemed well is probed once in so many intervals.
+const TURN_INTERVALS: u64 = 5;
+
+/// Requests the probes of the interval with this number.
+pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bool) {
+    if wants_all || turns(outboxes.len()) == 1 {
+        return outboxes.iter().for_each(|outbox| outbox.request_probe());
+    }
+    let is_amiss = |peer: Peer| !peer.is_up() || peer.address.is_some() && !peer.takes_clients();
+    oldest(outboxes, 1, Outbox::is_neighbor);
+    oldest(outboxes, 1, |outbox| is_amiss(outbox.peer()));
+    if interval == 0 {
+        oldest(outboxes, NEIGHBORS_MAX, Outbox::is_neighbor);
+    } else if interval.is_multiple_of(TURN_INTERVALS) {
+        oldest(outboxes, 1, |_| true);
+    }
+}
+
+/// A server has turned out to be up, or not. Others may have changed with it.
+pub(super) fn after_change(outboxes: &[Arc<Outbox>], is_up: bool) {
+    oldest(outboxes, NEIGHBORS_MAX, |outbox| outbox.peer().is_up() != is_up);
+}
+
+/// Requests probes of the servers whose last ones are the oldest.
+fn oldest(outboxes: &[Arc<Outbox>], count: usize, is_wanted: impl Fn(&Outbox) -> bool) {
+    let mut wanted: Vec<_> = outboxes.iter().filter(|outbox| is_wanted(outbox)).collect();
+    wanted.sort_by_cached_key(|outbox| outbox.probe_requested());
+    wanted.into_iter().take(count).for_each(|outbox| outbox.queue_probe());
+}
