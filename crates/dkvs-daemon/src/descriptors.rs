@@ -40,6 +40,7 @@ pub(crate) struct ConnectionLimits {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Process {
     pub(crate) servers: usize,
+    pub(crate) front_end_threads: usize,
     pub(crate) has_stores: bool,
     pub(crate) has_redis: bool,
     pub(crate) has_http: bool,
@@ -94,7 +95,9 @@ impl Process {
     /// Peak number of open descriptors under these limits.
     fn needs(self, ConnectionLimits { incoming, outgoing, redis, http }: ConnectionLimits) -> usize {
         let server = SERVER_RESERVE + usize::from(self.has_stores) * STORE_RESERVE + incoming + outgoing;
-        let front_end = |is_open, connections| usize::from(is_open) * (connections + outgoing);
+        // Like a server, each further thread has a port and an event loop.
+        let threads = (self.front_end_threads - 1) * SERVER_RESERVE;
+        let front_end = |is_open, connections| usize::from(is_open) * (connections + outgoing + threads);
         PROCESS_RESERVE
             + self.servers * server
             + front_end(self.has_redis, redis)
@@ -139,7 +142,8 @@ mod tests {
         let wanted = ConnectionLimits::wanted(&Config::default());
         for servers in [1, 3, 5, 64] {
             for (has_redis, has_http) in [(false, false), (true, false), (true, true)] {
-                let process = Process { servers, has_stores: true, has_redis, has_http };
+                let process =
+                    Process { servers, front_end_threads: 1, has_stores: true, has_redis, has_http };
                 let (least, most) = (process.needs(wanted.map(|_| FLOOR)), process.needs(wanted));
                 assert_eq!(process.fit(wanted, most), wanted);
                 assert_eq!(process.fit(wanted, 0), wanted.map(|_| FLOOR));

@@ -1,25 +1,26 @@
 //! Starts the Redis and HTTP front ends.
 //!
-//! Each front end runs on its own thread. It is an ordinary client of the cluster, but reaches the servers of this
+//! Each front end has its own threads. It is an ordinary client of the cluster, but reaches the servers of this
 //! process by local links, without the network.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
 use dkvs_net::{Addresses, LocalServer};
 use dkvs_replica::WallClock;
 use dkvs_tls::Tls;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::alone::alone;
 use crate::config::Config;
+use crate::front_end_thread::FrontEndThread;
 use crate::settings::Settings;
 use crate::{listen, stderr};
 
@@ -90,6 +91,45 @@ struct Setup {
 }
 
 impl Setup {
+    async fn serve(
+        self,
+        protocol: Protocol,
+        listener: tokio::net::TcpListener,
+        client: Client,
+        others: Vec<(Handle, Client)>,
+        stop: CancellationToken,
+    ) {
+        match protocol {
+            Protocol::Redis => dkvs_redis::serve_on(listener, client, others, self.redis, stop).await,
+            Protocol::Http => {
+                let config = dkvs_http::Config {
+                    client,
+                    servers: self.metrics,
+                    front_ends: self.other_metrics,
+                    hosts: self.http_hosts,
+                    value_len_max: self.client.value_len_max,
+                    credentials: self.credentials,
+                    tls: self.tls,
+                    connections_max: self.http_connections_max,
+                };
+                dkvs_http::serve_on(listener, others, config, stop).await;
+            }
+        }
+    }
+
+    /// A client for the current thread.
+    async fn client(self) -> anyhow::Result<Client> {
+        let client = self.connect().await?;
+        if let Some(addresses) = &self.addresses {
+            client.share_addresses(addresses, &self.servers);
+        }
+        client.link_locally(self.local).await;
+        if let Some(clock) = self.clock {
+            client.set_wall_clock(clock);
+        }
+        Ok(client)
+    }
+
     /// Connects to the servers of this process. On a busy machine, their first answer can outlast a request.
     async fn connect(&self) -> anyhow::Result<Client> {
         let start = Instant::now();
@@ -142,7 +182,9 @@ pub(crate) struct FrontEnds(Vec<FrontEnd>);
 struct FrontEnd {
     hint: String,
     stop: CancellationToken,
-    thread: Option<JoinHandle<()>>,
+    /// Closes when the last connection has ended.
+    ended: mpsc::Receiver<()>,
+    _threads: Vec<FrontEndThread>,
 }
 
 impl Ports {
@@ -166,7 +208,12 @@ impl Ports {
     }
 
     /// Starts the front ends, with the servers of this process as their seeds.
-    pub(crate) async fn open(self, servers: &[OwnServer], settings: &Settings) -> anyhow::Result<FrontEnds> {
+    pub(crate) async fn open(
+        self,
+        servers: &[OwnServer],
+        threads: usize,
+        settings: &Settings,
+    ) -> anyhow::Result<FrontEnds> {
         let has_redis = self.has(Protocol::Redis);
         let Self { listeners, is_local } = self;
         let local = servers.iter().map(|server| (server.name.clone(), server.local.clone())).collect();
@@ -177,7 +224,7 @@ impl Ports {
         let servers = servers.iter().map(|server| (server.name.clone(), reachable(server.address))).collect();
         let endpoint = EndpointConfig {
             keys: settings.front_end_keys(),
-            outgoing_streams_max: settings.connections.outgoing,
+            outgoing_streams_max: (settings.connections.outgoing / threads).max(1),
             ..EndpointConfig::default()
         };
         let value_len_max = settings.config.value_len_max;
@@ -202,7 +249,7 @@ impl Ports {
         };
         let mut front_ends = FrontEnds(Vec::new());
         for (protocol, listener) in listeners {
-            let front_end = FrontEnd::open(protocol, listener, setup.clone()).await;
+            let front_end = FrontEnd::open(protocol, listener, threads, setup.clone()).await;
             front_ends
                 .0
                 .push(front_end.with_context(|| format!("cannot open the {} front end", protocol.name()))?);
@@ -219,68 +266,35 @@ impl FrontEnds {
 }
 
 impl FrontEnd {
-    async fn open(protocol: Protocol, listener: TcpListener, setup: Setup) -> anyhow::Result<Self> {
+    async fn open(
+        protocol: Protocol,
+        listener: TcpListener,
+        thread_count: usize,
+        setup: Setup,
+    ) -> anyhow::Result<Self> {
         let (hint, stop) = (setup.hint(protocol, listener.local_addr()?), CancellationToken::new());
-        let (ready, is_ready) = tokio::sync::oneshot::channel();
-        let stopping = stop.clone();
-        let serve = move || {
-            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime,
-                // The receiver waits for the answer.
-                Err(error) => return drop(ready.send(Err(anyhow!(error)))),
-            };
-            runtime.block_on(async {
-                let opened = async {
-                    let listener = tokio::net::TcpListener::from_std(listener)?;
-                    let client = setup.connect().await?;
-                    if let Some(addresses) = &setup.addresses {
-                        client.share_addresses(addresses, &setup.servers);
-                    }
-                    client.link_locally(setup.local.clone()).await;
-                    if let Some(clock) = setup.clock.clone() {
-                        client.set_wall_clock(clock);
-                    }
-                    anyhow::Ok((listener, client))
-                };
-                match opened.await {
-                    Ok((listener, client)) => {
-                        let _ = ready.send(Ok(()));
-                        match protocol {
-                            Protocol::Redis => {
-                                dkvs_redis::serve(listener, client, setup.redis, stopping).await;
-                            }
-                            Protocol::Http => {
-                                let config = dkvs_http::Config {
-                                    client,
-                                    servers: setup.metrics,
-                                    front_ends: setup.other_metrics,
-                                    hosts: setup.http_hosts,
-                                    value_len_max: setup.client.value_len_max,
-                                    credentials: setup.credentials,
-                                    tls: setup.tls,
-                                    connections_max: setup.http_connections_max,
-                                };
-                                dkvs_http::serve(listener, config, stopping).await;
-                            }
-                        }
-                    }
-                    Err(error) => drop(ready.send(Err(error))),
-                }
-            });
-        };
-        let thread = thread::Builder::new().name(protocol.name().into()).spawn(serve)?;
-        is_ready.await.context("its thread has ended")??;
-        Ok(Self { hint, stop, thread: Some(thread) })
+        let (mut threads, mut clients) = (Vec::new(), Vec::new());
+        for _ in 0..thread_count {
+            let thread = FrontEndThread::start(protocol.name()).await?;
+            clients.push((thread.runtime.clone(), thread.runtime.spawn(setup.clone().client()).await??));
+            threads.push(thread);
+        }
+        let (runtime, client) = clients.remove(0);
+        let listener = runtime.spawn(async { tokio::net::TcpListener::from_std(listener) }).await??;
+        let (running, ended) = mpsc::channel();
+        let serving = setup.serve(protocol, listener, client, clients, stop.clone());
+        runtime.spawn(async move {
+            serving.await;
+            drop(running);
+        });
+        Ok(Self { hint, stop, ended, _threads: threads })
     }
 }
 
 impl Drop for FrontEnd {
     fn drop(&mut self) {
         self.stop.cancel();
-        if let Some(thread) = self.thread.take() {
-            // A panic has been reported already.
-            let _ = thread.join();
-        }
+        let _ = self.ended.recv();
     }
 }
 

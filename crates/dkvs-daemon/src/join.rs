@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dkvs::cluster::{self, Layout, View};
-use dkvs::{Client, ClientConfig, EndpointConfig, ServerName};
+use dkvs::{Client, ClientConfig, EndpointConfig, ServerName, machines};
 use tokio::time::{Instant, sleep};
 
 use crate::settings::Settings;
@@ -22,16 +22,16 @@ pub(crate) fn seeds(known: &str) -> anyhow::Result<Vec<ServerName>> {
     seeds.with_context(|| format!("cannot join the cluster of {known}"))
 }
 
-/// Adds one server, and tries again for `join_wait_ms`. Where all servers start at once, the cluster may not have
-/// formed yet, and names may not resolve.
+/// Adds a machine's servers, and tries again for `join_wait_ms`. Where all servers start at once, the cluster may not
+/// have formed yet, and names may not resolve.
 pub(crate) async fn join_when_ready(
     known: &str,
-    name: &ServerName,
+    names: &[ServerName],
     settings: &Settings,
 ) -> anyhow::Result<View> {
     let deadline = Instant::now() + Duration::from_millis(settings.config.join_wait_ms);
     loop {
-        match join(known, std::iter::once(name), None, settings).await {
+        match join(known, names.iter(), None, settings).await {
             Ok((_, view)) => return Ok(view),
             Err(error) if Instant::now() >= deadline => return Err(error),
             Err(error) => tracing::warn!(error = format_args!("{error:#}"), "waiting for the cluster"),
@@ -66,7 +66,11 @@ pub(crate) async fn join(
         }
         let mut goal = present.clone();
         for name in &new {
-            goal = cluster::add(&goal, (*name).clone(), nodes, None)?;
+            goal = if settings.config.servers_per_machine > 1 {
+                machines::add(&goal, &[(*name).clone()], nodes, None)?
+            } else {
+                cluster::add(&goal, (*name).clone(), nodes, None)?
+            };
         }
         // If N is the default for the cluster's size, it grows with the cluster.
         if present.copies == Layout::new(present.servers.clone()).copies {

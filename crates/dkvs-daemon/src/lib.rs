@@ -1,7 +1,7 @@
 //! The body of `dkvs-server`: reads the configuration, starts one or more servers, and runs until a signal.
 //!
-//! Given a server's name or a configuration file, it starts that one server. Otherwise it starts a local cluster in one
-//! process.
+//! Given a server's name or a configuration file, it starts that server, or those of its machine. Otherwise it starts a
+//! local cluster in one process.
 //!
 //! ```text
 //!   args ──┐                      ┌─> local  ─┐
@@ -46,6 +46,8 @@ mod local;
 
 mod join;
 
+mod machine;
+
 mod single;
 
 mod remembered;
@@ -53,6 +55,8 @@ mod remembered;
 mod listen;
 
 mod front_ends;
+
+mod front_end_thread;
 
 mod running;
 
@@ -144,11 +148,15 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let result = runtime.block_on(async {
         let is_local = matches!(servers, Servers::Local(_));
         let front_ends = Ports::bind(&settings.config, is_local).await?;
+        let count = match &servers {
+            Servers::Local(local) => local.servers.into(),
+            Servers::Single(_) => settings.config.servers_per_machine.into(),
+        };
+        let threads =
+            settings.config.front_end_threads.unwrap_or_else(|| front_end_thread::default_count(count));
         let process = Process {
-            servers: match &servers {
-                Servers::Local(local) => local.servers.into(),
-                Servers::Single(_) => 1,
-            },
+            servers: count,
+            front_end_threads: threads,
             has_stores: settings.store.is_some(),
             has_redis: front_ends.has(Protocol::Redis),
             has_http: front_ends.has(Protocol::Http),
@@ -157,7 +165,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         let start = async {
             let (servers, banner) = match servers {
                 Servers::Local(local) => local::start(&local, &settings).await?,
-                Servers::Single(single) => single::start(single, &settings).await?,
+                Servers::Single(single) => machine::start(single, &settings).await?,
             };
             for server in &servers {
                 server.settle_alone().await;
@@ -167,7 +175,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         let (servers, mut banner) = signals::interruptible(Box::pin(start)).await?;
         let names = banner.servers.iter().map(|row| row.name.clone());
         let own: Vec<_> = names.zip(&servers).map(|(name, server)| server.for_front_ends(name)).collect();
-        let front_ends = front_ends.open(&own, &settings).await?;
+        let front_ends = front_ends.open(&own, threads, &settings).await?;
         banner.hints = front_ends.hints();
         if settings.keys().has_secrets() {
             banner.hints.push(KEY_HINT.into());

@@ -27,6 +27,10 @@ use crate::descriptors::ConnectionLimits;
 
 /// Upper bound on counts. A larger value is surely a typo.
 const COUNT_MAX: usize = 1 << 24;
+pub(crate) const SERVERS_PER_MACHINE_MAX: u16 = 64;
+
+const THREADS_MAX: usize = 256;
+
 /// Upper bound on durations: one day.
 const MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
@@ -67,6 +71,8 @@ impl Settings {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic()),
             "redis_master_name must be one word of ASCII, such as mymaster, not {name:?}"
         );
+        within("servers_per_machine", config.servers_per_machine, 1..=SERVERS_PER_MACHINE_MAX)?;
+        within("front_end_threads", config.front_end_threads.unwrap_or(1), 1..=THREADS_MAX)?;
         within("calls_max", config.calls_max, 1..=COUNT_MAX)?;
         within("requests_max", config.requests_max, 1..=COUNT_MAX)?;
         within("table_bytes_max", config.table_bytes_max, 1 << 20..=usize::MAX)?;

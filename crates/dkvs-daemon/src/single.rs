@@ -26,9 +26,21 @@ pub(crate) const RING_FILE_DEFAULT: &str = "servers.txt";
 /// The default parent directory of all data directories.
 const DATA_DIRS_DEFAULT: &str = "./dkvs-data";
 
-pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
+pub(crate) struct Started {
+    pub(crate) server: Running,
+    pub(crate) banner: Banner,
+    /// Servers of the cluster that it has yet to join.
+    pub(crate) seeds: Option<String>,
+}
+
+/// Starts one of the servers of a `machine`.
+pub(crate) async fn start(
+    name: ServerName,
+    machine: &[ServerName],
+    plan: &SinglePlan,
+    settings: &Settings,
+) -> anyhow::Result<Started> {
     let config = &settings.config;
-    let name = plan.name.map_or_else(|| configured_name(config), Ok)?;
     let data_dir = settings.store.is_some().then(|| {
         let default = || Path::new(DATA_DIRS_DEFAULT).join(directory_name(&name));
         config.data_dir.clone().unwrap_or_else(default)
@@ -41,7 +53,7 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
             (ring, _) if ring.position(&name).is_none() => (alone(&name)?, Source::Joining),
             listed => {
                 // A seed that the file lists founds the cluster. So all servers can share their settings.
-                if join::seeds(known)?.contains(&name) {
+                if join::seeds(known)?.iter().any(|seed| machine.contains(seed)) {
                     seeds = None;
                 }
                 listed
@@ -125,7 +137,11 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
     }
 
     server_config.is_joining = seeds.is_some() && ring.servers().len() == 1;
-    let mut banner = Banner {
+    if machine.first() != Some(&name) {
+        // The servers share one Redis front end, which must get each message once, and be counted once.
+        (server_config.refused_commands, server_config.front_end) = (Arc::new(Vec::new), None);
+    }
+    let banner = Banner {
         what: format!("server {name}, {source}"),
         servers: vec![Row {
             name: name.clone(),
@@ -139,22 +155,12 @@ pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Resu
         pairs: plan.pairs.len(),
         note: None,
     };
-    let server = Running::start(port, data, plan.pairs, server_config).await?;
-    if let (Some(cluster), false) = (seeds, is_in_a_cluster) {
-        let view = join::join_when_ready(cluster, &name, settings).await?;
-        banner.quorum = settings.quorum_in(&view)?;
-        // If the server already holds records, a member has given it the view.
-        if let Err(error) = server.join(view).await {
-            tracing::debug!(%error, "the server hears of its cluster from a member");
-        }
-        banner.what = format!("server {name}, which has joined the cluster of {cluster}");
-        banner.note = Some("it gets its keys now: see `dkvs-client cluster status`".into());
-    }
-    Ok((vec![server], banner))
+    let server = Running::start(port, data, plan.pairs.clone(), server_config).await?;
+    Ok(Started { server, banner, seeds: seeds.filter(|_| !is_in_a_cluster).map(str::to_owned) })
 }
 
 /// Takes the server's name from the configuration, if the command line has none.
-fn configured_name(config: &Config) -> anyhow::Result<ServerName> {
+pub(crate) fn configured_name(config: &Config) -> anyhow::Result<ServerName> {
     let (key, text) = match (&config.advertise, &config.listen) {
         (Some(advertise), _) => ("advertise", advertise),
         (None, Some(listen)) => ("listen", listen),

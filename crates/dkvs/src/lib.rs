@@ -75,6 +75,7 @@
 mod admin;
 mod client;
 pub mod cluster;
+
 mod config;
 mod connect;
 mod context;
@@ -92,6 +93,7 @@ mod into_bytes;
 mod key_walk;
 mod keys;
 mod local;
+pub mod machines;
 mod page_pace;
 mod progress;
 mod put;

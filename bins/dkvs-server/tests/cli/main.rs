@@ -16,6 +16,8 @@ mod joining;
 mod load_balancer;
 mod local_cluster;
 mod log;
+#[cfg(target_os = "linux")]
+mod machines;
 mod one_server;
 mod security;
 mod systemd;

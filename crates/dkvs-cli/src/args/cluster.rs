@@ -8,6 +8,7 @@ use clap::Subcommand;
 use clap::builder::ValueHint;
 use dkvs::ServerName;
 use dkvs::cluster::Zone;
+use dkvs::servers::Host;
 
 use super::numbers::count;
 use crate::failure::Failure;
@@ -98,6 +99,38 @@ For a new disk in the same server, name it twice:
         #[arg(long, long_help = LOST_HELP)]
         lost: bool,
     },
+    /// Add all servers of a machine, in one zone; start them first, on empty data directories
+    AddMachine {
+        #[command(flatten)]
+        first: Server,
+        /// The number of its servers, whose ports count up from PORT
+        #[arg(value_parser = clap::value_parser!(u16).range(1..=512))]
+        count: u16,
+        /// Its zone, such as a rack [default: one of its own]
+        #[arg(long, value_parser = zone)]
+        zone: Option<Zone>,
+    },
+    /// Remove all servers of a machine
+    RemoveMachine {
+        /// Its address or host name
+        #[arg(value_parser = host)]
+        host: Host,
+        /// The machine will not return
+        #[arg(long, long_help = LOST_HELP)]
+        lost: bool,
+    },
+    /// Put a new machine with the same ports in the place of another one; for new disks, name it twice
+    ReplaceMachine {
+        /// Its address or host name
+        #[arg(value_parser = host)]
+        host: Host,
+        /// That of the new machine
+        #[arg(value_parser = host)]
+        with_host: Host,
+        /// The old disks are lost
+        #[arg(long, long_help = LOST_HELP)]
+        lost: bool,
+    },
     /// Change a server's number of nodes, and so its part of the keys
     Weight {
         #[command(flatten)]
@@ -185,7 +218,9 @@ pub(super) fn split_names(
         let text = word.to_string_lossy().into_owned();
         let is_argument = !is_value && !text.starts_with('-');
         is_value = !is_value && takes_value(&text);
-        let takes_servers = matches!(&path[..], [_, op, command] if op == "cluster" && command != "set");
+        let has_no_ports = |command: &str| ["set", "remove-machine", "replace-machine"].contains(&command);
+        let takes_servers =
+            matches!(&path[..], [_, op, command] if op == "cluster" && !has_no_ports(command));
         match text.parse::<ServerName>() {
             Ok(name) if is_argument && takes_servers => {
                 split.extend([name.host().to_string().into(), name.port().to_string().into()]);
@@ -204,6 +239,12 @@ pub(crate) fn names(fields: &[String]) -> Result<BTreeSet<ServerName>, Failure> 
     fields.chunks_exact(2).map(|pair| name(&pair[0], &pair[1])).collect()
 }
 
+fn host(text: &str) -> Result<Host, &'static str> {
+    ServerName::new(text, 1)
+        .map(|name| name.host().clone())
+        .map_err(|_| "expected an IP address or a host name, without a port")
+}
+
 fn zone(text: &str) -> Result<Zone, String> {
     Zone::new(text)
         .ok_or_else(|| "it must have 1 to 32 letters, digits, dots, hyphens and underscores".into())
@@ -216,6 +257,7 @@ impl ClusterOp {
                 Err(Failure::Usage("--dry-run does not apply to status, which changes nothing".into()))
             }
             ClusterCommand::Add { server, .. }
+            | ClusterCommand::AddMachine { first: server, .. }
             | ClusterCommand::Remove { server, .. }
             | ClusterCommand::Weight { server, .. }
             | ClusterCommand::Zone { server, .. } => server.name().map(drop),
@@ -224,6 +266,8 @@ impl ClusterOp {
             }
             ClusterCommand::Recover { lost, .. } => names(lost).map(drop),
             ClusterCommand::Status { .. }
+            | ClusterCommand::RemoveMachine { .. }
+            | ClusterCommand::ReplaceMachine { .. }
             | ClusterCommand::Copies { .. }
             | ClusterCommand::Set { .. }
             | ClusterCommand::Abort => Ok(()),

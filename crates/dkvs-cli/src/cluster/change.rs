@@ -8,7 +8,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use dkvs::cluster::{self, ChangeError, ClusterStatus, Layout, MemberState, Moving, ServerEntry, View};
-use dkvs::{Client, ServerName, Status};
+use dkvs::{Client, Ring, ServerName, Status, machines};
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -177,7 +177,8 @@ fn epoch_or_dry_run(epoch: Option<u64>) -> String {
 
 /// Whether the lost disks may have held half or more of a key's copies.
 fn has_lost_half(view: &View) -> bool {
-    2 * view.lost.len() >= view.old.copies
+    let ring = Ring::of_layout(view.old.clone());
+    2 * ring.most_copies_on(|server| view.lost.contains(&ring.servers()[server].name)) >= view.old.copies
 }
 
 /// Asks for `--yes`.
@@ -211,6 +212,20 @@ fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
             let server = server.name()?;
             lost.extend(is_lost.then(|| server.clone()));
             cluster::replace(latest, &server, name(with_ip, with_port)?)
+        }
+        ClusterCommand::AddMachine { first, count, zone } => machines::names(&first.name()?, *count)
+            .and_then(|names| machines::add(latest, &names, None, zone.as_ref())),
+        ClusterCommand::RemoveMachine { host, lost: is_lost } => {
+            lost.extend(machines::servers(&view.old, host).into_iter().flatten().filter(|_| *is_lost));
+            if !lost.is_empty() && lost.iter().all(|server| !latest.has(server)) {
+                Ok(latest.clone())
+            } else {
+                machines::remove(latest, host)
+            }
+        }
+        ClusterCommand::ReplaceMachine { host, with_host, lost: is_lost } => {
+            lost.extend(machines::servers(latest, host).into_iter().flatten().filter(|_| *is_lost));
+            machines::replace(latest, host, with_host)
         }
         ClusterCommand::Weight { server, count } => cluster::weight(latest, &server.name()?, *count),
         ClusterCommand::Zone { server, name } => cluster::zone(latest, &server.name()?, name.clone()),

@@ -25,10 +25,15 @@ pub(crate) async fn run(
     let common = Common { n: None, r: None, w: None, ..common.clone() };
     let client = Cluster::open(&common).await?.client;
     // The list of servers may be old, and name servers that have left.
-    client.refresh().await?;
+    let refreshed = client.refresh().await;
     if let ClusterCommand::Status { wait } = op.command {
+        // A client that has learned the view had an answer a moment ago.
+        if !wait || client.ring().epoch() == 0 {
+            refreshed?;
+        }
         return status::run(&client, wait, out).await;
     }
+    refreshed?;
     if let ClusterCommand::Recover { registers: true, yes, .. } = op.command {
         return change::recover_registers(&client, yes, op.dry_run, out).await;
     }

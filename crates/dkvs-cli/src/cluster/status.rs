@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use dkvs::cluster::{Layout, MemberState, View};
-use dkvs::{Client, ClusterStatus, Member, ServerName};
+use dkvs::{Client, ClusterStatus, Member, Ring, ServerName};
 use serde::Serialize;
 
 use super::sizes;
@@ -35,6 +35,8 @@ struct StatusJson {
 struct ServerJson {
     server: String,
     nodes: u32,
+    /// The fraction of the keys of which it has a copy, once the change has ended.
+    share: f64,
     zone: Option<String>,
     layout: &'static str,
     state: &'static str,
@@ -54,7 +56,7 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
         Format::Text | Format::Raw => {
             let view = &status.view;
             out.text(format_args!("epoch {}: {}\n", view.epoch, sizes(&view.old, view.new.as_ref())))?;
-            out.table(&table(&status), &[1])?;
+            out.table(&table(&status), &[1, 2])?;
             let protocol = view.features().protocol();
             let db0 = view.features().db0().name();
             let lacks = if client.has_registers() { "" } else { ", without registers" };
@@ -100,7 +102,8 @@ async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
 
 fn table(status: &ClusterStatus) -> Vec<Vec<String>> {
     let view = &status.view;
-    let mut heading = vec!["SERVER", "NODES", "ZONE", "LAYOUT", "STATE"];
+    let mut heading = vec!["SERVER", "NODES", "SHARE", "ZONE", "LAYOUT", "STATE"];
+    let share_of = shares(view);
     if view.new.is_some() {
         heading.push("TO COMPARE");
     }
@@ -108,7 +111,8 @@ fn table(status: &ClusterStatus) -> Vec<Vec<String>> {
         let Member { server, state } = member;
         let (nodes, zone) = listed(view, server);
         let zone = zone.unwrap_or_else(|| "-".into());
-        let mut row = vec![server.ring_text(), nodes.to_string(), zone];
+        let mut row =
+            vec![server.ring_text(), nodes.to_string(), format!("{:.1}%", 100.0 * share_of(server)), zone];
         row.extend([part(view, server).to_owned(), in_words(view, member)]);
         if view.new.is_some() {
             row.push(match state {
@@ -125,6 +129,12 @@ fn table(status: &ClusterStatus) -> Vec<Vec<String>> {
     std::iter::once(heading.into_iter().map(str::to_owned).collect())
         .chain(status.members.iter().map(row))
         .collect()
+}
+
+/// Each server's share of the keys, in the new layout.
+fn shares(view: &View) -> impl Fn(&ServerName) -> f64 {
+    let shares = Ring::of_layout(view.goal().clone()).shares();
+    move |server| view.goal().servers.position(server).map_or(0.0, |place| shares[place.as_usize()])
 }
 
 /// The server's nodes and zone, in the new layout if it is there.
@@ -236,12 +246,14 @@ fn command_without(status: &ClusterStatus, server: &ServerName) -> String {
 
 fn status_json(status: &ClusterStatus) -> StatusJson {
     let view = &status.view;
+    let share_of = shares(view);
     let server = |member: &Member| {
         let Member { server, state } = member;
         let (nodes, zone) = listed(view, server);
         let mut row = ServerJson {
             server: server.to_string(),
             nodes,
+            share: (share_of(server) * 1e4).round() / 1e4,
             zone,
             layout: part(view, server),
             state: "up",
@@ -304,12 +316,12 @@ mod tests {
         assert_eq!(
             rows,
             [
-                "SERVER|NODES|ZONE|LAYOUT|STATE|TO COMPARE",
-                "10.0.0.1 1|8|-|stays|up|1,204 partitions",
-                "10.0.0.1 2|8|a|stays|up|done",
-                "10.0.0.1 3|8|-|leaves|down for 4m 0s|-",
-                "10.0.0.1 4|8|-|leaves|lost|-",
-                "10.0.0.1 5|16|-|joins|in epoch 0|-",
+                "SERVER|NODES|SHARE|ZONE|LAYOUT|STATE|TO COMPARE",
+                "10.0.0.1 1|8|100.0%|-|stays|up|1,204 partitions",
+                "10.0.0.1 2|8|100.0%|a|stays|up|done",
+                "10.0.0.1 3|8|0.0%|-|leaves|down for 4m 0s|-",
+                "10.0.0.1 4|8|0.0%|-|leaves|lost|-",
+                "10.0.0.1 5|16|100.0%|-|joins|in epoch 0|-",
             ]
         );
         let advice: Vec<_> = status.members.iter().filter_map(|member| advice(&status, member)).collect();

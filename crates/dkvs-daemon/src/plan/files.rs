@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dkvs_auth::{Role, Secrets};
-use dkvs_core::ring::servers::{Host, ServerList};
+use dkvs_core::ring::servers::{Host, ServerList, ServerName};
 
 use super::machines::{NATIVE_PORT, Network};
 use super::{HOSTS, KEY_FILE};
@@ -13,7 +13,12 @@ pub(super) const REDIS_PORT: u16 = 6379;
 pub(super) const HTTP_PORT: u16 = 8080;
 
 /// All files but the original key, with their paths in the directory.
-pub(super) fn all(servers: &ServerList, allow: &[Network], secrets: &Secrets) -> Vec<(PathBuf, String)> {
+pub(super) fn all(
+    servers: &ServerList,
+    count: u16,
+    allow: &[Network],
+    secrets: &Secrets,
+) -> Vec<(PathBuf, String)> {
     let credential = |role, name| format!("{}\n", *secrets.credential(role, name).line());
     let ring = format!("# HOST PORT COUNT [ZONE]\n{servers}");
     let mut files = vec![
@@ -23,16 +28,16 @@ pub(super) fn all(servers: &ServerList, allow: &[Network], secrets: &Secrets) ->
         ("monitoring/monitor.credential".into(), credential(Role::Read, "monitor")),
         ("monitoring/prometheus.yml".into(), prometheus(servers)),
     ];
-    let addresses = servers.iter().filter_map(|server| server.name.ip());
+    let addresses = firsts(servers).filter_map(ServerName::ip);
     let sources: Vec<Network> = allow.iter().copied().chain(addresses.map(Network::from)).collect();
     // An IPv6 socket serves IPv4 too, but some machines have no IPv6.
     let has_ipv6 = sources.iter().any(|source| source.address.is_ipv6());
     let wildcard = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let firewall = (!allow.is_empty()).then(|| firewall(&sources));
-    for host in servers.iter().map(|server| server.name.host()) {
+    let firewall = (!allow.is_empty()).then(|| firewall(&sources, &native_ports(count)));
+    for host in firsts(servers).map(ServerName::host) {
         let directory = Path::new(HOSTS).join(host.to_string());
         files.extend([
-            (directory.join("dkvs.toml"), settings(host, wildcard)),
+            (directory.join("dkvs.toml"), settings(host, count, wildcard)),
             (directory.join("servers.txt"), ring.clone()),
             (directory.join(KEY_FILE), secrets.text().to_string()),
             (directory.join("openssl.cnf"), certificate_request(host)),
@@ -42,6 +47,16 @@ pub(super) fn all(servers: &ServerList, allow: &[Network], secrets: &Secrets) ->
     files
 }
 
+/// The first server of each machine.
+fn firsts(servers: &ServerList) -> impl Iterator<Item = &ServerName> {
+    servers.iter().map(|entry| &entry.name).filter(|name| name.port() == NATIVE_PORT)
+}
+
+/// The ports of a machine's `count` servers.
+pub(super) fn native_ports(count: u16) -> String {
+    if count == 1 { NATIVE_PORT.to_string() } else { format!("{NATIVE_PORT}-{}", NATIVE_PORT + count - 1) }
+}
+
 fn address(host: &Host, port: u16) -> String {
     match host {
         Host::Ip(ip) => SocketAddr::new(*ip, port).to_string(),
@@ -49,15 +64,16 @@ fn address(host: &Host, port: u16) -> String {
     }
 }
 
-fn settings(host: &Host, wildcard: IpAddr) -> String {
+fn settings(host: &Host, count: u16, wildcard: IpAddr) -> String {
     let [native, redis, http] =
         [NATIVE_PORT, REDIS_PORT, HTTP_PORT].map(|port| SocketAddr::new(wildcard, port));
     let (advertise, announce) = (address(host, NATIVE_PORT), address(host, REDIS_PORT));
+    let several = if count > 1 { format!("servers_per_machine = {count}\n") } else { String::new() };
     format!(
         r#"# The server on {host}. `dkvs-server settings` explains all settings.
 advertise = "{advertise}"
 listen = "{native}"
-ring_file = "servers.txt"
+{several}ring_file = "servers.txt"
 data_dir = "/var/lib/dkvs"
 cluster_key = "{KEY_FILE}"
 
@@ -96,7 +112,7 @@ extendedKeyUsage = serverAuth
 }
 
 /// The rules have no host names: a machine loads them at boot, before it can resolve any.
-fn firewall(sources: &[Network]) -> String {
+fn firewall(sources: &[Network], native: &str) -> String {
     let accept = |source: &Network| {
         format!("        {} saddr {source} accept\n", if source.address.is_ipv4() { "ip" } else { "ip6" })
     };
@@ -111,8 +127,8 @@ table inet dkvs {{
     chain input {{
         type filter hook input priority filter; policy accept;
         iif lo accept
-{accepted}        udp dport {NATIVE_PORT} drop
-        tcp dport {{ {NATIVE_PORT}, {REDIS_PORT}, {HTTP_PORT} }} drop
+{accepted}        udp dport {native} drop
+        tcp dport {{ {native}, {REDIS_PORT}, {HTTP_PORT} }} drop
     }}
 }}
 "
@@ -121,7 +137,7 @@ table inet dkvs {{
 
 fn prometheus(servers: &ServerList) -> String {
     let target = |host| format!("          - \"{}\"\n", address(host, HTTP_PORT));
-    let targets: String = servers.iter().map(|server| target(server.name.host())).collect();
+    let targets: String = firsts(servers).map(|first| target(first.host())).collect();
     format!(
         "# Put alerts.yml, and the certificate of the servers' authority as ca.crt, beside this file.
 rule_files: [alerts.yml]

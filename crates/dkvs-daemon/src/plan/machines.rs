@@ -14,9 +14,6 @@ use crate::config::check_path;
 /// The default of `dkvs-client`, which therefore needs no address on a server's machine.
 pub(super) const NATIVE_PORT: u16 = 1234;
 
-/// Virtual nodes of each server.
-const NODES: u32 = 64;
-
 /// An IP address, with or without the length of a prefix.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Network {
@@ -90,7 +87,7 @@ fn machine(text: &str) -> anyhow::Result<ServerEntry> {
             )
         })
     });
-    Ok(ServerEntry { name, nodes: NODES, zone: zone.transpose()? })
+    Ok(ServerEntry { name, nodes: 1, zone: zone.transpose()? })
 }
 
 fn list(entries: Vec<ServerEntry>) -> anyhow::Result<ServerList> {

@@ -11,6 +11,8 @@
 
 mod machines;
 
+mod ring;
+
 mod files;
 
 #[cfg(test)]
@@ -23,9 +25,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use dkvs_auth::Secrets;
+use dkvs_core::ring::servers;
+use dkvs_core::text;
 
 use self::machines::Network;
 use crate::config::check_path;
+use crate::settings::SERVERS_PER_MACHINE_MAX;
 
 const KEY_FILE: &str = "cluster.key";
 
@@ -51,6 +56,11 @@ pub(crate) struct PlanOptions {
     /// cover the servers, their clients and Prometheus
     #[arg(long, value_name = "NETWORK")]
     allow: Vec<Network>,
+
+    /// Run this many servers on each machine, to use its cores: about one for every four [default: as in the
+    /// directory's servers.txt, or 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(SERVERS_PER_MACHINE_MAX)))]
+    servers_per_machine: Option<u16>,
 }
 
 pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
@@ -59,7 +69,9 @@ pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
 }
 
 /// Writes the files, and returns what to tell the operator.
-fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> anyhow::Result<String> {
+fn write(
+    PlanOptions { directory, hosts, hosts_file, allow, servers_per_machine }: &PlanOptions,
+) -> anyhow::Result<String> {
     check_path("DIRECTORY", directory, Path::new(""))?;
     ensure!(
         !directory.is_file(),
@@ -73,13 +85,16 @@ fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> a
              {host} ... For a directory of that name, write ./{given}"
         );
     }
-    let servers = match hosts_file {
+    let hosts = match hosts_file {
         Some(path) => machines::read(path)?,
         None => machines::from_arguments(hosts)?,
     };
+    let (earlier_count, nodes) = earlier_sizes(directory).unzip();
+    let count = servers_per_machine.or(earlier_count).unwrap_or(1);
+    let servers = ring::servers(&hosts, count, nodes)?;
     let secrets = cluster_key(directory)?;
     let (mut written, mut differing) = (0, String::new());
-    for (name, text) in files::all(&servers, allow, &secrets) {
+    for (name, text) in files::all(&servers, count, allow, &secrets) {
         let path = directory.join(name);
         match fs::read(&path) {
             Ok(present) if present == text.as_bytes() => {}
@@ -96,10 +111,26 @@ fn write(PlanOptions { directory, hosts, hosts_file, allow }: &PlanOptions) -> a
         report += "These differ from the plan, and were kept. To renew one, delete it and run this again:\n";
         report += &differing;
     }
-    if servers.len() < 3 {
+    let imbalance = ring::imbalance(&servers);
+    if imbalance >= ring::IMBALANCE_MAX {
+        report += &format!(
+            "The busiest server has {imbalance:.2} times the mean share of the keys. Zones of equal size and a higher \
+             COUNT lower that.\n"
+        );
+    }
+    if hosts.len() < 3 {
         report += "With fewer than three machines, the cluster stops when one fails.\n";
     }
-    Ok(report + &next_steps(directory, !allow.is_empty()))
+    Ok(report + &next_steps(directory, count, !allow.is_empty()))
+}
+
+/// The servers on a machine and their COUNT, if an earlier run has chosen them. Its cluster may be running.
+fn earlier_sizes(directory: &Path) -> Option<(u16, u32)> {
+    let bytes = crate::small_file::read(&directory.join("servers.txt")).ok()?;
+    let list = servers::parse(text::decode(&bytes).ok()?, "servers.txt").ok()?;
+    let first = list.iter().next()?;
+    let count = list.iter().filter(|entry| entry.name.host() == first.name.host()).count();
+    Some((count.try_into().ok()?, first.nodes))
 }
 
 /// Whether `directory` differs from `host` only in its digits, or has a zone or the same domain.
@@ -143,11 +174,11 @@ fn create(path: &Path, text: &str) -> anyhow::Result<()> {
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn next_steps(directory: &Path, has_firewall: bool) -> String {
+fn next_steps(directory: &Path, count: u16, has_firewall: bool) -> String {
     let firewall = if has_firewall {
         "Load the firewall rules on each machine: nft -f /etc/dkvs/firewall.nft".into()
     } else {
-        let (native, redis, http) = (machines::NATIVE_PORT, files::REDIS_PORT, files::HTTP_PORT);
+        let (native, redis, http) = (files::native_ports(count), files::REDIS_PORT, files::HTTP_PORT);
         format!(
             "Open the ports {native} (UDP and TCP), {redis} and {http}, or get nftables rules with --allow."
         )

@@ -95,6 +95,8 @@ fn wrong_input_is_named_and_writes_nothing() {
         ("..", "the host \"..\""),
         ("0.0.0.0", "the host \"0.0.0.0\""),
         ("a=", "the zone of a is \"\""),
+        ("a=x b=x c=y --servers-per-machine 2", "name three zones, or none"),
+        ("a --servers-per-machine 0", "1..=64"),
         ("a=Rack b=rack", "differ only by case"),
         ("a --allow 10.0.0.0/33", "expected an IP address or a network"),
         ("a --allow office", "expected an IP address or a network"),
@@ -115,5 +117,31 @@ fn a_host_is_not_taken_for_the_directory() {
     }
     for directory in ["cluster", "kv", "./kv1", "site2"] {
         assert!(!is_host_like(Path::new(directory), "kv2"), "{directory}");
+    }
+}
+
+#[test]
+fn the_servers_of_many_machines_are_loaded_evenly_and_no_machine_has_two_copies() {
+    for (machines, count) in [(24, 1), (3, 4), (12, 4)] {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let hosts: String =
+            (1..=machines).map(|number| format!("a-name-that-is-too-long-for-a-zone-{number} ")).collect();
+        plan(directory, &format!("{hosts} --servers-per-machine {count}")).unwrap();
+        let list = servers::parse(&text(directory, "servers.txt"), "servers.txt").unwrap();
+        assert_eq!(list.len(), machines * usize::from(count));
+        let ring = dkvs::Ring::new(list.clone());
+        let mean = 3.0 / list.len() as f64;
+        assert!(ring.shares().iter().all(|share| *share < 1.1 * mean), "{:?}", ring.shares());
+        for entry in &list {
+            assert_eq!(ring.most_copies_on(|server| list[server].name.host() == entry.name.host()), 1);
+        }
+
+        plan(directory, &format!("{hosts} new")).unwrap();
+        assert_eq!(Config::read(&directory.join("hosts/new/dkvs.toml")).unwrap().servers_per_machine, count);
+        assert!(
+            text(directory, "hosts/new/servers.txt").contains(&list.to_string()),
+            "the others stay the same"
+        );
     }
 }

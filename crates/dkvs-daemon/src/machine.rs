@@ -1,0 +1,84 @@
+//! Starts the servers of one machine, and lets them join their cluster together.
+//!
+//! ```text
+//!   servers_per_machine = 1     data_dir/                    the server's own directory
+//!   servers_per_machine = 2     data_dir/kv1-1234/
+//!                               data_dir/kv1-1235/
+//! ```
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, ensure};
+use dkvs::machines;
+use dkvs_core::ring::servers::ServerName;
+
+use crate::args::SinglePlan;
+use crate::banner::Banner;
+use crate::running::{Running, directory_name};
+use crate::settings::Settings;
+use crate::single::{self, Started};
+use crate::{join, listen};
+
+/// Every data directory has this file.
+const OWNER_FILE: &str = "OWNER";
+
+pub(crate) async fn start(plan: SinglePlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
+    let first = plan.name.clone().map_or_else(|| single::configured_name(&settings.config), Ok)?;
+    let names = machines::names(&first, settings.config.servers_per_machine)?;
+    let mut started = Vec::new();
+    for (number, name) in (0..).zip(&names) {
+        let settings = settings_of(settings, name, number).await?;
+        started.push(single::start(name.clone(), &names, &plan, &settings).await?);
+    }
+    let Started { server, mut banner, mut seeds } = started.remove(0);
+    let mut servers = vec![server];
+    for other in started {
+        servers.push(other.server);
+        banner.servers.extend(other.banner.servers);
+        seeds = seeds.or(other.seeds);
+    }
+    if let Some(cluster) = seeds {
+        let view = join::join_when_ready(&cluster, &names, settings).await?;
+        banner.quorum = settings.quorum_in(&view)?;
+        for server in &servers {
+            // If the server already holds records, a member has given it the view.
+            if let Err(error) = server.join(view.clone()).await {
+                tracing::debug!(%error, "the server hears of its cluster from a member");
+            }
+        }
+        banner.what = format!("server {first}, which has joined the cluster of {cluster}");
+        banner.note = Some("it gets its keys now: see `dkvs-client cluster status`".into());
+    }
+    if names.len() > 1 {
+        banner.what += &format!(", and {} more on this machine", names.len() - 1);
+    }
+    Ok((servers, banner))
+}
+
+/// The settings of the machine's server with this number, from 0.
+async fn settings_of(machine: &Settings, name: &ServerName, number: u16) -> anyhow::Result<Settings> {
+    let mut settings = machine.clone();
+    let config = &mut settings.config;
+    let count = config.servers_per_machine;
+    if let Some(root) = &mut config.data_dir {
+        let (own, shown) = (root.join(directory_name(name)), root.display());
+        ensure!(
+            count == 1 || !root.join(OWNER_FILE).exists(),
+            "{shown} is the data directory of one server, and servers_per_machine is {count}: set it to 1, or move \
+             all that is in the directory into {}",
+            own.display()
+        );
+        // A machine that is down to one server keeps its directory.
+        if count > 1 || own.join(OWNER_FILE).exists() && !root.join(OWNER_FILE).exists() {
+            *root = own;
+        }
+    }
+    if let Some(first) = config.listen.as_mut().filter(|_| number > 0) {
+        let address = listen::address(first).await?;
+        let port = address.port().checked_add(number);
+        let port =
+            port.with_context(|| format!("listen is {first:?}, so {count} servers need ports above 65535"))?;
+        *first = SocketAddr::new(address.ip(), port).to_string();
+    }
+    Ok(settings)
+}
