@@ -1,5 +1,8 @@
 //! Lays out tables so that they fit 80 columns.
 
+/// In a longer table of servers, those that need attention come first.
+pub(crate) const AT_A_GLANCE: usize = 8;
+
 /// The width of a line, unless a single cell is wider.
 const WIDTH_MAX: usize = 80;
 

@@ -10,6 +10,7 @@ mod registers;
 
 mod status;
 
+mod peer_remarks;
 mod shared_hosts;
 
 mod dump;

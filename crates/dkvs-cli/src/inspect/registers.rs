@@ -10,6 +10,7 @@ use futures::future::join_all;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::one_line;
+use crate::table::AT_A_GLANCE;
 
 const HEADING: [&str; 9] = [
     "SERVER",
@@ -46,7 +47,7 @@ pub(super) fn is_in_use(status: &RegisterStatus) -> bool {
     status.registers + status.tombstones + commands(status) > 0
 }
 
-/// Writes a row for each server, and the mode of Redis database 0.
+/// Writes a row for each server, and the mode of Redis database 0. In a large cluster, all that vote share a row.
 pub(super) fn write_table(
     ring: &Ring,
     statuses: &[Option<RegisterStatus>],
@@ -57,6 +58,7 @@ pub(super) fn write_table(
         return Ok(());
     }
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
+    let (mut voters, mut sums) = (0, [0; HEADING.len() - 2]);
     for (entry, status) in ring.servers().iter().zip(statuses) {
         let mut row = vec![entry.name.to_string()];
         if let Some(status) = status {
@@ -69,11 +71,20 @@ pub(super) fn write_table(
                 status.conflicts,
                 status.refused_rounds,
             ];
+            if statuses.len() > AT_A_GLANCE && status.voting == Voting::Yes {
+                voters += 1;
+                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+                continue;
+            }
             row.push(status.voting.name().into());
             row.extend(counts.iter().map(u64::to_string));
         }
         row.resize(HEADING.len(), "-".into());
         table.push(row);
+    }
+    if voters > 0 {
+        let start = [format!("{voters} servers"), Voting::Yes.name().into()];
+        table.push(start.into_iter().chain(sums.iter().map(u64::to_string)).collect());
     }
     out.bytes(b"\n")?;
     out.table(&table, &Vec::from_iter(2..HEADING.len()))?;

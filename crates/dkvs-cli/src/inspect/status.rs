@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::register::RegisterStatus;
-use dkvs::{Client, Health, HealthState, Liveness, Peer, Ring, ServerHealth, ServerName, Status};
-use dkvs_json::{ServerJson, liveness};
+use dkvs::{Client, Health, HealthState, Liveness, Ring, ServerHealth, ServerName, Status};
+use dkvs_json::ServerJson;
 use serde::Serialize;
 
+use super::peer_remarks::{self, Remark};
 use super::{registers, shared_hosts};
 use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
 use crate::printable::{counted, one_line};
 use crate::progress::uptime;
+use crate::table::AT_A_GLANCE;
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
@@ -60,6 +62,9 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
                 .map(str::to_owned)
                 .to_vec();
             let mut table: Vec<_> = std::iter::once(header).chain(rows.iter().map(status_row)).collect();
+            if rows.len() > AT_A_GLANCE {
+                table[1..].sort_by_key(|row| row[1] == "up");
+            }
             let has_key =
                 rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|it| it.secret.is_some()));
             if !has_key {
@@ -69,6 +74,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
             registers::write_table(&ring, &registers, db0, out)?;
             out.finish()?;
             rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
+            remarks_on_peers(&ring, &rows).iter().for_each(|remark| note(remark));
             warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             let remarks = registers::unconfirmed(&ring, &registers).into_iter();
             remarks.chain(registers::refusals(&registers, db0)).for_each(|remark| note(&remark));
@@ -94,7 +100,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
 /// Lists all reasons why the cluster is unhealthy, in a few words each. The remarks have the details.
 /// `reports` are in the ring's order.
 pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
-    let mut problems = Vec::new();
+    let (mut problems, mut cuts) = (Vec::new(), Vec::new());
     for (name, report) in names(ring).zip(reports) {
         let Ok(Health { state, .. }) = &report.health else {
             problems.push(format!("{name} does not answer"));
@@ -110,11 +116,12 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
         let unreached = status.peers.iter().filter(|peer| {
             peer.liveness == Liveness::Down && reports.get(peer.server.as_usize()).and_then(member).is_some()
         });
-        problems.extend(unreached.map(|peer| {
+        cuts.extend(unreached.map(|peer| {
             let other = &ring.servers()[peer.server].name;
-            format!("{name} cannot reach {other}")
+            Remark { kind: "cut", by: name, about: other, text: format!("{name} cannot reach {other}") }
         }));
     }
+    problems.extend(peer_remarks::lines(cuts));
     problems
 }
 
@@ -199,34 +206,12 @@ fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
         let partitions = counted(status.partitions_unread, "partition");
         note(&format!("{name} has to read {partitions} before it can compare them with other servers"));
     }
-    status.peers.iter().for_each(|peer| remark_on_peer(ring, name, status, peer));
 }
 
-/// Prints the problems that one server has with another.
-fn remark_on_peer(ring: &Ring, name: &ServerName, status: &Status, peer: &Peer) {
-    let Some(other) = ring.servers().get(peer.server).map(|entry| &entry.name) else { return };
-    if peer.liveness != Liveness::Up {
-        let liveness = liveness(peer.liveness);
-        let since = uptime(peer.since);
-        note(&format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
-    }
-    if peer.hints > 0 {
-        let hints = counted(peer.hints, "write");
-        note(&format!("{name} keeps {hints} ({} bytes) for {other}, which has missed them", peer.hint_bytes));
-    }
-    if peer.differing_partitions > 0 {
-        let partitions = counted(peer.differing_partitions, "partition");
-        let moved = peer.records_moved;
-        note(&format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"));
-    }
-    if let Some(within) = status.converges
-        && peer.liveness == Liveness::Up
-        && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
-        && disagree > within
-    {
-        let (disagree, within) = (uptime(disagree), uptime(within));
-        note(&format!(
-            "anti-entropy has not found {name} and {other} equal for {disagree}; it should take at most {within}"
-        ));
-    }
+fn remarks_on_peers(ring: &Ring, rows: &[(&ServerName, ServerHealth)]) -> Vec<String> {
+    let members = rows.iter().filter_map(|(name, report)| Some((*name, member(report)?)));
+    let remarks = members.flat_map(|(name, status)| {
+        status.peers.iter().flat_map(move |peer| peer_remarks::of(ring, name, status, peer))
+    });
+    peer_remarks::lines(remarks.collect())
 }

@@ -19,6 +19,7 @@ use super::registers;
 use super::status::{Answers, agreed, ask_all, names, problems, state};
 use crate::failure::Failure;
 use crate::progress::{grouped, uptime};
+use crate::table::AT_A_GLANCE;
 
 /// The polling interval. An unresponsive server is shown as down after this time plus [`ANSWER_TIME`].
 const REFRESH: Duration = Duration::from_secs(1);
@@ -174,6 +175,9 @@ impl View {
         if self.is_reversed {
             rows.reverse();
         }
+        if rows.len() > AT_A_GLANCE {
+            rows.sort_by_key(|row| !row.has_fault());
+        }
         rows
     }
 
@@ -214,7 +218,8 @@ impl View {
         // A line for the help, one above it, and the problems.
         let capacity = height.saturating_sub(lines.len() + 2 + problems.len().min(height / 3)).max(2);
         lines.extend(looks.zip(fitted(table, width)).take(capacity));
-        lines.push((Look::Plain, String::new()));
+        let hidden = (rows.len() + 1).saturating_sub(capacity);
+        lines.push((Look::Plain, if hidden == 0 { String::new() } else { format!("and {hidden} more") }));
         lines.extend(problems.into_iter().map(|line| (Look::Bad, line)));
         lines.truncate(height.saturating_sub(1));
         lines.push((Look::Plain, HELP.to_owned()));

@@ -1,0 +1,108 @@
+//! What servers report about each other. If many report the same about one, that takes a single line.
+
+use std::collections::BTreeMap;
+
+use dkvs::{Liveness, Peer, Ring, ServerName, Status};
+use dkvs_json::liveness;
+
+use crate::printable::counted;
+use crate::progress::uptime;
+
+/// More remarks of one kind about one server, or by one server, are summed up.
+const ALIKE_MAX: usize = 3;
+
+/// A line about two servers.
+pub(super) struct Remark<'a> {
+    pub(super) kind: &'static str,
+    pub(super) by: &'a ServerName,
+    pub(super) about: &'a ServerName,
+    pub(super) text: String,
+}
+
+/// The problems that one server has with another.
+pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer: &Peer) -> Vec<Remark<'a>> {
+    let mut remarks = Vec::new();
+    let Some(other) = ring.servers().get(peer.server).map(|entry| &entry.name) else { return remarks };
+    let mut note = |kind, text| remarks.push(Remark { kind, by: name, about: other, text });
+    if peer.liveness != Liveness::Up {
+        let (liveness, since) = (liveness(peer.liveness), uptime(peer.since));
+        note("liveness", format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
+    }
+    if peer.hints > 0 {
+        let (hints, bytes) = (counted(peer.hints, "write"), peer.hint_bytes);
+        note("hints", format!("{name} keeps {hints} ({bytes} bytes) for {other}, which has missed them"));
+    }
+    if peer.differing_partitions > 0 {
+        let (partitions, moved) = (counted(peer.differing_partitions, "partition"), peer.records_moved);
+        note(
+            "differing",
+            format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"),
+        );
+    }
+    if let Some(within) = status.converges
+        && peer.liveness == Liveness::Up
+        && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
+        && disagree > within
+    {
+        let (disagree, within) = (uptime(disagree), uptime(within));
+        note(
+            "overdue",
+            format!(
+                "anti-entropy has not found {name} and {other} equal for {disagree}; it should take at most {within}"
+            ),
+        );
+    }
+    remarks
+}
+
+/// The lines of the remarks, in their order.
+pub(super) fn lines(remarks: Vec<Remark<'_>>) -> Vec<String> {
+    let remarks = sum_up(remarks, |remark| remark.about, "likewise");
+    sum_up(remarks, |remark| remark.by, "likewise with").into_iter().map(|remark| remark.text).collect()
+}
+
+fn sum_up<'a>(
+    mut remarks: Vec<Remark<'a>>,
+    server: fn(&Remark<'a>) -> &'a ServerName,
+    likewise: &str,
+) -> Vec<Remark<'a>> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    remarks.iter().for_each(|remark| *counts.entry((remark.kind, server(remark))).or_default() += 1);
+    remarks.retain_mut(|remark| {
+        let key = (remark.kind, server(remark));
+        let Some(&count) = counts.get(&key) else { return false };
+        if count > ALIKE_MAX {
+            remark.text += &format!(" ({likewise} {} more servers)", count - 1);
+            counts.remove(&key);
+        }
+        true
+    });
+    remarks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_is_cut_off_from_a_hundred_takes_two_lines() {
+        let names: Vec<_> = (1..=101).map(|port| ServerName::new("kv", port).unwrap()).collect();
+        let remark = |by, about| Remark { kind: "down", by, about, text: format!("{by} misses {about}") };
+        let cut_off_from = |count: usize| {
+            lines(
+                names[1..=count]
+                    .iter()
+                    .flat_map(|other| [remark(other, &names[0]), remark(&names[0], other)])
+                    .collect(),
+            )
+        };
+        assert_eq!(
+            cut_off_from(100),
+            [
+                "kv:2 misses kv:1 (likewise 99 more servers)",
+                "kv:1 misses kv:2 (likewise with 99 more servers)"
+            ]
+        );
+        assert_eq!(cut_off_from(3).len(), 6);
+    }
+}
