@@ -9,16 +9,16 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
-use crate::digits::{exact, numbers};
 use crate::dkvs::{Dkvs, Settings};
 use crate::figures::{self, OPS_PER_S, Ratio, cell, median};
 use crate::installed::Installed;
 use crate::load::{Client, Data, Durability, Load, Op};
-use crate::plot::{Line, Plot};
 use crate::process::Process;
 use crate::redis::Redis;
 use crate::report::Name;
 use crate::rounds::{Contender, Phases, Schedule};
+use dkvs_peers::digits::{exact, numbers};
+use dkvs_peers::plot::{Line, Plot};
 
 /// Sizes in a group take turns, and the groups run one after the other to save memory. 900 and 1,300 bytes lie on
 /// either side of the longest datagram.

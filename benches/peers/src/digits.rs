@@ -1,7 +1,7 @@
 //! Numbers as text.
 
 /// A measurement in three significant digits, but with one decimal at most.
-pub(crate) fn number(value: f64) -> String {
+pub fn number(value: f64) -> String {
     if value < 99.95 || !value.is_finite() {
         return format!("{value:.1}");
     }
@@ -10,12 +10,12 @@ pub(crate) fn number(value: f64) -> String {
 }
 
 /// One measurement for each server.
-pub(crate) fn numbers(values: &[f64]) -> String {
+pub fn numbers(values: &[f64]) -> String {
     values.iter().copied().map(number).collect::<Vec<_>>().join(" / ")
 }
 
 /// All digits, with commas between the thousands.
-pub(crate) fn exact(value: f64) -> String {
+pub fn exact(value: f64) -> String {
     let mut text = value.to_string();
     let mut comma = text.find('.').unwrap_or(text.len());
     while comma > 3 {

@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Write};
 
-use crate::digits::number;
 use crate::rounds::Measured;
+use dkvs_peers::digits::number;
 
 /// The quotients of two systems' figures, each taken within one round.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -24,9 +24,6 @@ mod report;
 
 mod curves;
 
-mod plot;
-
-mod digits;
 mod figures;
 
 mod dkvs;

@@ -17,23 +17,25 @@ const BOTTOM: f64 = 318.0;
 const LABEL_GAP_MIN: f64 = 44.0;
 
 /// Displays as an SVG document.
-pub(crate) struct Plot<'a> {
-    pub(crate) title: &'a str,
+#[derive(Debug)]
+pub struct Plot<'a> {
+    pub title: &'a str,
     /// The conditions of the measurement.
-    pub(crate) subtitle: &'a str,
-    pub(crate) x_label: &'a str,
-    pub(crate) y_label: &'a str,
+    pub subtitle: &'a str,
+    pub x_label: &'a str,
+    pub y_label: &'a str,
     /// Positive and ascending. Each gets a tick.
-    pub(crate) xs: &'a [f64],
-    pub(crate) lines: Vec<Line<'a>>,
+    pub xs: &'a [f64],
+    pub lines: Vec<Line<'a>>,
 }
 
-pub(crate) struct Line<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) color: &'a str,
-    pub(crate) is_dashed: bool,
+#[derive(Debug)]
+pub struct Line<'a> {
+    pub name: &'a str,
+    pub color: &'a str,
+    pub is_dashed: bool,
     /// One positive value for each x.
-    pub(crate) ys: Vec<f64>,
+    pub ys: Vec<f64>,
 }
 
 /// Maps the range of some ticks to a range of pixels.

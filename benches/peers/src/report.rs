@@ -3,10 +3,10 @@
 use serde_json::{Map, Value, json};
 
 use crate::SERVERS;
-use crate::digits::numbers;
 use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median};
 use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::rounds::{Measured, Phases};
+use dkvs_peers::digits::numbers;
 
 const P50_US: Figure = |measured| measured.sample.p50_us;
 const P99_US: Figure = |measured| measured.sample.p99_us;

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::digits::{number, numbers};
 use crate::load::{Load, Sample};
 use crate::process::{CLOCK_TICK, Process, cpu_times};
 use crate::signals;
+use dkvs_peers::digits::{number, numbers};
 
 const WARM_UP_MAX: Duration = Duration::from_millis(300);
 

@@ -70,3 +70,5 @@ pub mod history;
 pub mod checkers;
 
 pub mod invariants;
+
+pub mod fleet;

@@ -44,6 +44,10 @@ const WRITTEN_BACK: Duration = Duration::from_secs(30);
 /// The nodes of each server at first.
 pub(crate) const NODES: u32 = 16;
 
+/// One seed in so many has a cluster in which most servers are not neighbors.
+const LARGE_EVERY: u64 = 500;
+const LARGE_SERVERS: u16 = 30;
+
 /// The copies of each key, if servers come and go.
 pub(crate) const COPIES: u16 = 3;
 
@@ -261,6 +265,7 @@ impl Plan {
         let mut random = seed::random(seed, "plan", 0);
         let random = &mut random;
         let servers = random.random_range(3..=7);
+        let servers = if seed % LARGE_EVERY == LARGE_EVERY - 1 { LARGE_SERVERS } else { servers };
         let servers = wishes.servers.unwrap_or(servers).max(1);
         let damage = servers >= 3 && random.random_bool(0.4);
         let client_hosts = random.random_range(1..=3);
@@ -345,7 +350,8 @@ impl Plan {
             // If the budget for hints is used up, only anti-entropy brings a write to its owner.
             plan.hint_bytes_max = HINT_BYTES_PLENTY;
         }
-        plan.scarcity = scarcity(&plan.endpoint, processes, &mut seed::random(seed, "scarcity", 0));
+        plan.scarcity =
+            scarcity(&plan.endpoint, processes, plan.servers, &mut seed::random(seed, "scarcity", 0));
         if plan.late && seed::random(seed, "late and crowded", 0).random_bool(0.4) {
             plan.crowd();
         }
@@ -565,7 +571,7 @@ fn expiry(chaos: Duration, random: &mut StdRng) -> Option<ExpiryPlan> {
 
 /// In one run of three, half of the limits are small. A read from all owners always fits, but two at once
 /// may not.
-fn scarcity(usual: &EndpointConfig, processes: usize, random: &mut StdRng) -> Option<Scarcity> {
+fn scarcity(usual: &EndpointConfig, processes: usize, servers: u16, random: &mut StdRng) -> Option<Scarcity> {
     if !random.random_bool(0.33) {
         return None;
     }
@@ -573,8 +579,10 @@ fn scarcity(usual: &EndpointConfig, processes: usize, random: &mut StdRng) -> Op
         if random.random_bool(0.5) { *pick(small, random) } else { usual }
     };
     let none = Scarcity::none(usual);
+    // A step that needs all servers calls them at once.
+    let calls_min = usize::from(servers + 1).max(8);
     let server = EndpointConfig {
-        calls_max: limit(&[8, 16], usual.calls_max),
+        calls_max: limit(&[calls_min, 2 * calls_min], usual.calls_max),
         requests_max: limit(&[1, 2, 4], usual.requests_max),
         // A byzantine peer that fills the session table must have more sessions than any other machine.
         sessions_max: limit(&[3 * processes, 4 * processes], usual.sessions_max),

@@ -18,6 +18,8 @@
 
 mod cluster;
 mod disk;
+#[doc(hidden)]
+pub mod network;
 mod plan;
 
 use std::collections::BTreeSet;

@@ -17,8 +17,8 @@ use dkvs_storage::{Durability, Keyspace};
 use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
 
-use crate::network::Link;
 use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, address, key_of, layout, merge, name, play, play_with};
+use dkvs_testkit::network::Link;
 
 // ------------------------------------------------------------------------------------------------- requests
 

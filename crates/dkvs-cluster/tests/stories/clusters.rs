@@ -9,8 +9,8 @@ use dkvs_proto::message::{Answer, Request};
 use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
 
-use crate::network::Link;
 use crate::stage::{LONG, Stage, key_of, layout, play};
+use dkvs_testkit::network::Link;
 
 /// Ends the cluster, and founds a new one of these servers. Returns the disks of the old one.
 async fn found_anew(stage: &Stage, servers: &str) -> BTreeMap<char, TestDisk> {

@@ -8,10 +8,10 @@ use dkvs_storage::{Batch, Durability, Keyspace, Start, Store};
 use tokio::time::sleep;
 
 use crate::listings::{keys, list, set_all};
-use crate::network::Port;
 use crate::redis_stage::Redis;
 use crate::register_stage::play;
 use crate::stage::{A_MOMENT, Stage, layout};
+use dkvs_testkit::network::Port;
 
 /// Fills databases 1 and 15. The first needs two pages of a scan.
 async fn fill(client: &Client<Port>) {

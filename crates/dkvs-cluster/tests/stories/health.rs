@@ -4,8 +4,8 @@ use dkvs::{Health, HealthState};
 use dkvs_metrics::Source;
 use tokio::time::sleep;
 
-use crate::network::Link;
 use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name, play};
+use dkvs_testkit::network::Link;
 
 /// The health that a server reports to a client, and whether older clients see a problem.
 async fn told(stage: &Stage, server: char) -> (Health, bool) {

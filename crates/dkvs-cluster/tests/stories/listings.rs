@@ -9,9 +9,9 @@ use dkvs_storage::Keyspace;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
-use crate::network::Port;
 use crate::register_stage::play;
 use crate::stage::{A_MOMENT, layout};
+use dkvs_testkit::network::Port;
 
 /// Some keys begin with the byte at which a seek does.
 pub(crate) fn keys(count: u16) -> BTreeSet<Bytes> {

@@ -9,10 +9,10 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
 use crate::listings::{keys, set_all};
-use crate::network::Link;
 use crate::redis_stage::Redis;
 use crate::register_stage::play;
 use crate::stage::{CLIENT, layout};
+use dkvs_testkit::network::Link;
 
 /// Several times the client's timeout.
 const FAULT_TIME: Duration = Duration::from_secs(7);

@@ -25,5 +25,3 @@ mod tombstone_gc;
 mod transactions;
 
 mod stage;
-
-mod network;

@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 
-use crate::network::Port;
 use crate::register_stage::wall_ms;
 use crate::stage::{CALLER, CLIENT, address};
+use dkvs_testkit::network::Port;
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 

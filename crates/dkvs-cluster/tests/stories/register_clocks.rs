@@ -7,9 +7,9 @@ use dkvs::{Client, HealthState};
 use dkvs_cluster::ServerConfig;
 use tokio::time::{Instant, sleep};
 
-use crate::network::Port;
 use crate::register_stage::{play, set_clock_error, value, wall_ms};
 use crate::stage::{A_MOMENT, LONG, key_of, layout, play_with};
+use dkvs_testkit::network::Port;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const HOURS_MS: i64 = 7_200_000;

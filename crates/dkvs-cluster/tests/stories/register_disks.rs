@@ -10,9 +10,9 @@ use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::TryStreamExt;
 use tokio::time::sleep;
 
-use crate::network::{Link, Port};
 use crate::register_stage::{ARE_COPIES, CACHE_BYTES, accept, play, prepare, round, value};
 use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, name};
+use dkvs_testkit::network::{Link, Port};
 
 async fn spoil(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
     let mut garbage = Batch::new();

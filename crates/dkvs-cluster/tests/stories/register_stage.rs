@@ -25,8 +25,8 @@ use dkvs_replica::registers::place_of;
 use dkvs_storage::{Contents, Durability, Keyspace};
 use tokio::time::Instant;
 
-use crate::network::Port;
 use crate::stage::{Stage, index, name, play_with};
+use dkvs_testkit::network::Port;
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };

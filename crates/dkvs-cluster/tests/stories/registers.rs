@@ -14,9 +14,9 @@ use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::network::Link;
 use crate::register_stage::{accept, play, prepare, round, value, wall_ms};
 use crate::stage::{A_MOMENT, CLIENT, LONG, key_of, layout};
+use dkvs_testkit::network::Link;
 
 // ------------------------------------------------------------------------------------------------ proposals
 

@@ -7,8 +7,8 @@ use dkvs_storage::Keyspace;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::network::Link;
 use crate::stage::{A_MOMENT, CALLER, CLIENT, LONG, index, key_of, layout, merge, name, play, play_with};
+use dkvs_testkit::network::Link;
 
 #[test]
 fn a_get_does_not_believe_an_owner_that_differs_from_the_others() {

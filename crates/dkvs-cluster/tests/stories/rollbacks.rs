@@ -9,9 +9,9 @@ use dkvs_proto::message::{Answer, Request};
 use dkvs_testkit::TestDisk;
 use tokio::time::sleep;
 
-use crate::network::{Link, Port};
 use crate::register_stage::{ARE_COPIES, play, value};
 use crate::stage::{A_MOMENT, LONG, Stage, index, key_of, layout};
+use dkvs_testkit::network::{Link, Port};
 
 async fn voting(stage: &Stage, server: char) -> Voting {
     let answer = stage.call(server, Request::Admin(AdminRequest::Registers)).await;

@@ -10,9 +10,9 @@ use futures::future::join_all;
 use tokio::join;
 use tokio::time::{Instant, advance, sleep};
 
-use crate::network::{Link, Port};
 use crate::register_stage::{value, wall_ms};
 use crate::stage::{A_MOMENT, Stage, key_of, layout, play_with};
+use dkvs_testkit::network::{Link, Port};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(3);

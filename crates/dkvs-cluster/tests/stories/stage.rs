@@ -29,8 +29,8 @@ use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
-use crate::network::{Link, Network, Port};
 use crate::register_stage::wall_ms;
+use dkvs_testkit::network::{Link, Network, Port};
 
 /// Enough time for a few messages, and too little for anti-entropy to copy anything.
 pub(crate) const A_MOMENT: Duration = Duration::from_millis(100);

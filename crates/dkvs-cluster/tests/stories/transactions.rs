@@ -7,9 +7,9 @@ use dkvs::Register;
 use dkvs::register::{Basis, Command, Forecast, Transaction};
 use tokio::time::{Instant, sleep};
 
-use crate::network::{Link, Port};
 use crate::register_stage::{play, set_clock_error, value};
 use crate::stage::{A_MOMENT, LONG, key_of, layout};
+use dkvs_testkit::network::{Link, Port};
 
 const INCR: Command = Command::Add { by: 1, ttl_ms: None };
 const LOCK: Command = Command::Add { by: 1, ttl_ms: Some(3_000) };

@@ -3,5 +3,6 @@
 
 mod checkers;
 mod determinism;
+mod fleet;
 mod round_trips;
 mod stops;

@@ -1,20 +1,21 @@
-//! An in-memory network in which a story controls each link.
+//! An in-memory network in which a test controls each link. An idle link costs nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_net::Socket;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::Notify;
 use tokio::time::sleep;
+use tokio_util::io::InspectWriter;
 
 const LATENCY: Duration = Duration::from_millis(1);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Link {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
     Whole,
     Cut,
     /// A firewall drops new connections.
@@ -23,22 +24,40 @@ pub(crate) enum Link {
     Slow(Duration),
 }
 
-#[derive(Default)]
-pub(crate) struct Network {
+#[derive(Debug, Default)]
+pub struct Network {
     inboxes: Mutex<BTreeMap<SocketAddr, Arc<Inbox>>>,
     links: Mutex<BTreeMap<(SocketAddr, SocketAddr), Link>>,
     /// How often each address has sent datagrams.
     sends: Mutex<BTreeMap<SocketAddr, usize>>,
+    sent: Arc<Mutex<Sent>>,
 }
 
-#[derive(Default)]
+/// All traffic so far. A message is a datagram, a new TCP connection, or a write to one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sent {
+    pub messages: usize,
+    pub bytes: usize,
+}
+
+type Stream = InspectWriter<DuplexStream, Box<dyn FnMut(&[u8]) + Send + Sync>>;
+
+impl Sent {
+    fn add(&mut self, message: &[u8]) {
+        self.messages += 1;
+        self.bytes += message.len();
+    }
+}
+
+#[derive(Debug, Default)]
 struct Inbox {
     datagrams: Mutex<VecDeque<(SocketAddr, Vec<u8>)>>,
     streams: Mutex<VecDeque<(DuplexStream, SocketAddr)>>,
     news: Notify,
 }
 
-pub(crate) struct Port {
+#[derive(Debug)]
+pub struct Port {
     network: Arc<Network>,
     address: SocketAddr,
     inbox: Arc<Inbox>,
@@ -46,54 +65,64 @@ pub(crate) struct Port {
 
 impl Network {
     /// Binds an address, replacing any earlier port on it.
-    pub(crate) fn port(self: &Arc<Self>, address: SocketAddr) -> Port {
+    pub fn port(self: &Arc<Self>, address: SocketAddr) -> Port {
         let inbox = Arc::<Inbox>::default();
-        self.inboxes.lock().unwrap().insert(address, inbox.clone());
+        lock(&self.inboxes).insert(address, inbox.clone());
         Port { network: self.clone(), address, inbox }
     }
 
     /// Sets both directions of a link. Open TCP connections are unaffected.
-    pub(crate) fn set(&self, a: SocketAddr, b: SocketAddr, link: Link) {
-        self.links.lock().unwrap().extend([((a, b), link), ((b, a), link)]);
+    pub fn set(&self, a: SocketAddr, b: SocketAddr, link: Link) {
+        lock(&self.links).extend([((a, b), link), ((b, a), link)]);
     }
 
-    pub(crate) fn sends(&self, from: SocketAddr) -> usize {
-        self.sends.lock().unwrap().get(&from).copied().unwrap_or(0)
+    pub fn sends(&self, from: SocketAddr) -> usize {
+        lock(&self.sends).get(&from).copied().unwrap_or(0)
+    }
+
+    pub fn sent(&self) -> Sent {
+        *lock(&self.sent)
+    }
+
+    fn counted(&self, stream: DuplexStream) -> Stream {
+        let sent = self.sent.clone();
+        InspectWriter::new(stream, Box::new(move |bytes| lock(&sent).add(bytes)))
     }
 
     fn way(&self, from: SocketAddr, to: SocketAddr) -> io::Result<(Arc<Inbox>, Duration)> {
-        let latency = match self.links.lock().unwrap().get(&(from, to)) {
+        let latency = match lock(&self.links).get(&(from, to)) {
             None | Some(Link::Whole | Link::NoTcp) => Some(LATENCY),
             Some(Link::Slow(latency)) => Some(*latency),
             Some(Link::Cut) => None,
         };
-        let inbox = self.inboxes.lock().unwrap().get(&to).cloned();
+        let inbox = lock(&self.inboxes).get(&to).cloned();
         inbox.zip(latency).ok_or(io::ErrorKind::HostUnreachable.into())
     }
 }
 
 impl Socket for Port {
-    type Stream = DuplexStream;
+    type Stream = Stream;
 
     fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()> {
-        *self.network.sends.lock().unwrap().entry(self.address).or_default() += 1;
+        *lock(&self.network.sends).entry(self.address).or_default() += 1;
+        bytes.chunks(segment_len).for_each(|datagram| lock(&self.network.sent).add(datagram));
         let (inbox, latency) = self.network.way(self.address, to)?;
         let datagrams: Vec<_> =
             bytes.chunks(segment_len).map(|bytes| (self.address, bytes.to_vec())).collect();
         tokio::spawn(async move {
             sleep(latency).await;
-            inbox.datagrams.lock().unwrap().extend(datagrams);
+            lock(&inbox.datagrams).extend(datagrams);
             inbox.news.notify_waiters();
         });
         Ok(())
     }
 
     async fn readable(&self) -> io::Result<()> {
-        while self.inbox.datagrams.lock().unwrap().is_empty() {
+        while lock(&self.inbox.datagrams).is_empty() {
             self.inbox.news.notified().await;
         }
         Ok(())
@@ -101,27 +130,32 @@ impl Socket for Port {
 
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()> {
         let (from, mut datagram) =
-            self.inbox.datagrams.lock().unwrap().pop_front().ok_or(io::ErrorKind::WouldBlock)?;
+            lock(&self.inbox.datagrams).pop_front().ok_or(io::ErrorKind::WouldBlock)?;
         each(from, &mut datagram);
         Ok(())
     }
 
-    async fn connect(&self, to: SocketAddr) -> io::Result<DuplexStream> {
-        if self.network.links.lock().unwrap().get(&(self.address, to)) == Some(&Link::NoTcp) {
+    async fn connect(&self, to: SocketAddr) -> io::Result<Stream> {
+        lock(&self.network.sent).add(&[]);
+        if lock(&self.network.links).get(&(self.address, to)) == Some(&Link::NoTcp) {
             std::future::pending::<()>().await;
         }
         let ((inbox, _), (ours, theirs)) = (self.network.way(self.address, to)?, duplex(1 << 16));
-        inbox.streams.lock().unwrap().push_back((theirs, self.address));
+        lock(&inbox.streams).push_back((theirs, self.address));
         inbox.news.notify_waiters();
-        Ok(ours)
+        Ok(self.network.counted(ours))
     }
 
-    async fn accept(&self) -> io::Result<(DuplexStream, SocketAddr)> {
+    async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         loop {
-            if let Some(accepted) = self.inbox.streams.lock().unwrap().pop_front() {
-                return Ok(accepted);
+            if let Some((stream, from)) = lock(&self.inbox.streams).pop_front() {
+                return Ok((self.network.counted(stream), from));
             }
             self.inbox.news.notified().await;
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,0 +1,201 @@
+//! Clusters in which most servers are not neighbors.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use dkvs::register::Voting;
+use dkvs::{Liveness, cluster};
+use dkvs_core::membership::neighbors::are_neighbors;
+use dkvs_core::ring::ServerIndex;
+use dkvs_sim::fleet::{Fleet, name, run};
+use dkvs_testkit::network::Link;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::time::{Instant, sleep};
+
+const SERVERS: u16 = 30;
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn ask(redis: &mut DuplexStream, command: &str) -> Result<String> {
+    redis.write_all(format!("{command}\r\n").as_bytes()).await?;
+    let mut reply = Vec::with_capacity(1 << 16);
+    redis.read_buf(&mut reply).await?;
+    Ok(String::from_utf8(reply)?.trim_end().into())
+}
+
+async fn suspects(fleet: &Fleet, server: u16) -> Result<Vec<u16>> {
+    let peers = fleet.client(server).status(&name(server)).await?.peers;
+    Ok(peers.iter().filter(|peer| peer.liveness != Liveness::Up).map(|peer| peer.server.number()).collect())
+}
+
+fn neighbors(server: u16) -> impl Iterator<Item = u16> {
+    (0..SERVERS).filter(move |&other| are_neighbors(server.into(), other.into(), SERVERS.into()))
+}
+
+#[test]
+fn four_times_the_servers_send_hardly_more_each() -> Result<()> {
+    let idle = |servers| run(servers, async |fleet| Ok(fleet.idle_traffic().await));
+    let (few, many) = (idle(12)?, idle(48)?);
+    assert!(many[0] < 1.25 * few[0] && many[1] < 1.25 * few[1], "{few:?} and {many:?}");
+    Ok(())
+}
+
+#[test]
+fn all_servers_learn_of_a_failure_and_its_end_also_if_its_neighbors_share_it() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        for (away, seconds) in [(BTreeSet::from([7]), 4), (neighbors(7).chain([7]).collect(), 8)] {
+            fleet.divide(|server| away.contains(&server), Link::Cut);
+            sleep(seconds * SECOND).await;
+            for server in (0..SERVERS).filter(|server| !away.contains(server)) {
+                assert_eq!(BTreeSet::from_iter(suspects(fleet, server).await?), away, "server {server}");
+            }
+            sleep(20 * SECOND).await;
+            fleet.divide(|server| away.contains(&server), Link::Whole);
+            sleep(3 * SECOND).await;
+            for server in 0..SERVERS {
+                assert!(suspects(fleet, server).await?.is_empty(), "server {server}");
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn only_the_smaller_side_of_a_network_partition_sends_its_clients_away() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        for link in [Link::Cut, Link::Whole] {
+            fleet.divide(|server| server < 10, link);
+            sleep(8 * SECOND).await;
+            for server in 0..SERVERS {
+                let reply = ask(&mut fleet.connect(server), "PING").await?;
+                assert_eq!(reply != "+PONG", link == Link::Cut && server < 10, "server {server}: {reply}");
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_message_goes_only_where_it_is_wanted_and_misses_no_new_subscriber() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        let (mut publisher, mut subscribers) = (fleet.connect(0), Vec::new());
+        for (server, command) in [(5, "SUBSCRIBE news"), (6, "PSUBSCRIBE n*"), (7, "SUBSCRIBE news")] {
+            ask(&mut publisher, "PUBLISH other 1").await?;
+            sleep(2 * SECOND).await;
+            let before = fleet.network.sent().messages;
+            for _ in 0..100 {
+                assert_eq!(ask(&mut publisher, "PUBLISH other 1").await?, ":0");
+            }
+            assert!(fleet.network.sent().messages - before < 100);
+            if server == 7 {
+                // It forgets who has asked for its topics.
+                let disk = fleet.kill(7).await;
+                fleet.start(7, disk).await?;
+                sleep(SECOND / 10).await;
+            }
+            let mut subscriber = fleet.connect(server);
+            ask(&mut subscriber, command).await?;
+            subscribers.push(subscriber);
+            assert_eq!(ask(&mut publisher, "PUBLISH news 1").await?, format!(":{}", subscribers.len()));
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_older_copy_does_not_vote_while_those_who_know_its_counter_are_away() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        let old = fleet.kill(7).await.expect("it runs");
+        fleet.start(7, Some(old.copy().await)).await?;
+        sleep(2 * SECOND).await;
+        let voting = async |fleet: &Fleet| {
+            anyhow::Ok(
+                fleet.client(7).register_status(ServerIndex::new(7)).await?.map(|status| status.voting),
+            )
+        };
+        assert_eq!(voting(fleet).await?, Some(Voting::Yes));
+        let ring = fleet.client(0).ring();
+        let owners = |key: &String| {
+            ring.group(dkvs_core::register::partition_of(&[&[1], key.as_bytes()].concat())).owners.clone()
+        };
+        let key = (0..10_000)
+            .map(|key| key.to_string())
+            .find(|key| owners(key).contains(&ServerIndex::new(7)))
+            .expect("it owns keys");
+        fleet.client(0).register(1, key.clone()).set("v").await?;
+        sleep(SECOND * 3 / 2).await;
+
+        let knowing: Vec<_> = owners(&key).iter().map(|owner| owner.number()).chain(neighbors(7)).collect();
+        let is_away = |server| server != 7 && knowing.contains(&server);
+        fleet.divide(is_away, Link::Cut);
+        fleet.kill(7).await;
+        fleet.start(7, Some(old)).await?;
+        sleep(5 * SECOND).await;
+        assert_ne!(voting(fleet).await?, Some(Voting::Yes));
+        fleet.divide(is_away, Link::Whole);
+        sleep(3 * SECOND).await;
+        assert_eq!(voting(fleet).await?, Some(Voting::No));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_server_joins_thirty_about_as_fast_as_three() -> Result<()> {
+    let join = |servers| {
+        run(servers, async |fleet| {
+            fleet.start(servers, None).await?;
+            let client = fleet.client(0);
+            for key in 0..1_000 {
+                client.put(key.to_string(), "v").await?;
+            }
+            let (view, start) = (client.cluster().await?.view, Instant::now());
+            client
+                .change(
+                    view.epoch,
+                    Some(cluster::add(&view.old, name(servers), None, None)?),
+                    &BTreeSet::new(),
+                )
+                .await?;
+            while client.cluster().await?.view.epoch < view.epoch + 2 {
+                sleep(SECOND / 4).await;
+            }
+            let took = start.elapsed();
+            sleep(5 * SECOND).await;
+            let statuses = client.statuses(SECOND).await.1;
+            assert_eq!(statuses.iter().flatten().map(|status| status.keys).sum::<u64>(), 3_000);
+            Ok(took)
+        })
+    };
+    let (few, many) = (join(3)?, join(SERVERS)?);
+    assert!(many < 2 * few, "{few:?} and {many:?} of simulated time");
+    Ok(())
+}
+
+#[test]
+fn a_command_that_waits_for_its_key_holds_up_no_other_key() -> Result<()> {
+    run(3, async |fleet| {
+        let stories = [
+            (0, [("SET # 1", "+OK"), ("GET #", "$1\r\n1"), ("DEL #", ":1"), ("GET #", "$-1")]),
+            (1, [("INCR #", ":1"), ("EXPIRE # 100", ":1"), ("INCR #", ":2"), ("GET #", "$1\r\n2")]),
+        ];
+        for (db, story) in stories {
+            let mut redis = fleet.connect(0);
+            ask(&mut redis, &format!("SELECT {db}")).await?;
+            let (mut commands, mut replies) = (String::new(), String::new());
+            for (key, (command, reply)) in (0..1_000).flat_map(|key| story.map(|step| (key, step))) {
+                commands += &format!("{}\r\n", command.replace('#', &key.to_string()));
+                replies += &format!("{reply}\r\n");
+            }
+            let (start, mut read) = (Instant::now(), vec![0; replies.len()]);
+            redis.write_all(commands.as_bytes()).await?;
+            tokio::time::timeout(60 * SECOND, redis.read_exact(&mut read)).await??;
+            assert_eq!(String::from_utf8(read)?, replies);
+            assert!(
+                start.elapsed() < SECOND,
+                "a round trip for each key takes 2 s, and this {:?}",
+                start.elapsed()
+            );
+        }
+        Ok(())
+    })
+}
