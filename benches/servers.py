@@ -9,11 +9,12 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 MIB = 1 << 20
 ROOT = Path(__file__).resolve().parent.parent
+UNUSED_PORTS = random.sample(range(20_000, 30_000), 10_000)
 
 
 def find_programs(given: Path | None) -> Path:
@@ -27,7 +28,7 @@ def find_programs(given: Path | None) -> Path:
 def free_port() -> int:
     """Below the ports that the kernel gives to outgoing connections."""
     while True:
-        port = random.randrange(20_000, 30_000)
+        port = UNUSED_PORTS.pop()
         with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             tcp.bind(("127.0.0.1", port))
             udp.bind(("127.0.0.1", port))
@@ -100,6 +101,12 @@ def cluster(count: int, programs: Path, settings: str) -> Iterator[list[Server]]
         for server in servers:
             server.wait_until_ready()
         yield servers
+
+
+def cpu_seconds(servers: list[Server], work: Callable[[], object]) -> float:
+    before = sum(server.cpu_seconds() for server in servers)
+    work()
+    return sum(server.cpu_seconds() for server in servers) - before
 
 
 class Redis:
