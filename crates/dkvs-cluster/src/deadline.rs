@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use dkvs_net::{Extension, Lease};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// A tenth of the timeout is reserved for the reply to the client.
 const REPORT_SHARE: u32 = 10;
@@ -23,6 +23,8 @@ const ROUNDING: Duration = Duration::from_millis(2);
 
 /// Overtime is granted in steps of this length. A client retransmits within one.
 const OVERTIME_STEP: Duration = Duration::from_millis(250);
+
+const LEASE_LOOK: Duration = Duration::from_millis(10);
 
 /// The time that a request has.
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +92,16 @@ impl Deadline {
             self.regular
         };
         CallDeadline { at, extension: Some(self.extension) }
+    }
+
+    /// Returns once the lease holds, or the time is up. A busy client may renew it after it has lapsed.
+    pub(crate) async fn await_lease(self, lease: &Lease) {
+        let renewed = async {
+            while !lease.holds() {
+                sleep(LEASE_LOOK).await;
+            }
+        };
+        self.run(lease, renewed).await;
     }
 
     /// Runs `work` until the time is up.

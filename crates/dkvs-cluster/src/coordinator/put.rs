@@ -264,7 +264,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 WriteStep::StandIn { owner, server } => {
                     under_way.push(self.stand_in(put, made, owner, server, times));
                 }
-                WriteStep::SecondEvent(missed) => match self.supersede(put, made, &missed).await {
+                WriteStep::SecondEvent(missed) => match self.supersede(put, made, &missed, times).await {
                     Ok(second) => {
                         *made = second;
                         under_way = FuturesUnordered::new();
@@ -371,8 +371,16 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Coordinated { key, terms, hint_for, lease, .. }: &Coordinated,
         first: &Made,
         missed: &VersionVector,
+        times: Times,
     ) -> Result<Made, ReplicaError> {
         let Owners { peers, replica, .. } = &*self.owners;
+        // The first event is stored, so a refusal would leave the client with an unknown outcome.
+        tokio::select! {
+            biased;
+            () = times.deadline.await_lease(lease) => {}
+            () = peers.over.cancelled() => {}
+            () = self.stopping.cancelled() => {}
+        }
         self.load(key, *hint_for).await?;
         peers.check().map_err(ReplicaError::Refused)?;
         match hint_for {

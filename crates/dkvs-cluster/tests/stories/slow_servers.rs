@@ -206,3 +206,22 @@ fn other_clients_hear_of_slow_owners_within_their_timeout() {
         assert!(error.starts_with("the write needs 2 servers"), "{error}");
     });
 }
+
+#[test]
+fn the_second_event_of_a_put_waits_for_a_late_renewal_of_its_lease() {
+    play(async |stage, client| {
+        let key = key_of("ABC");
+        stage.link('A', "BC", Link::Cut);
+        stage.put('B', &key, 3, 2).await.unwrap();
+        stage.link('A', "BC", Link::Whole);
+        hold_commits(stage, true);
+        let pause = async {
+            sleep(A_MOMENT / 10).await;
+            stage.link(crate::stage::CLIENT, "A", Link::Slow(A_MOMENT / 4));
+            advance(TIMEOUT / 2).await;
+            hold_commits(stage, false);
+        };
+        join!(client.put(key.clone(), "new").into_future(), pause).0.unwrap();
+        assert_eq!(client.get(key).await.unwrap().siblings(), [Some("new".into())]);
+    });
+}
