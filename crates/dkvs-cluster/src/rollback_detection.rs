@@ -10,6 +10,7 @@
 //! ```
 //! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
 //! replies soon, the server starts taking requests and keeps asking, so a cluster's last survivor stays usable.
+//! Its count stands still until then: a peer that had stored a newer one would make the disk look rolled back.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -23,9 +24,9 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
 use dkvs_storage::{Start, Store};
-use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::membership::Membership;
@@ -89,6 +90,7 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
     let (peers, views) = (&membership.owners.peers, &membership.views);
     // A full disk may have no id yet. Then it has never taken part in GC.
     let Ok((disk, own)) = views.own_count().await else { return true };
+    membership.is_count_frozen.set(start != Start::New);
     let answered = async {
         // Nobody has a count for a new disk. It only needs the view, which its neighbors have.
         let mut asks_all = start != Start::New || peers.turns() == 1;
@@ -112,7 +114,7 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
                 match answer {
                     // A peer with a new disk knows no counts, so wait for the other peers too.
                     Some(ReplicaAnswer::Count { count: 0, .. }) => is_answered = true,
-                    Some(ReplicaAnswer::Count { count, .. }) => return count <= own,
+                    Some(ReplicaAnswer::Count { count, .. }) => return count <= own || start == Start::New,
                     Some(_) | None => {}
                 }
             }
@@ -123,7 +125,7 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
         }
         true
     };
-    let mut answered = pin!(answered);
+    let mut answered = pin!(answered.inspect(|_| membership.is_count_frozen.set(false)));
     if let Ok(is_latest) = timeout(ALONE_AFTER, &mut answered).await {
         return is_latest;
     }

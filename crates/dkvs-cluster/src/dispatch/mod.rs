@@ -316,6 +316,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             Ask::Vote { ballot, view } => self.later(reply, async move |dispatcher| {
                 dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
             }),
+            Ask::Count if self.membership.is_count_frozen.get() => answer(reply, Err(Refusal::Overloaded)),
             Ask::Count => self.later(reply, async move |dispatcher| {
                 let (disk, count) =
                     dispatcher.membership.views.count().await.map_err(ReplicaError::refusal)?;

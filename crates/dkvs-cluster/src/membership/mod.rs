@@ -104,6 +104,8 @@ pub(crate) struct Membership<S: Socket, T> {
     pub(crate) has_handed_over: Cell<bool>,
     /// Whether the change can end without this server's vote on registers. Known only if it has none.
     pub(crate) is_dispensable: Cell<bool>,
+    /// Whether [`crate::rollback_detection`] is still comparing the GC count of this disk.
+    pub(crate) is_count_frozen: Cell<bool>,
     /// The newest view that was known when this ring began.
     pub(crate) entered: Rc<View>,
 }

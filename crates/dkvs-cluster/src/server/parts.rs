@@ -78,6 +78,7 @@ impl<T: Store> Parts<T> {
             given: self.given,
             has_handed_over: Cell::new(false),
             is_dispensable: Cell::new(false),
+            is_count_frozen: Cell::new(false),
             entered: views.view(),
             greeted: Notify::new(),
         });
