@@ -149,7 +149,6 @@ pub(crate) async fn run<S: Socket, T: Store>(
         if registers.is_some() && owners.replica.voting() != Voting::Yes {
             pause = RETRY;
         } else if (has_reason || is_first) && peers.is_up(server) {
-            peers.pace(server).await;
             let round = Round {
                 owners: &owners,
                 anti_entropy: &anti_entropy,
@@ -223,6 +222,8 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     async fn run(&self) -> Result<Ended, Halt> {
         // With many peers, even the roots are compared one at a time.
         let first = if self.owners.peers.turns() > 1 { Some(self.outgoing.lock().await) } else { None };
+        // Only now, so that pings never queue behind a round for each peer.
+        self.owners.peers.pace(self.server).await;
         let moved_before = self.pair.moved.get();
         if self.differing(0, &[Node::ROOT]).await?.is_empty() {
             self.pair.agreed();
