@@ -161,7 +161,7 @@ impl Scan {
     /// The next batch; empty at the end.
     async fn next<S: Socket, T: Store>(&mut self, owners: &Owners<S, T>) -> Result<Vec<ReapKey>, StoreError> {
         let (ring, me) = (&owners.peers.ring, owners.peers.me);
-        let is_first = |partition| ring.preference_list(partition).first() == Some(&me);
+        let is_first = |partition| ring.owners(partition, 1) == [me];
         let mut batch = Vec::new();
         while !self.is_over && batch.len() < BATCH_KEYS && key_bytes(&batch) < BATCH_BYTES {
             let (mut keys, next) = owners.replica.deleted_keys(self.after.clone(), is_first).await?;

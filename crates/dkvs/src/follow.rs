@@ -20,7 +20,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dkvs_core::membership::view::View;
-use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, RingReport};
@@ -255,7 +254,7 @@ impl<S: Socket> Client<S> {
         {
             return Outcome::Same;
         }
-        let ring = match view.and_then(|view| Ring::of(&view).map_err(|error| error.to_string())) {
+        let ring = match view.and_then(|view| known.ring.next(&view).map_err(|error| error.to_string())) {
             Ok(ring) => ring,
             Err(error) => {
                 tracing::debug!(%error, "a server has an impossible ring");

@@ -232,9 +232,16 @@ impl Snapshot {
         local: &[ServerIndex],
         overdue: &[SocketAddr],
     ) -> Vec<ServerIndex> {
-        let ring = &*self.ring;
         let partition = Partition::of_key(key);
-        let mut candidates = ring.preference_list(partition).to_vec();
+        let first = self.ring.owners(partition, (n + 1).max(Ring::QUICK_OWNERS));
+        // A client may reach only a few servers. Any of them can forward its operations.
+        let is_slow = |server: &ServerIndex| {
+            lock(&self.suspects).contains_key(server)
+                || self.address_of(*server).is_ok_and(|to| overdue.contains(&to))
+        };
+        let ring = &*self.ring;
+        let mut candidates =
+            if first.iter().all(is_slow) { ring.preference_list(partition) } else { first }.to_vec();
         if ring.is_changing() {
             let (owners, old) = (ring.owners(partition, n), ring.settled_owners(partition, n));
             candidates.sort_by_key(|server| (!owners.contains(server), !old.contains(server)));

@@ -4,7 +4,6 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use dkvs_core::ring::Ring;
 use dkvs_core::tombstone_gc::message_life;
 use dkvs_net::Socket;
 use dkvs_replica::anti_entropy::AntiEntropy;
@@ -232,7 +231,7 @@ impl<T: Store> Parts<T> {
         if view.epoch == before.ring.epoch() {
             return;
         }
-        let Ok(ring) = Ring::of(&view) else { return };
+        let Ok(ring) = before.ring.next(&view) else { return };
         drop(background.take());
         let me = match self.views.place(&view, &ring) {
             Seat::Member(me) => me,

@@ -116,10 +116,10 @@ impl Slots {
         }
         // Owners that count in both layouts are asked first.
         slots.sort_by_key(|slot| slot.layouts != [true; LAYOUTS]);
-        let others = ring.preference_list(partition).iter().copied().filter(|&server| {
-            sloppy.is_some() && ring.stays(server) && slots.iter().all(|slot| slot.owner != server)
-        });
-        let mut spare: Vec<ServerIndex> = others.collect();
+        let candidates = if sloppy.is_some() { ring.preference_list(partition) } else { &[] };
+        let is_spare =
+            |&server: &ServerIndex| ring.stays(server) && slots.iter().all(|slot| slot.owner != server);
+        let mut spare: Vec<ServerIndex> = candidates.iter().copied().filter(is_spare).collect();
         spare.sort_by_key(|&server| Some(server) != sloppy);
         Self { slots, spare }
     }

@@ -35,8 +35,9 @@
 //! the equal partitions of strategy 3).
 //!
 //! # The table
-//! All walks, at most 65,536, are computed when the ring is built, so a lookup is a hash and two reads. One *backward*
-//! pass finds them all: a node's list is the next node's list, with this node's server moved to the front.
+//! The first servers of all walks, at most 65,536, are computed when the ring is built, so a lookup is a hash and two
+//! reads. One *backward* pass finds them all: a node's list is the next node's list, with this node's server moved to
+//! the front.
 //!
 //! ```text
 //!   from 224 (C)   C A B D E
@@ -63,8 +64,9 @@ pub mod servers;
 mod shares;
 
 mod table;
+mod tokens;
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
@@ -73,10 +75,11 @@ use sha2::{Digest, Sha256};
 
 use self::groups::Groups;
 use self::table::Table;
+use self::tokens::nodes_of;
 use crate::membership::view::{FIRST_PROTOCOL, Features, Layout, View, is_enough};
 pub use crate::ring::position::{PARTITIONS, Partition, Position};
 pub use crate::ring::servers::ServerIndex;
-use crate::ring::servers::{SERVERS_MAX, ServerEntry, ServerList, ServersError};
+use crate::ring::servers::{SERVERS_MAX, ServerList, ServersError};
 
 /// The name and version of the placement rule, hashed into the [`RingId`], so that builds that place keys differently
 /// get different ids.
@@ -168,15 +171,13 @@ impl fmt::Debug for RingId {
 
 /// The hash ring, with the preference list of every partition. Immutable; share it.
 ///
-/// Memory: 24 bytes a node, 128 KiB, and 2 bytes a server for each partition that holds a token. That is 5 MiB for
-/// 100 servers of 256 nodes.
+/// Memory for each layout: 128 KiB, and 40 bytes a node. Once more than [`Ring::QUICK_OWNERS`] servers of a list are
+/// asked for, each node takes 2 more bytes for each server. That is 1 and 6 MiB for 100 servers of 256 nodes.
 #[derive(Clone)]
 pub struct Ring {
     id: RingId,
     epoch: u64,
     servers: ServerList,
-    /// The nodes of the new layout.
-    nodes: Box<[Node]>,
     /// One layout, or the old and the new one.
     layouts: Vec<Placed>,
     features: Features,
@@ -226,13 +227,14 @@ impl Placed {
 
     /// The servers that own this partition when keys have `n` copies, without those that lost their disks.
     pub fn owners(&self, partition: Partition, n: usize) -> impl Iterator<Item = ServerIndex> {
-        let list = self.table.list(partition);
-        let first = &list[..n.min(list.len())];
-        first.iter().copied().filter(|server| !self.lost.contains(server))
+        self.table.first(partition, n).iter().copied().filter(|server| !self.lost.contains(server))
     }
 }
 
 impl Ring {
+    /// So many servers of each preference list are always at hand. The rest are computed when they are first needed.
+    pub const QUICK_OWNERS: usize = table::HEAD_LEN;
+
     /// The ring of these servers, each with as many nodes as its COUNT says.
     #[must_use]
     pub fn new(servers: ServerList) -> Self {
@@ -242,8 +244,8 @@ impl Ring {
     /// The ring of one layout, in epoch 0.
     #[must_use]
     pub fn of_layout(layout: Layout) -> Self {
-        let (id, nodes) = (RingId::of(&layout.servers, &[]), nodes_of(&layout.servers));
-        Self::of_sorted(id, layout, nodes)
+        let nodes = nodes_of(&layout.servers, &layout.servers, None);
+        Self::of_sorted(RingId::of(&layout.servers, &[]), layout, nodes)
     }
 
     /// The ring of a view.
@@ -251,27 +253,34 @@ impl Ring {
     /// # Errors
     /// When the old and the new servers together are too many.
     pub fn of(view: &View) -> Result<Self, ServersError> {
+        Self::with_known_tokens(view, None)
+    }
+
+    /// The same as [`Ring::of`], but quicker for a view that follows this ring's: only new tokens are hashed.
+    ///
+    /// # Errors
+    /// As [`Ring::of`].
+    pub fn next(&self, view: &View) -> Result<Self, ServersError> {
+        let has_hashed_tokens = self.epoch > 0 || self.first_id() == Some(self.id);
+        Self::with_known_tokens(view, has_hashed_tokens.then_some(self))
+    }
+
+    fn with_known_tokens(view: &View, known: Option<&Self>) -> Result<Self, ServersError> {
         let servers = view.servers()?;
-        let mut all_nodes = Vec::new();
-        let mut layouts = Vec::new();
+        let mut layouts: Vec<Placed> = Vec::new();
         for layout in std::iter::once(&view.old).chain(&view.new) {
-            let place =
-                |entry: &ServerEntry| servers.position(&entry.name).expect("the list has all servers");
-            let places: Vec<ServerIndex> = layout.servers.iter().map(place).collect();
-            let mut nodes = nodes_of(&layout.servers);
-            let mut table = Table::new(&nodes, &layout.servers);
-            table.lists.iter_mut().for_each(|server| *server = places[server.as_usize()]);
-            nodes.iter_mut().for_each(|node| node.server = places[node.server.as_usize()]);
-            all_nodes = nodes;
+            let old = layouts.first().map(|old| (&*old.table.nodes, &servers));
+            let known = old.or(known.map(|ring| (ring.nodes(), &ring.servers)));
+            let table = Table::new(nodes_of(&layout.servers, &servers, known), &layout.servers, &servers);
             let is_old = layouts.is_empty();
             let lost: Vec<_> =
                 view.lost.iter().filter(|_| is_old).filter_map(|name| servers.position(name)).collect();
-            let members =
-                servers.indices().map(|server| places.contains(&server) && !lost.contains(&server)).collect();
+            let is_member = |server| layout.has(&servers[server].name) && !lost.contains(&server);
+            let members = servers.indices().map(is_member).collect();
             layouts.push(Placed { copies: layout.copies, table, lost, members });
         }
         let (id, features, groups) = (RingId::of_view(view), view.features(), OnceLock::new());
-        Ok(Self { id, epoch: view.epoch, servers, nodes: all_nodes.into(), layouts, features, groups })
+        Ok(Self { id, epoch: view.epoch, servers, layouts, features, groups })
     }
 
     /// A ring with explicit tokens, in any order: for examples, tests and other placement rules. Its id covers them.
@@ -295,10 +304,10 @@ impl Ring {
     }
 
     fn of_sorted(id: RingId, Layout { copies, servers }: Layout, nodes: Vec<Node>) -> Self {
-        let (table, members) = (Table::new(&nodes, &servers), vec![true; servers.len()]);
+        let (table, members) = (Table::new(nodes, &servers, &servers), vec![true; servers.len()]);
         let placed = Placed { copies, table, lost: Vec::new(), members };
         let (features, groups) = (Features(FIRST_PROTOCOL), OnceLock::new());
-        Self { id, epoch: 0, layouts: vec![placed], nodes: nodes.into(), servers, features, groups }
+        Self { id, epoch: 0, layouts: vec![placed], servers, features, groups }
     }
 
     /// The same ring, with another number of copies.
@@ -418,7 +427,7 @@ impl Ring {
 
     /// The partitions of each run.
     fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> + use<> {
-        let mut ends = self.layouts.iter().map(|layout| &*layout.table.ends).collect::<Vec<_>>().concat();
+        let mut ends: Vec<_> = self.layouts.iter().flat_map(|layout| layout.table.ends()).collect();
         ends.push(u16::MAX);
         ends.sort();
         ends.dedup();
@@ -435,21 +444,20 @@ impl Ring {
     /// All nodes in ring order: by token, clockwise from 0.
     #[must_use]
     pub fn nodes(&self) -> &[Node] {
-        &self.nodes
+        &self.goal().table.nodes
     }
 
     /// The servers in the order in which they are preferred for this partition: the first n are its owners, the
     /// rest its fallbacks.
     #[must_use]
     pub fn preference_list(&self, partition: Partition) -> &[ServerIndex] {
-        self.goal().table.list(partition)
+        self.owners(partition, usize::MAX)
     }
 
     /// The first `n` servers of the preference list, or all if it is shorter.
     #[must_use]
     pub fn owners(&self, partition: Partition, n: usize) -> &[ServerIndex] {
-        let list = self.preference_list(partition);
-        &list[..n.min(list.len())]
+        self.goal().table.first(partition, n)
     }
 
     /// The owners of a key when it is kept `n` times: one SHA-1 and two reads.
@@ -462,26 +470,7 @@ impl Ring {
 /// Without the table, which has tens of thousands of rows.
 impl fmt::Debug for Ring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (servers, nodes) = (self.servers.len(), self.nodes.len());
+        let (servers, nodes) = (self.servers.len(), self.nodes().len());
         write!(f, "Ring {{ id: {}, servers: {servers}, nodes: {nodes} }}", self.id)
     }
-}
-
-/// The nodes of all servers of a layout, in ring order.
-fn nodes_of(servers: &ServerList) -> Vec<Node> {
-    let nodes = servers.indices().zip(servers).flat_map(|(index, entry)| hashed_nodes(index, entry));
-    let mut nodes: Vec<Node> = nodes.collect();
-    nodes.sort_unstable();
-    nodes
-}
-
-/// The nodes of one server, at the hashes of `IP PORT i`.
-fn hashed_nodes(server: ServerIndex, entry: &ServerEntry) -> impl Iterator<Item = Node> + use<> {
-    let mut text = entry.name.ring_text() + " ";
-    let stem = text.len();
-    (1..=entry.nodes).map(move |i| {
-        text.truncate(stem);
-        write!(text, "{i}").expect("a String takes any text");
-        Node { token: Position::of_key(text.as_bytes()), server }
-    })
 }

@@ -19,7 +19,7 @@ impl Ring {
     pub fn most_copies_on(&self, is_chosen: impl Fn(ServerIndex) -> bool) -> usize {
         let Placed { table, copies, .. } = &self.layouts[0];
         let chosen =
-            |list: &[ServerIndex]| list.iter().take(*copies).filter(|&&owner| is_chosen(owner)).count();
-        table.lists.chunks(table.servers).map(chosen).max().unwrap_or(0)
+            |end| table.first(Partition::new(end), *copies).iter().filter(|&&owner| is_chosen(owner)).count();
+        table.ends().map(chosen).max().unwrap_or(0)
     }
 }

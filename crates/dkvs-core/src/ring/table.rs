@@ -1,51 +1,86 @@
 //! The precomputed preference lists of all partitions.
 
+use std::sync::OnceLock;
+
 use super::Node;
 use crate::ring::position::{PARTITIONS, Partition};
 use crate::ring::servers::{ServerIndex, ServerList};
 
+/// So many servers of each list are computed with the ring. Few requests need more.
+pub(super) const HEAD_LEN: usize = 8;
+
 /// The preference list of every partition. Partitions whose walks start at one node share a row.
 #[derive(Clone)]
 pub(super) struct Table {
+    /// In ring order.
+    pub(super) nodes: Box<[Node]>,
+    zones: Zones,
     /// The row of each partition.
     rows: Box<[u16]>,
-    /// The partitions that hold tokens, in order. The row changes after each of them.
-    pub(super) ends: Box<[u16]>,
-    /// The rows one after the other, each naming all servers.
-    pub(super) lists: Box<[ServerIndex]>,
+    /// The first servers of each row.
+    heads: Box<[ServerIndex]>,
+    /// All servers of each row, computed at the first use.
+    lists: OnceLock<Box<[ServerIndex]>>,
     pub(super) servers: usize,
 }
 
 impl Table {
-    /// `nodes` in ring order, with at least one of each of the servers.
-    pub(super) fn new(nodes: &[Node], servers: &ServerList) -> Self {
+    /// `nodes` in ring order, with at least one of each of the `members`. Their indices refer to `all`.
+    pub(super) fn new(nodes: Vec<Node>, members: &ServerList, all: &ServerList) -> Self {
         let mut rows = vec![0; PARTITIONS];
-        let mut lists = Vec::with_capacity(nodes.len().min(PARTITIONS) * servers.len());
-        let mut list = walk(nodes, servers.len());
-        let (mut row, zones) = (0, Zones::of(servers));
-        // The walk from node 0 comes first and is row 0: it also serves the partitions after the last token.
-        zones.spread(&list, &mut lists);
-        for (i, node) in nodes.iter().enumerate().skip(1).rev() {
-            move_to_front(&mut list, node.server);
-            let (before, here) = (nodes[i - 1].token.partition(), node.token.partition());
-            if before < here {
-                row += 1;
-                rows[usize::from(before.number()) + 1..=usize::from(here.number())].fill(row);
-                zones.spread(&list, &mut lists);
-            }
+        // Row 0 is the walk from node 0. It also serves the partitions after the last token.
+        let starts = nodes.windows(2).rev().filter(|pair| starts_row(pair));
+        for (pair, row) in starts.zip(1..=u16::MAX) {
+            let [before, here] = [&pair[0], &pair[1]].map(|node| node.token.partition().number());
+            rows[usize::from(before) + 1..=usize::from(here)].fill(row);
         }
-        let ends = nodes.iter().map(|node| node.token.partition().number()).collect();
-        Self { rows: rows.into(), ends, lists: lists.into(), servers: servers.len() }
+        let zones = Zones::of(members, all);
+        let heads = lists(&nodes, &zones, HEAD_LEN.min(members.len()));
+        Self {
+            nodes: nodes.into(),
+            zones,
+            rows: rows.into(),
+            heads,
+            lists: OnceLock::new(),
+            servers: members.len(),
+        }
     }
 
-    fn row(&self, partition: u16) -> usize {
-        self.rows[usize::from(partition)].into()
+    /// The first `n` servers of a partition's list, or all if it is shorter.
+    pub(super) fn first(&self, partition: Partition, n: usize) -> &[ServerIndex] {
+        let n = n.min(self.servers);
+        let (rows, row_len) = if n <= HEAD_LEN {
+            (&self.heads, HEAD_LEN.min(self.servers))
+        } else {
+            (self.lists.get_or_init(|| lists(&self.nodes, &self.zones, self.servers)), self.servers)
+        };
+        let row = usize::from(self.rows[usize::from(partition.number())]);
+        &rows[row * row_len..][..n]
     }
 
-    pub(super) fn list(&self, partition: Partition) -> &[ServerIndex] {
-        let start = self.row(partition.number()) * self.servers;
-        &self.lists[start..start + self.servers]
+    /// The partitions that hold tokens, in order. The row changes after each of them.
+    pub(super) fn ends(&self) -> impl Iterator<Item = u16> {
+        self.nodes.iter().map(|node| node.token.partition().number())
     }
+}
+
+/// Whether the second of two adjacent nodes is the first of its partition.
+fn starts_row(pair: &[Node]) -> bool {
+    pair[0].token.partition() < pair[1].token.partition()
+}
+
+/// The first `len` servers of each row.
+fn lists(nodes: &[Node], zones: &Zones, len: usize) -> Box<[ServerIndex]> {
+    let mut lists = Vec::with_capacity(nodes.len().min(PARTITIONS) * len);
+    let mut list = walk(nodes, zones.firsts.len());
+    zones.spread(&list, len, &mut lists);
+    for pair in nodes.windows(2).rev() {
+        move_to_front(&mut list, pair[1].server);
+        if starts_row(pair) {
+            zones.spread(&list, len, &mut lists);
+        }
+    }
+    lists.into()
 }
 
 /// The servers, in the order of their first nodes.
@@ -60,45 +95,49 @@ fn walk(nodes: &[Node], servers: usize) -> Vec<ServerIndex> {
     list
 }
 
-/// The zones of a list of servers, as numbers.
+/// The zones of a layout's servers, as numbers.
+#[derive(Clone)]
 struct Zones {
-    /// For each server, the first server of its zone.
+    /// For each server of the ring, the first member of its zone.
     firsts: Vec<usize>,
     /// Where each round of the walk begins in a preference list. That is the same in all lists.
     round_starts: Vec<usize>,
 }
 
 impl Zones {
-    fn of(servers: &ServerList) -> Self {
-        let first = |server: ServerIndex| {
-            let zone = &servers[server].zone;
-            servers
-                .iter()
-                .position(|other| zone.is_some() && other.zone == *zone)
-                .unwrap_or(server.as_usize())
-        };
-        let firsts: Vec<usize> = servers.indices().map(first).collect();
-        let mut sizes = vec![0; servers.len()];
-        firsts.iter().for_each(|&zone| sizes[zone] += 1);
+    fn of(members: &ServerList, all: &ServerList) -> Self {
+        let mut firsts = vec![0; all.len()];
+        let mut sizes = vec![0; members.len()];
+        for (place, entry) in members.iter().enumerate() {
+            let first = members.iter().position(|other| entry.zone.is_some() && other.zone == entry.zone);
+            let first = first.unwrap_or(place);
+            firsts[all.position(&entry.name).expect("the list has all servers").as_usize()] = first;
+            sizes[first] += 1;
+        }
         let rounds = 0..sizes.iter().copied().max().unwrap_or(0);
         let round_starts =
             rounds.map(|round: usize| sizes.iter().map(|&size| round.min(size)).sum()).collect();
         Self { firsts, round_starts }
     }
 
-    /// Appends the servers of a walk to `lists`: the first of each zone, then the second of each, and so on.
-    fn spread(&self, walk: &[ServerIndex], lists: &mut Vec<ServerIndex>) {
+    /// Appends `len` servers of a walk to `lists`: the first of each zone, then the second of each, and so on.
+    fn spread(&self, walk: &[ServerIndex], len: usize, lists: &mut Vec<ServerIndex>) {
         let start = lists.len();
-        lists.extend_from_slice(walk);
+        lists.extend_from_slice(&walk[..len]);
         if self.round_starts.len() == 1 {
             return;
         }
-        let (mut met, mut next) = (vec![0; walk.len()], self.round_starts.clone());
-        for &server in walk {
+        let mut met = vec![0; walk.len()];
+        let mut next = self.round_starts.clone();
+        let placed = walk.iter().map(|&server| {
             let round = &mut met[self.firsts[server.as_usize()]];
-            lists[start + next[*round]] = server;
+            let place = next[*round];
             next[*round] += 1;
             *round += 1;
+            (place, server)
+        });
+        for (place, server) in placed.filter(|(place, _)| *place < len).take(len) {
+            lists[start + place] = server;
         }
     }
 }

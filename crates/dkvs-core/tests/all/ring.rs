@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::ring::position::{PARTITIONS, Partition, Position};
 use dkvs_core::ring::servers::{self, ServerEntry, ServerIndex, ServerList, ServerName, Zone};
 use dkvs_core::ring::{Node, Ring};
@@ -218,6 +219,18 @@ fn any_ring() -> impl Strategy<Value = Ring> {
     prop_oneof![hashed_ring(), crowded_ring()]
 }
 
+/// Some of 24 servers, so that two such layouts overlap, and most have more than [`Ring::QUICK_OWNERS`].
+fn zoned_layout() -> impl Strategy<Value = Layout> {
+    let servers = prop::collection::btree_map(1_u16..=24, (1_u32..4, prop::option::of("[abc]")), 1..20);
+    servers.prop_map(|servers| {
+        let entry = |(port, (nodes, zone)): (u16, (u32, Option<String>))| ServerEntry {
+            zone: zone.and_then(|zone| Zone::new(&zone)),
+            ..loopback(port, nodes)
+        };
+        Layout::new(ServerList::new(servers.into_iter().map(entry).collect()).expect("distinct ports"))
+    })
+}
+
 /// Where the plain walk can change: at every token's partition, just before and just after, and at the ends.
 fn telling_partitions(ring: &Ring) -> impl Iterator<Item = Partition> {
     let around = |node: &Node| {
@@ -239,17 +252,29 @@ proptest! {
     }
 
     #[test]
-    fn copies_go_to_different_zones_while_there_are_enough(
-        zones in prop::collection::vec(prop::option::of("[abc]"), 1..9), nodes in 1_u32..9,
-    ) {
-        let entry = |(port, zone): (u16, Option<String>)| {
-            ServerEntry { zone: zone.and_then(|zone| Zone::new(&zone)), ..loopback(port, nodes) }
-        };
-        let list = ServerList::new((1..).zip(zones).map(entry).collect()).expect("distinct ports");
-        let ring = Ring::new(list);
+    fn copies_go_to_different_zones_while_there_are_enough(layout in zoned_layout()) {
+        let ring = Ring::of_layout(layout);
         for partition in telling_partitions(&ring) {
             let expected = walk_over_zones(&ring, plain_walk(&ring, partition));
+            prop_assert!(expected.starts_with(ring.owners(partition, Ring::QUICK_OWNERS)), "{:?}", partition);
             prop_assert_eq!(ring.preference_list(partition), expected, "{:?}", partition);
+        }
+    }
+
+    #[test]
+    fn the_next_ring_is_the_one_that_is_built_anew(
+        before in prop_oneof![zoned_layout().prop_map(Ring::of_layout), crowded_ring()],
+        old in zoned_layout(), new in prop::option::of(zoned_layout()),
+    ) {
+        let view = View { epoch: 2, new, ..View::first(old) };
+        let (next, anew) = (before.next(&view).expect("few servers"), Ring::of(&view).expect("few servers"));
+        let goal = Ring::of_layout(view.goal().clone());
+        prop_assert_eq!((next.id(), next.nodes()), (anew.id(), anew.nodes()));
+        for partition in telling_partitions(&goal) {
+            let list = names(&next, next.preference_list(partition));
+            prop_assert_eq!(list, names(&goal, goal.preference_list(partition)), "{:?}", partition);
+            let old_owners = |ring: &Ring| ring.layouts()[0].owners(partition, 3).collect::<Vec<_>>();
+            prop_assert_eq!(old_owners(&next), old_owners(&anew), "{:?}", partition);
         }
     }
 
