@@ -25,12 +25,16 @@
 //! Values are not hashed. A dot names only one value, so the vector and the dots identify a record. Checksums detect
 //! corrupt values.
 
+mod partition_set;
+
 use std::fmt;
 use std::ops::{BitXor, BitXorAssign, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+pub use self::partition_set::PartitionSet;
+use self::partition_set::words_of;
 use crate::causal::record::Record;
 use crate::ring::position::{PARTITIONS, Partition};
 
@@ -94,98 +98,6 @@ impl BitXorAssign for EntryHash {
 impl fmt::Debug for EntryHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-/// A bitmap of partitions: 8 KiB.
-#[derive(Clone, PartialEq, Eq)]
-pub struct PartitionSet(Box<[u64]>);
-
-impl PartitionSet {
-    /// The partitions for which `is_member` holds.
-    #[must_use]
-    pub fn of(is_member: impl Fn(Partition) -> bool) -> Self {
-        let word = |word: usize| {
-            let bit = |bit: usize| {
-                let number = u16::try_from(word * 64 + bit).expect("there are 65,536 partitions");
-                u64::from(is_member(Partition::new(number))) << bit
-            };
-            (0..64).map(bit).fold(0, |word, bit| word | bit)
-        };
-        Self((0..PARTITIONS / 64).map(word).collect())
-    }
-
-    /// The set without partitions.
-    #[must_use]
-    pub fn empty() -> Self {
-        Self(vec![0; PARTITIONS / 64].into())
-    }
-
-    /// Adds a run of partitions.
-    pub fn add_run(&mut self, run: &RangeInclusive<u16>) {
-        words_of(run).for_each(|(word, bits)| self.0[word] |= bits);
-    }
-
-    /// Removes a run of partitions.
-    pub fn remove_run(&mut self, run: &RangeInclusive<u16>) {
-        words_of(run).for_each(|(word, bits)| self.0[word] &= !bits);
-    }
-
-    /// Whether it has the partition.
-    #[must_use]
-    pub fn contains(&self, partition: Partition) -> bool {
-        let number = usize::from(partition.number());
-        self.0[number / 64] >> (number % 64) & 1 == 1
-    }
-
-    /// Adds or removes a partition. Returns whether it was there.
-    pub fn set(&mut self, partition: Partition, is_member: bool) -> bool {
-        let was_member = self.contains(partition);
-        let number = usize::from(partition.number());
-        if was_member != is_member {
-            self.0[number / 64] ^= 1 << (number % 64);
-        }
-        was_member
-    }
-
-    /// How many it has.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.0.iter().map(|word| word.count_ones() as usize).sum()
-    }
-
-    /// Whether it has none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|&word| word == 0)
-    }
-
-    /// The first of its partitions at or after this one.
-    #[must_use]
-    pub fn next_from(&self, from: Partition) -> Option<Partition> {
-        let from = usize::from(from.number());
-        let first = self.0[from / 64] & u64::MAX << (from % 64);
-        let rest = self.0.iter().enumerate().skip(from / 64 + 1).map(|(place, &word)| (place, word));
-        let mut words = std::iter::once((from / 64, first)).chain(rest);
-        let (place, word) = words.find(|(_, word)| *word != 0)?;
-        let number = place * 64 + word.trailing_zeros() as usize;
-        u16::try_from(number).ok().map(Partition::new)
-    }
-}
-
-/// The words of a [`PartitionSet`] that a run of partitions touches, each with the bits of the run.
-fn words_of(run: &RangeInclusive<u16>) -> impl Iterator<Item = (usize, u64)> + use<> {
-    let (first, last) = (usize::from(*run.start()), usize::from(*run.end()));
-    (first / 64..last / 64 + 1).map(move |word| {
-        let from = u64::MAX << first.saturating_sub(word * 64);
-        let to = u64::MAX >> (word * 64 + 63).saturating_sub(last);
-        (word, from & to)
-    })
-}
-
-impl fmt::Debug for PartitionSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PartitionSet({} of {PARTITIONS})", self.len())
     }
 }
 
@@ -307,11 +219,11 @@ impl Leaves {
     pub fn sum(&self, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
         let mut sum = EntryHash::ZERO;
         for (word, bits) in words_of(&node.partitions()) {
-            let here = shared.0[word] & bits;
-            if here & self.unknown.0[word] != 0 {
+            let here = shared.word(word) & bits;
+            if here & self.unknown.word(word) != 0 {
                 return None;
             }
-            let mut left = here & self.not_zero.0[word];
+            let mut left = here & self.not_zero.word(word);
             while left != 0 {
                 sum ^= self.sums[word * 64 + left.trailing_zeros() as usize];
                 left &= left - 1;

@@ -1,0 +1,170 @@
+//! A set of partitions, as a bitmap that leaves out its empty blocks.
+//!
+//! A server has a set for each peer. In a large cluster two servers share few partitions, so most blocks are empty.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use crate::ring::position::{PARTITIONS, Partition};
+
+const WORDS: usize = PARTITIONS / 64;
+const BLOCK_WORDS: usize = 8;
+
+/// A set of partitions: up to 8 KiB.
+#[derive(Clone)]
+pub struct PartitionSet {
+    /// For each block of the bitmap, its place in `blocks`.
+    places: Box<[u8; WORDS / BLOCK_WORDS]>,
+    /// The first stays empty, and stands for all that were never written.
+    blocks: Vec<[u64; BLOCK_WORDS]>,
+}
+
+impl PartitionSet {
+    /// The partitions for which `is_member` holds.
+    #[must_use]
+    pub fn of(is_member: impl Fn(Partition) -> bool) -> Self {
+        let mut set = Self::empty();
+        Partition::all()
+            .filter(|&partition| is_member(partition))
+            .for_each(|member| _ = set.set(member, true));
+        set
+    }
+
+    /// The set without partitions.
+    #[must_use]
+    pub fn empty() -> Self {
+        Self { places: Box::new([0; _]), blocks: vec![[0; _]] }
+    }
+
+    /// Adds a run of partitions.
+    pub fn add_run(&mut self, run: &RangeInclusive<u16>) {
+        words_of(run).for_each(|(word, bits)| *self.word_mut(word) |= bits);
+    }
+
+    /// Removes a run of partitions.
+    pub fn remove_run(&mut self, run: &RangeInclusive<u16>) {
+        words_of(run).for_each(|(word, bits)| *self.word_mut(word) &= !bits);
+    }
+
+    /// Whether it has the partition.
+    #[must_use]
+    pub fn contains(&self, partition: Partition) -> bool {
+        let number = usize::from(partition.number());
+        self.word(number / 64) >> (number % 64) & 1 == 1
+    }
+
+    /// Adds or removes a partition. Returns whether it was there.
+    pub fn set(&mut self, partition: Partition, is_member: bool) -> bool {
+        let was_member = self.contains(partition);
+        let number = usize::from(partition.number());
+        if was_member != is_member {
+            *self.word_mut(number / 64) ^= 1 << (number % 64);
+        }
+        was_member
+    }
+
+    /// How many it has.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.blocks.iter().flatten().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Whether it has none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.blocks.iter().flatten().all(|&word| word == 0)
+    }
+
+    /// Whether some partition is in both sets.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        (0..WORDS).any(|word| self.word(word) & other.word(word) != 0)
+    }
+
+    /// The first of its partitions at or after this one.
+    #[must_use]
+    pub fn next_from(&self, from: Partition) -> Option<Partition> {
+        let mut words =
+            words_of(&(from.number()..=u16::MAX)).map(|(place, bits)| (place, self.word(place) & bits));
+        let (place, word) = words.find(|(_, word)| *word != 0)?;
+        let number = place * 64 + word.trailing_zeros() as usize;
+        u16::try_from(number).ok().map(Partition::new)
+    }
+
+    /// The bits of 64 partitions.
+    pub(super) fn word(&self, word: usize) -> u64 {
+        self.blocks[usize::from(self.places[word / BLOCK_WORDS])][word % BLOCK_WORDS]
+    }
+
+    fn word_mut(&mut self, word: usize) -> &mut u64 {
+        let place = &mut self.places[word / BLOCK_WORDS];
+        if *place == 0 {
+            *place = u8::try_from(self.blocks.len()).expect("there are 128 blocks");
+            self.blocks.push([0; _]);
+        }
+        &mut self.blocks[usize::from(*place)][word % BLOCK_WORDS]
+    }
+}
+
+/// The words of a [`PartitionSet`] that a run of partitions touches, each with the bits of the run.
+pub(super) fn words_of(run: &RangeInclusive<u16>) -> impl Iterator<Item = (usize, u64)> + use<> {
+    let (first, last) = (usize::from(*run.start()), usize::from(*run.end()));
+    (first / 64..last / 64 + 1).map(move |word| {
+        let from = u64::MAX << first.saturating_sub(word * 64);
+        let to = u64::MAX >> (word * 64 + 63).saturating_sub(last);
+        (word, from & to)
+    })
+}
+
+impl PartialEq for PartitionSet {
+    fn eq(&self, other: &Self) -> bool {
+        (0..WORDS).all(|word| self.word(word) == other.word(word))
+    }
+}
+
+impl Eq for PartitionSet {}
+
+impl fmt::Debug for PartitionSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PartitionSet({} of {PARTITIONS})", self.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 32, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_set_holds_what_was_added_and_not_removed(
+            runs in prop::collection::vec((any::<u16>(), 0_u16..2_000, any::<bool>()), 0..24),
+        ) {
+            let mut set = PartitionSet::empty();
+            let mut model = BTreeSet::new();
+            for (first, len, is_added) in runs {
+                let run = first..=first.saturating_add(len);
+                let mut alone = PartitionSet::empty();
+                alone.add_run(&run);
+                prop_assert_eq!(set.overlaps(&alone), model.range(run.clone()).next().is_some());
+                let next = set.next_from(Partition::new(first));
+                prop_assert_eq!(next.map(Partition::number), model.range(first..).next().copied());
+                if is_added {
+                    set.add_run(&run);
+                    model.extend(run);
+                } else {
+                    set.remove_run(&run);
+                    model.retain(|number| !run.contains(number));
+                }
+            }
+            prop_assert_eq!((set.len(), set.is_empty()), (model.len(), model.is_empty()));
+            prop_assert_eq!(set, PartitionSet::of(|partition| model.contains(&partition.number())));
+        }
+    }
+}
