@@ -6,10 +6,11 @@
 //!   Keys     entries of some partitions   ──> Keys              the keys that differ; then their records
 //!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
-//! One peer at a time may descend the tree. Any peer may compare the root at any time.
+//! Two peers that own a partition together with this server never descend the tree at the same time, or both would send
+//! its records. Any peer may compare the root at any time.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,8 +26,11 @@ use tokio::time::Instant;
 use crate::throttle::Pace;
 use crate::{HashPage, Replica, ReplicaError, key_at, partition_at};
 
-/// A silent peer loses its exclusive exchange after this time.
+/// A silent peer loses its exchange after this time.
 const VISIT_MAX: Duration = Duration::from_secs(10);
+
+/// Exchanges at once. A new server in a large cluster gets a little from each of many peers.
+const VISITORS_MAX: usize = 4;
 
 /// The anti-entropy state for one peer.
 #[derive(Debug)]
@@ -61,13 +65,6 @@ impl Pair {
     }
 }
 
-/// The peer whose exchange is in progress.
-#[derive(Clone, Copy, Debug)]
-struct Visitor {
-    from: ServerIndex,
-    until: Instant,
-}
-
 /// One server's anti-entropy state.
 pub struct AntiEntropy {
     /// What it compares: records or registers.
@@ -76,7 +73,8 @@ pub struct AntiEntropy {
     pairs: Vec<Pair>,
     /// Time between rounds with one peer; zero disables them.
     pub interval: Duration,
-    visitor: Cell<Option<Visitor>>,
+    /// The peers whose exchanges are in progress, and when each times out.
+    visitors: RefCell<BTreeMap<ServerIndex, Instant>>,
     /// The rate limit on repair traffic.
     pub pace: Pace,
 }
@@ -101,7 +99,7 @@ impl AntiEntropy {
             keyspace,
             pairs: placement::shared_partitions(ring, me).into_iter().map(pair).collect(),
             interval,
-            visitor: Cell::new(None),
+            visitors: RefCell::default(),
             pace: Pace::new(bytes_per_s_max),
         }
     }
@@ -111,20 +109,18 @@ impl AntiEntropy {
         &self.pairs[server.as_usize()]
     }
 
-    /// Grants or renews the exclusive exchange, unless another peer holds it.
+    /// Grants or renews an exchange, unless another peer is at work on one of its partitions.
     fn admit(&self, from: ServerIndex) -> bool {
         let now = Instant::now();
-        let is_free = self.visitor.get().is_none_or(|visitor| visitor.from == from || visitor.until <= now);
+        let mut visitors = self.visitors.borrow_mut();
+        visitors.retain(|_, until| now < *until);
+        let collides = |&other: &ServerIndex| self.with(other).shared.overlaps(&self.with(from).shared);
+        let is_free =
+            visitors.contains_key(&from) || visitors.len() < VISITORS_MAX && !visitors.keys().any(collides);
         if is_free {
-            self.visitor.set(Some(Visitor { from, until: now + VISIT_MAX }));
+            visitors.insert(from, now + VISIT_MAX);
         }
         is_free
-    }
-
-    fn leave(&self, from: ServerIndex) {
-        if self.visitor.get().is_some_and(|visitor| visitor.from == from) {
-            self.visitor.set(None);
-        }
     }
 
     /// Answers one step of a peer's Merkle exchange.
@@ -186,7 +182,7 @@ impl AntiEntropy {
                 Ok(RepairAnswer::Keys { theirs, yours, last })
             }
             Compare::Done => {
-                self.leave(from);
+                self.visitors.borrow_mut().remove(&from);
                 // The peer may rely on these copies and leave.
                 replica.all_done(true).await?;
                 Ok(RepairAnswer::Done)
@@ -234,6 +230,16 @@ mod tests {
             assert_eq!(ask(b, below()).await, equal);
         };
         LocalSet::new().run_until(story).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_servers_compare_at_once_if_they_share_no_partition_with_each_other() {
+        let list: Vec<_> = (1..=7).map(|port| format!("a {port} 64")).collect();
+        // With two copies, this server shares each partition with one peer.
+        let ring = Ring::new(servers::parse(&list.join("\n"), "servers.txt").unwrap()).with_copies(2);
+        let anti_entropy = AntiEntropy::new(Keyspace::Records, &ring, ServerIndex::new(0), VISIT_MAX, 0);
+        let admitted = [1, 2, 3, 4, 5, 1].map(|peer| anti_entropy.admit(ServerIndex::new(peer)));
+        assert_eq!(admitted, [true, true, true, true, false, true]);
     }
 
     #[tokio::test(start_paused = true)]
