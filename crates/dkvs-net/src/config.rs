@@ -36,7 +36,7 @@ pub struct EndpointConfig {
     /// this. A request over budget is answered as overloaded. Also limits the bytes of answers that a caller reads at
     /// once.
     pub stream_bytes_max: usize,
-    /// The first retransmission timeout. It must exceed the usual latency of an answer, including a disk sync.
+    /// The least retransmission timeout. Above it, the timeout follows the round trips measured to each peer.
     pub retransmit_min: Duration,
     /// The retransmission timeout doubles up to this.
     pub retransmit_max: Duration,

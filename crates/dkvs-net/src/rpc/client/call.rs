@@ -9,6 +9,7 @@ use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::round_trip::Sample;
 use super::{Body, Extension};
 use crate::link::local::Said;
 use crate::rpc::lease::{Lease, expires};
@@ -84,6 +85,8 @@ pub(crate) struct Call {
     pub(super) failover_after: Option<Duration>,
     /// The lease of the request on whose behalf the call is made.
     pub(super) within: Option<Lease>,
+    /// When its last datagram was queued.
+    pub(super) sent_at: Instant,
     pub(super) repeat_at: Instant,
     pub(super) pause: Duration,
     /// Transmissions that the server may start. Probes do not count.
@@ -148,6 +151,7 @@ impl Call {
         }
         let expires = expires(way?.clock, self.until(self.sign_of_life), now);
         self.times_sent += u32::from(self.lane != Lane::Link);
+        self.sent_at = now;
         let takes_long_answer = self.kind == Kind::ClientRequest && self.is_idempotent && !self.is_short_only;
         let (kind, body) = match (self.lane, &self.body) {
             (Lane::Datagram, Body::Encoded(body)) if has_link && takes_long_answer => {
@@ -157,6 +161,16 @@ impl Call {
             _ => (self.kind, &Bytes::new()),
         };
         Some(outbox.push(to, &Frame { kind, id, expires, body }))
+    }
+
+    /// What a reaction that arrives now shows about the round trip.
+    pub(super) fn sample(&self, now: Instant) -> Option<Sample> {
+        match self.times_sent {
+            _ if self.sign_of_life || self.lane == Lane::Link => None,
+            0 => None,
+            1 => Some(Sample::Took(now - self.sent_at)),
+            _ => Some(Sample::BackedOff(self.pause)),
+        }
     }
 
     /// Applies an answer or a notice. A notice about a probe says nothing about the request on the link.

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
 use super::link_state::LinkState;
+use super::round_trip::RoundTrips;
 use super::{Body, CallOptions, Question};
 use crate::config::EndpointConfig;
 use crate::link::local::Said;
@@ -34,12 +35,15 @@ use crate::udp::outbox::{Outbox, Pushed};
 /// Servers remembered: more than any ring has.
 pub(crate) const PEERS_MAX: usize = 1_024;
 
-/// After this many times `retransmit_min` of silence, the caller sends a new hello, in case the server has restarted
+/// After this many retransmission timeouts of silence, the caller sends a new hello, in case the server has restarted
 /// and lost the channel.
 const PAUSES_UNHEARD_MAX: u32 = 2;
 
-/// The same for a busy server. Its answers are late, and hellos would add to its work.
+/// The same for a busy server, in times `retransmit_min`. Its answers are late, and hellos would add to its work.
 const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
+
+/// A request is retransmitted by this part of the time in which it needs a sign of life.
+const SILENCE_PART: u32 = 4;
 
 /// A link is closed if a ping has had no answer for this many times `retransmit_max`.
 const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
@@ -59,6 +63,7 @@ pub(super) struct Peer {
     /// The age of `unheard` at the last [`Peers::tick`].
     silence: Duration,
     probed: Option<Instant>,
+    round_trips: RoundTrips,
     /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
     busy_until: Option<Instant>,
     /// Boxed, as a map moves its values often.
@@ -77,6 +82,8 @@ pub(crate) struct Peers {
     calls_max: usize,
     pause_min: Duration,
     pause_max: Duration,
+    /// To all servers. They stand in for those of a server that was not called lately.
+    round_trips: RoundTrips,
     jitter: StdRng,
     /// Callers whose calls have ended. They are woken after the lock is released.
     pub(super) woken: Woken,
@@ -96,6 +103,7 @@ impl Peers {
             calls_max: config.calls_max,
             pause_min: config.retransmit_min,
             pause_max: config.retransmit_max,
+            round_trips: RoundTrips::default(),
             jitter: StdRng::seed_from_u64(seed),
             woken: Woken::new(),
             calls_gauge: Gauge::new(config.calls_max),
@@ -123,8 +131,12 @@ impl Peers {
         self.next_id += 1;
         self.in_flight += 1;
         let CallOptions { deadline, silence, ref within, is_short_only, .. } = question.options;
-        let (pause, repeat_at) = (self.pause_min, now + self.jittered(self.pause_min));
+        let silent_at = silence.map_or(deadline, |silence| deadline.min(now + silence));
         let (peer, way) = (self.peers.entry(to).or_default(), channels.info(to, now));
+        let timeout = peer.timeout(&self.round_trips, now).clamp(self.pause_min, self.pause_max);
+        let pause = timeout.min((silent_at - now) / SILENCE_PART).max(self.pause_min);
+        // ±25%, so that callers that started together drift apart.
+        let repeat_at = now + pause / 256 * self.jitter.random_range(192..320);
         let is_short = question.body.len() + EXPIRY_LEN <= outbox.answer_len_max(to);
         let lane = match question.wants_stream {
             false if peer.link.carries(&question.body, is_short, way) => Lane::Link,
@@ -145,9 +157,10 @@ impl Peers {
             deadline,
             extension: question.extension,
             is_on_stream: false,
-            silent_at: silence.map_or(deadline, |silence| deadline.min(now + silence)),
+            silent_at,
             failover_after: question.failover_after.filter(|_| question.is_idempotent),
             within: within.clone(),
+            sent_at: now,
             repeat_at,
             pause,
             times_sent: 0,
@@ -169,7 +182,7 @@ impl Peers {
         } else {
             call.send(now, (to, id), way, peer.link.is_open(), outbox);
         }
-        peer.wait(now, to, self.pause_min, outbox);
+        peer.wait(now, to, timeout, self.pause_min, outbox);
         peer.calls.insert(id, call);
         self.calls_gauge.set(self.in_flight);
         self.peers_gauge.set(self.peers.len());
@@ -189,11 +202,6 @@ impl Peers {
             return idle.is_none_or(|idle| self.peers.remove(&idle).is_none());
         }
         false
-    }
-
-    /// `pause` ± 25%, so that callers that started together drift apart.
-    fn jittered(&mut self, pause: Duration) -> Duration {
-        pause / 256 * self.jitter.random_range(192..320)
     }
 
     /// Polls for the end of a call. Removes a call that got its answer.
@@ -309,6 +317,10 @@ impl Peers {
             // The answer may be stuck on the link.
             peer.link.ping(now, &mut self.woken);
         }
+        if let Some(sample) = peer.calls.get(&frame.id).and_then(|call| call.sample(now)) {
+            peer.round_trips.learn(sample, now);
+            self.round_trips.learn(sample, now);
+        }
         let said = Said::Encoded(frame.kind, Bytes::copy_from_slice(frame.body));
         peer.heard(now, frame.id, said, false, &mut self.woken)
     }
@@ -349,7 +361,7 @@ impl Peers {
 
     /// Retransmits the requests that are due, and times out calls. Returns the number of retransmissions.
     pub(crate) fn tick(&mut self, now: Instant, channels: &Channels, outbox: &mut Outbox) -> u64 {
-        let Self { peers, jitter, pause_min, pause_max, woken, longest_silence, .. } = self;
+        let Self { peers, jitter, pause_min, pause_max, round_trips, woken, longest_silence, .. } = self;
         let mut repeated = 0;
         *longest_silence = Duration::ZERO;
         for (&to, peer) in peers {
@@ -398,7 +410,8 @@ impl Peers {
                 peer.link.ping(now, woken);
             }
             if repeated > before || has_probed {
-                peer.wait(now, to, *pause_min, outbox);
+                let timeout = peer.timeout(round_trips, now).clamp(*pause_min, *pause_max);
+                peer.wait(now, to, timeout, *pause_min, outbox);
             }
         }
         repeated
@@ -437,15 +450,31 @@ impl Peer {
         on_link.for_each(|call| call.link_ended(woken));
     }
 
+    /// The retransmission timeout that recent calls suggest: those to this server, or else `all`.
+    fn timeout(&self, all: &RoundTrips, now: Instant) -> Duration {
+        self.round_trips.timeout(now).or_else(|| all.timeout(now)).unwrap_or_default()
+    }
+
     fn is_busy(&self, now: Instant) -> bool {
         self.busy_until.is_some_and(|until| now < until)
     }
 
     /// Notes that a request was sent. Starts a new handshake if the server has been silent too long.
-    fn wait(&mut self, now: Instant, to: SocketAddr, pause_min: Duration, outbox: &mut Outbox) {
+    fn wait(
+        &mut self,
+        now: Instant,
+        to: SocketAddr,
+        timeout: Duration,
+        pause_min: Duration,
+        outbox: &mut Outbox,
+    ) {
         let since = *self.unheard.get_or_insert(now);
-        let pauses = if self.is_busy(now) { BUSY_PAUSES_UNHEARD_MAX } else { PAUSES_UNHEARD_MAX };
-        if now - since >= pause_min * pauses {
+        let unheard_max = if self.is_busy(now) {
+            pause_min * BUSY_PAUSES_UNHEARD_MAX
+        } else {
+            timeout * PAUSES_UNHEARD_MAX
+        };
+        if now - since >= unheard_max {
             outbox.greet(to);
         }
     }

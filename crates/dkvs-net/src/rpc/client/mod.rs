@@ -16,6 +16,7 @@ mod error;
 pub(crate) mod in_flight;
 mod link;
 mod link_state;
+mod round_trip;
 pub(crate) mod tcp;
 
 use std::borrow::Cow;
