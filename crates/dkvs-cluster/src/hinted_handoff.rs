@@ -73,10 +73,12 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: S
             let _ = timeout(peers.stretched(server, RETRY), news.notified()).await;
             continue;
         }
-        let pass = all(&owners, Some(server), target, &mut in_flight_max).await.unwrap_or_else(|error| {
-            tracing::warn!(server = %peers.name(server), %error, "cannot deliver hints; trying again");
-            Pass::Stuck
-        });
+        // Boxed, because each peer has such a task, and most of them sleep.
+        let pass =
+            Box::pin(all(&owners, Some(server), target, &mut in_flight_max)).await.unwrap_or_else(|error| {
+                tracing::warn!(server = %peers.name(server), %error, "cannot deliver hints; trying again");
+                Pass::Stuck
+            });
         match pass {
             Pass::Delivered => refused_retry = RETRY,
             Pass::Refused => {

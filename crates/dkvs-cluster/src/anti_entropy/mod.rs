@@ -137,9 +137,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
     let unwanted = RefCell::new(Unwanted::default());
     let (mut has_reason, mut has_failed) = (is_changing || !news.is_done.get(), false);
     let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
-    if is_changing {
-        peers.await_spread().await;
-    } else if peers.turns() > 1 {
+    if !is_changing && peers.turns() > 1 {
         let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
         has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
     }
@@ -161,7 +159,8 @@ pub(crate) async fn run<S: Socket, T: Store>(
                 unwanted: &unwanted,
                 has_left_out: Cell::new(false),
             };
-            let ended = round.run().await;
+            // Boxed, because each peer has such a task, and most of them sleep.
+            let ended = Box::pin(round.run()).await;
             has_failed = ended.is_err();
             if is_changing
                 && !pair.is_settled.get()

@@ -34,7 +34,6 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
     if !peers.ring.is_changing() || !peers.ring.layouts()[0].has(peers.me) {
         return;
     }
-    peers.await_spread().await;
     let (ring, deadline) = (&peers.ring, || Instant::now() + answer_max);
     for server in peers.others().filter(|&server| !ring.layouts()[0].has(server)) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;

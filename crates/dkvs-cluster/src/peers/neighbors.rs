@@ -9,14 +9,11 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use tokio::sync::SemaphorePermit;
-use tokio::time::sleep;
 
 use super::Peers;
 
 /// Work that needs all servers asks so many at once, beside the neighbors. All may start at the same moment.
 pub(super) const VISITS_MAX: usize = 8;
-
-const SPREAD_STEP: Duration = Duration::from_millis(30);
 
 /// Ping intervals in a turn. Anti-entropy has the same default, so all visits to a peer share one handshake.
 pub(crate) const TURN_PINGS: u32 = 10;
@@ -107,13 +104,6 @@ impl<S: Socket> Peers<S> {
         {
             work.compare.is_done.set(true);
             work.compare_registers.is_done.set(true);
-        }
-    }
-
-    /// Lets the view of a membership change spread before its work begins. Servers then start one after the other.
-    pub(crate) async fn await_spread(&self) {
-        if self.turns() > 1 {
-            sleep(SPREAD_STEP * (3 * self.turns() + u32::from(self.me.number()))).await;
         }
     }
 
