@@ -56,7 +56,8 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
         Format::Text | Format::Raw => {
             let view = &status.view;
             out.text(format_args!("epoch {}: {}\n", view.epoch, sizes(&view.old, view.new.as_ref())))?;
-            out.table(&table(&status), &[1, 2])?;
+            let table = table(&status);
+            out.table(&table, &[1, table[0].len() - 1])?;
             let protocol = view.features().protocol();
             let db0 = view.features().db0().name();
             let lacks = if client.has_registers() { "" } else { ", without registers" };
@@ -102,17 +103,17 @@ async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
 
 fn table(status: &ClusterStatus) -> Vec<Vec<String>> {
     let view = &status.view;
-    let mut heading = vec!["SERVER", "NODES", "SHARE", "ZONE", "LAYOUT", "STATE"];
+    let mut heading = vec!["SERVER", "NODES", "ZONE", "LAYOUT", "STATE"];
     let share_of = shares(view);
     if view.new.is_some() {
         heading.push("TO COMPARE");
     }
+    heading.push("SHARE");
     let row = |member: &Member| {
         let Member { server, state } = member;
         let (nodes, zone) = listed(view, server);
         let zone = zone.unwrap_or_else(|| "-".into());
-        let mut row =
-            vec![server.ring_text(), nodes.to_string(), format!("{:.1}%", 100.0 * share_of(server)), zone];
+        let mut row = vec![server.ring_text(), nodes.to_string(), zone];
         row.extend([part(view, server).to_owned(), in_words(view, member)]);
         if view.new.is_some() {
             row.push(match state {
@@ -124,6 +125,7 @@ fn table(status: &ClusterStatus) -> Vec<Vec<String>> {
                 }
             });
         }
+        row.push(format!("{:.1}%", 100.0 * share_of(server)));
         row
     };
     std::iter::once(heading.into_iter().map(str::to_owned).collect())
@@ -316,12 +318,12 @@ mod tests {
         assert_eq!(
             rows,
             [
-                "SERVER|NODES|SHARE|ZONE|LAYOUT|STATE|TO COMPARE",
-                "10.0.0.1 1|8|100.0%|-|stays|up|1,204 partitions",
-                "10.0.0.1 2|8|100.0%|a|stays|up|done",
-                "10.0.0.1 3|8|0.0%|-|leaves|down for 4m 0s|-",
-                "10.0.0.1 4|8|0.0%|-|leaves|lost|-",
-                "10.0.0.1 5|16|100.0%|-|joins|in epoch 0|-",
+                "SERVER|NODES|ZONE|LAYOUT|STATE|TO COMPARE|SHARE",
+                "10.0.0.1 1|8|-|stays|up|1,204 partitions|100.0%",
+                "10.0.0.1 2|8|a|stays|up|done|100.0%",
+                "10.0.0.1 3|8|-|leaves|down for 4m 0s|-|0.0%",
+                "10.0.0.1 4|8|-|leaves|lost|-|0.0%",
+                "10.0.0.1 5|16|-|joins|in epoch 0|-|100.0%",
             ]
         );
         let advice: Vec<_> = status.members.iter().filter_map(|member| advice(&status, member)).collect();
