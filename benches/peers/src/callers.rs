@@ -1,4 +1,4 @@
-//! Redis connections, each with one call at a time. Unlike the generator in `resp`, it reads
+//! Redis connections, each with one call or pipeline at a time. Unlike the generator in `resp`, it reads
 //! every reply, and goes on after an error.
 
 use std::cell::RefCell;
@@ -51,6 +51,18 @@ pub(crate) fn run_in(
     time: Duration,
     request: impl Fn(usize, u32) -> Vec<u8> + 'static,
 ) -> Result<Tally> {
+    run_pipelines(db, servers, connections, 1, time, request)
+}
+
+/// [`run_in`] for requests that have `pipeline` commands.
+pub(crate) fn run_pipelines(
+    db: u8,
+    servers: &[SocketAddrV4],
+    connections: usize,
+    pipeline: usize,
+    time: Duration,
+    request: impl Fn(usize, u32) -> Vec<u8> + 'static,
+) -> Result<Tally> {
     let (request, tally) = (Rc::new(request), Rc::new(RefCell::new(Tally::new(connections)?)));
     let elapsed = block_on(time, async {
         let mut streams = Vec::new();
@@ -60,7 +72,14 @@ pub(crate) fn run_in(
         let start = Instant::now();
         let mut workers = JoinSet::new();
         for (connection, stream) in streams.into_iter().enumerate() {
-            workers.spawn_local(call(connection, stream, request.clone(), tally.clone(), start + time));
+            workers.spawn_local(call(
+                connection,
+                stream,
+                pipeline,
+                request.clone(),
+                tally.clone(),
+                start + time,
+            ));
         }
         workers.join_all().await.into_iter().collect::<Result<()>>()?;
         Ok(start.elapsed())
@@ -81,6 +100,7 @@ pub(crate) fn open(server: SocketAddrV4) -> Result<Connection> {
 async fn call(
     connection: usize,
     mut stream: BufReader<TcpStream>,
+    pipeline: usize,
     request: Rc<impl Fn(usize, u32) -> Vec<u8>>,
     tally: Rc<RefCell<Tally>>,
     end: Instant,
@@ -88,15 +108,17 @@ async fn call(
     let (mut reply, mut now) = (String::new(), Instant::now());
     for number in 0..u32::MAX {
         let begun = now;
-        reply.clear();
         stream.write_all(&request(connection, number)).await?;
-        stream.read_line(&mut reply).await?;
-        if reply.starts_with('$') {
-            ensure!(!reply.starts_with("$-"), "a key or a field is missing");
+        for _ in 0..pipeline {
+            reply.clear();
             stream.read_line(&mut reply).await?;
+            if reply.starts_with('$') {
+                ensure!(!reply.starts_with("$-"), "a key or a field is missing");
+                stream.read_line(&mut reply).await?;
+            }
+            now = Instant::now();
+            tally.borrow_mut().record(connection, &reply, now - begun)?;
         }
-        now = Instant::now();
-        tally.borrow_mut().record(connection, &reply, now - begun)?;
         if now >= end {
             break;
         }

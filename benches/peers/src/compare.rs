@@ -26,6 +26,8 @@ pub(crate) enum Part {
     Collections,
     /// A rate limiter's script on 50 keys, and on one key by 200 connections, beside Redis; part of the default run
     Scripts,
+    /// Pipelines of SETs, of GETs, and of two commands for each key, beside Redis
+    Pipelines,
     /// GETs and SETs of 10,000,000 quorum keys, uniform and Zipfian, beside Redis; needs 12 GB of memory and 15 GB of
     /// disk
     Large,
@@ -84,6 +86,7 @@ impl Part {
                     Trial::redis_benchmark(Data { keys: 300, value_len: 100_000 }, &[1]),
                 ];
             }
+            Self::Pipelines => return vec![Trial::redis_benchmark(Data::SHORT, &[16]), Trial::pairs()],
             Self::Large => return vec![Trial::large(0)],
             Self::LargeAtomic => return vec![Trial::large(ATOMIC_DB)],
             Self::Native => {
@@ -140,6 +143,11 @@ impl Trial {
             |&pipeline| [Op::Put, Op::Get].map(|op| Load { op, client: Client::RedisBenchmark { pipeline } });
         let loads = pipelines.iter().flat_map(both).collect();
         Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data, loads }
+    }
+
+    fn pairs() -> Self {
+        let loads = [0, ATOMIC_DB].map(|db| Load { op: Op::Put, client: Client::Pairs { db } }).to_vec();
+        Self { systems: &[Name::Dkvs, Name::Redis], durability: Durability::Fsync, data: Data::SHORT, loads }
     }
 
     fn large(db: u8) -> Self {

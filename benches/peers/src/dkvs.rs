@@ -19,7 +19,7 @@ use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, rate_limit};
+use crate::{SERVERS, collections, counter, large, pairs, rate_limit};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -97,7 +97,10 @@ impl Dkvs {
             Client::Resp { .. } => resp::fill(dkvs.front_ends[0], data)?,
             Client::Register { .. } => dkvs.registers.fill(data)?,
             // Registers are ready once the servers have met, which one change waits for.
-            Client::Counter { .. } | Client::OwnKey(_) | Client::SharedLimit { .. } => {
+            Client::Counter { .. }
+            | Client::OwnKey(_)
+            | Client::Pairs { .. }
+            | Client::SharedLimit { .. } => {
                 dkvs.registers.fill(Data { keys: 1, ..data })?;
             }
             Client::Large { db, .. } => {
@@ -159,6 +162,7 @@ impl System for Dkvs {
             }
             Client::Counter { connections } => counter::run(&self.front_ends, connections, time),
             Client::OwnKey(value) => collections::run(self.front_ends[0], load.op, value, time),
+            Client::Pairs { db } => pairs::run(db, self.front_ends[0], self.data, time),
             Client::SharedLimit { connections } => rate_limit::run(&self.front_ends, connections, time),
             Client::Large { db, is_zipfian } => {
                 large::run(db, self.front_ends[0], self.data, load.op, is_zipfian, time)

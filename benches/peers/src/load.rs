@@ -46,6 +46,8 @@ pub(crate) enum Client {
     Resp { pipeline: usize },
     /// Like `Resp`, without pipelines, in a database with more keys than the caches of DKVS hold.
     Large { db: u8, is_zipfian: bool },
+    /// Like `Resp`, with pipelines that have two commands for each key.
+    Pairs { db: u8 },
     /// redis-benchmark, connected in the same way.
     RedisBenchmark { pipeline: usize },
 }
@@ -116,6 +118,8 @@ impl Load {
             (Client::Register { .. }, Op::Get) => "register get",
             (Client::Register { .. }, Op::Put) => "register set",
             (Client::Counter { .. }, _) => "INCR",
+            (Client::Pairs { db: ATOMIC_DB }, _) => "INCR and EXPIRE",
+            (Client::Pairs { .. }, _) => "SET and GET",
             (Client::OwnKey(Value::Hash(_)), Op::Get) => "HGET",
             (Client::OwnKey(Value::Hash(_)), Op::Put) => "HSET",
             (Client::OwnKey(Value::List(_)), _) => "LPUSH",
@@ -155,6 +159,9 @@ impl fmt::Display for Load {
                 let kind = if db == ATOMIC_DB { "atomic" } else { "quorum" };
                 let choice = if is_zipfian { "Zipfian" } else { "uniform" };
                 write!(f, "{}, {} million {kind} keys, {choice}", self.verb(), Data::LARGE.keys / 1_000_000)
+            }
+            Client::Pairs { .. } => {
+                write!(f, "{} of each key, pipeline {}", self.verb(), crate::pairs::PIPELINE)
             }
             Client::OwnKey(Value::String) => write!(f, "{} of an atomic key", self.verb()),
             Client::OwnKey(Value::RateLimit) => write!(f, "{}, {REDIS_CLIENTS} keys", self.verb()),

@@ -46,6 +46,8 @@ mod collections;
 
 mod large;
 
+mod pairs;
+
 mod rate_limit;
 
 mod redis_benchmark;

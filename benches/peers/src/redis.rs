@@ -16,7 +16,7 @@ use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, rate_limit};
+use crate::{SERVERS, collections, counter, large, pairs, rate_limit};
 
 pub(crate) const PROGRAM: &str = "redis-server";
 
@@ -59,6 +59,7 @@ impl Redis {
             Client::Register { .. }
             | Client::Counter { .. }
             | Client::OwnKey(_)
+            | Client::Pairs { .. }
             | Client::SharedLimit { .. } => {}
         }
         Ok(Self { servers, addresses, data, benchmark, _directories: directories })
@@ -77,6 +78,7 @@ impl System for Redis {
             Client::RedisBenchmark { pipeline } => return self.benchmark.run(op, pipeline, time),
             Client::Counter { connections } => return counter::run(&self.addresses[..1], connections, time),
             Client::OwnKey(value) => return collections::run(self.addresses[0], op, value, time),
+            Client::Pairs { db } => return pairs::run(db, self.addresses[0], self.data, time),
             Client::SharedLimit { connections } => {
                 return rate_limit::run(&self.addresses[..1], connections, time);
             }

@@ -131,6 +131,7 @@ impl Row {
             | Client::Counter { .. }
             | Client::OwnKey(_)
             | Client::Large { .. }
+            | Client::Pairs { .. }
             | Client::SharedLimit { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb}, not synced, pipeline {pipeline}"),
             Client::RedisBenchmark { pipeline: 1 } => format!("redis-benchmark {verb}, {size}"),
@@ -159,7 +160,7 @@ impl Row {
             Client::Counter { connections } | Client::SharedLimit { connections } => {
                 format!("{verb} {connections} × 1")
             }
-            Client::OwnKey(_) | Client::Large { .. } => self.load.to_string(),
+            Client::OwnKey(_) | Client::Large { .. } | Client::Pairs { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb} {REDIS_CLIENTS} × {pipeline}"),
             Client::RedisBenchmark { pipeline } => {
                 format!("redis-benchmark {verb} {len} B {REDIS_CLIENTS} × {pipeline}")
