@@ -581,12 +581,14 @@ fn scarcity(usual: &EndpointConfig, processes: usize, servers: u16, random: &mut
     let none = Scarcity::none(usual);
     // A step that needs all servers calls them at once.
     let calls_min = usize::from(servers + 1).max(8);
+    // The view of a large cluster goes by TCP, so such a step needs a connection from each server in time.
+    let streams_min = usize::from(servers).div_ceil(8);
     let server = EndpointConfig {
         calls_max: limit(&[calls_min, 2 * calls_min], usual.calls_max),
         requests_max: limit(&[1, 2, 4], usual.requests_max),
         // A byzantine peer that fills the session table must have more sessions than any other machine.
         sessions_max: limit(&[3 * processes, 4 * processes], usual.sessions_max),
-        streams_max: limit(&[1, 2, 4], usual.streams_max),
+        streams_max: limit(&[streams_min, 2 * streams_min, 4 * streams_min], usual.streams_max),
         stream_bytes_max: limit(&[16 << 10], usual.stream_bytes_max),
         // An open connection takes a place until it has been idle for this time.
         stream_idle_max: Duration::from_secs(1),
