@@ -93,7 +93,7 @@ pub(crate) async fn is_latest<S: Socket, T: Store>(
     membership.is_count_frozen.set(start != Start::New);
     let answered = async {
         // Nobody has a count for a new disk. It only needs the view, which its neighbors have.
-        let mut asks_all = start != Start::New || peers.turns() == 1;
+        let mut asks_all = start != Start::New || !peers.is_large();
         while peers.others().next().is_some() {
             let next = Instant::now() + ANSWER_MAX;
             let has_met = Cell::new(false);

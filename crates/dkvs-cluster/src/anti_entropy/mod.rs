@@ -137,7 +137,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
     let unwanted = RefCell::new(Unwanted::default());
     let (mut has_reason, mut has_failed) = (is_changing || !news.is_done.get(), false);
     let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
-    if !is_changing && peers.turns() > 1 {
+    if !is_changing && peers.is_large() {
         let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
         has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
     }
@@ -220,7 +220,7 @@ struct Round<'a, S: Socket, T> {
 impl<S: Socket, T: Store> Round<'_, S, T> {
     async fn run(&self) -> Result<Ended, Halt> {
         // With many peers, even the roots are compared one at a time.
-        let first = if self.owners.peers.turns() > 1 { Some(self.outgoing.lock().await) } else { None };
+        let first = if self.owners.peers.is_large() { Some(self.outgoing.lock().await) } else { None };
         // Only now, so that pings never queue behind a round for each peer.
         self.owners.peers.pace(self.server).await;
         let moved_before = self.pair.moved.get();

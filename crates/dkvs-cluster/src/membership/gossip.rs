@@ -54,7 +54,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
     /// failure.
     pub(super) async fn spread_view(&self) {
         let peers = &self.owners.peers;
-        let Some(first) = self.first().filter(|_| peers.ring.epoch() > 0 && peers.turns() > 1) else {
+        let Some(first) = self.first().filter(|_| peers.ring.epoch() > 0 && peers.is_large()) else {
             return;
         };
         let ping = async |server| drop(peers.ask(server, Ask::Ping, Instant::now() + ANSWER_MAX).await);

@@ -117,7 +117,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         let peers = &self.owners.peers;
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
         self.metrics.is_changing.store(peers.ring.is_changing(), Ordering::Relaxed);
-        if peers.ring.epoch() > 0 && peers.turns() == 1 {
+        if peers.ring.epoch() > 0 && !peers.is_large() {
             // Some peers may not know this view yet.
             self.meet_all(peers.others()).await;
         }
@@ -335,7 +335,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
             agreed += usize::from(matches!(answer, Some(VoteAnswer::Promised(_) | VoteAnswer::Accepted)));
             answers.extend(answer);
         }
-        if view.is_some() && peers.turns() > 1 {
+        if view.is_some() && peers.is_large() {
             // A server that has the proposal needs only a ping to learn the decision.
             let _ = timeout(ANSWER_MAX, asked.count()).await;
         }

@@ -131,7 +131,7 @@ impl<S: Socket> Peers<S> {
         let places = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(places, self.now()));
         let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval);
-        for server in next.others().filter(|_| next.turns() > 1) {
+        for server in next.others().filter(|_| next.is_large()) {
             let Some(earlier) = before.position(next.name(server)) else { continue };
             let (work, earlier) = (next.work(server), self.work(earlier));
             work.compare.is_done.set(earlier.compare.is_done.get());

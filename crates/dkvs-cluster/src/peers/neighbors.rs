@@ -51,6 +51,11 @@ impl<S: Socket> Peers<S> {
         turns(self.ring.servers().len() - 1)
     }
 
+    /// Whether there are too many peers to visit all in each interval.
+    pub(crate) fn is_large(&self) -> bool {
+        self.turns() > 1
+    }
+
     /// Whether this server may call all others in the interval with this number.
     pub(crate) fn has_turn(&self, interval: u32) -> bool {
         interval % self.turns() == u32::from(self.me.number()) % self.turns()
@@ -58,7 +63,7 @@ impl<S: Socket> Peers<S> {
 
     /// The time until a peer's next turn, if a few peers are visited in each `interval`.
     pub(crate) fn until_turn(&self, server: ServerIndex, interval: Duration) -> Duration {
-        if self.turns() == 1 {
+        if !self.is_large() {
             return interval;
         }
         let period = (interval * self.turns()).as_millis().max(1);
@@ -90,7 +95,7 @@ impl<S: Socket> Peers<S> {
 
     /// Waits until a background call to this peer may begin. A few servers cannot overload each other that way.
     pub(crate) async fn pace(&self, server: ServerIndex) {
-        if self.turns() > 1 && !self.is_neighbor(server) {
+        if self.is_large() && !self.is_neighbor(server) {
             self.pacer.wait().await;
         }
     }
@@ -99,7 +104,7 @@ impl<S: Socket> Peers<S> {
     pub(crate) fn skip_first_rounds(&self) {
         for work in self
             .others()
-            .filter(|&server| self.turns() > 1 && !self.is_neighbor(server))
+            .filter(|&server| self.is_large() && !self.is_neighbor(server))
             .map(|server| self.work(server))
         {
             work.compare.is_done.set(true);
