@@ -100,8 +100,15 @@ impl<S: Socket> Shared<S> {
     ) {
         let _closing = Closing(self);
         let mut timer = pin!(sleep_until(Instant::now() + TIMER_INTERVAL));
-        let (mut waited, mut has_work) = (Instant::now(), false);
+        let (mut waited, mut has_work, mut was_idle) = (Instant::now(), false, false);
         loop {
+            // A lone exchange, such as a ping, need not wake the thread again. A busy port keeps its timer, since arming
+            // one costs a system call.
+            if was_idle && !lock(&self.datagrams).peers.has_calls() {
+                was_idle = false;
+                let due = timer.deadline();
+                timer.set(sleep_until(due));
+            }
             let has_waited = !has_work && self.something_to_do(timer.as_mut()).await;
             if self.closed.is_cancelled() {
                 return;
@@ -116,6 +123,7 @@ impl<S: Socket> Shared<S> {
                 self.counters.retransmitted.fetch_add(repeated, Ordering::Relaxed);
                 // A new timer is armed only if calls wait for it. `reset` would wake an idle thread once more.
                 timer.set(sleep_until(began + TIMER_INTERVAL));
+                was_idle = began >= due + TIMER_INTERVAL;
             }
             if has_waited {
                 waited = began;
