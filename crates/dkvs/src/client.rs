@@ -11,7 +11,7 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
-use dkvs_net::{Addresses, Answered, CallError, CallOptions, Endpoint, Extension, Port, Socket};
+use dkvs_net::{Addresses, Answered, CallError, CallOptions, Calling, Endpoint, Extension, Port, Socket};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use futures::future::{Either, ready};
@@ -23,6 +23,7 @@ use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::progress::ProgressLimits;
 use crate::read::batching::Batching;
+use crate::read::hedging::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
 use crate::snapshot::{Asked, Chosen, Snapshot};
@@ -30,9 +31,6 @@ use crate::window::Window;
 
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
 pub(crate) const SILENCE_SHARE: u32 = 4;
-
-/// New reads avoid a server whose answer has been pending for `silence_max / OVERDUE_SHARE`.
-const OVERDUE_SHARE: u32 = 16;
 
 /// The error text for an answer of the wrong type.
 pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
@@ -69,6 +67,7 @@ struct Inner<S: Socket> {
     /// Counts gets, to spread them over a key's owners round-robin.
     reads: AtomicUsize,
     batching: Batching,
+    hedges: HedgeBudget,
     waiting_gets: WaitingGets,
     registers: Shared,
     /// The servers of this process.
@@ -121,6 +120,7 @@ impl<S: Socket> Client<S> {
             operations: AtomicU64::new(0),
             reads: AtomicUsize::new(0),
             batching: Batching::new(),
+            hedges: HedgeBudget::default(),
             waiting_gets: WaitingGets::default(),
             registers: Shared::default(),
             local: OnceLock::new(),
@@ -254,6 +254,10 @@ impl<S: Socket> Client<S> {
         &self.inner.batching
     }
 
+    pub(crate) fn hedges(&self) -> &HedgeBudget {
+        &self.inner.hedges
+    }
+
     pub(crate) fn waiting_gets(&self) -> &WaitingGets {
         &self.inner.waiting_gets
     }
@@ -265,14 +269,6 @@ impl<S: Socket> Client<S> {
     pub(crate) fn next_op(&self) -> OpId {
         let sequence = self.inner.operations.fetch_add(1, Ordering::Relaxed);
         OpId { client: self.inner.client_id, sequence }
-    }
-
-    /// The servers that a new operation avoids because earlier ones still wait for them. Reads switch early, as any
-    /// owner will do. Writes keep their coordinator longer, because writes through two coordinators may become
-    /// siblings.
-    pub(crate) fn overdue(&self, kind: QuorumKind) -> Vec<SocketAddr> {
-        let share = if kind == QuorumKind::Write { 1 } else { OVERDUE_SHARE };
-        self.inner.endpoint.overdue(self.inner.config.silence_max / share)
     }
 
     /// How long a server may be silent, out of the `time` of an operation.
@@ -288,8 +284,9 @@ impl<S: Socket> Client<S> {
         request: ClientRequest,
         options: CallOptions,
         has_failover: bool,
-    ) -> impl Future<Output = Result<Answered, CallError>> + use<S> {
-        self.call_extended(snapshot, server, request, options, has_failover, None)
+    ) -> Result<Calling<S>, CallError> {
+        let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
+        Ok(self.inner.endpoint.ask_owned(to, Request::Client(request), options).with_failover(has_failover))
     }
 
     /// As [`Client::call`], with a deadline that signs of life may extend.
@@ -302,12 +299,9 @@ impl<S: Socket> Client<S> {
         has_failover: bool,
         extension: Option<Extension>,
     ) -> impl Future<Output = Result<Answered, CallError>> + use<S> {
-        match snapshot.address_of(server) {
-            Ok(to) => {
-                let call = self.inner.endpoint.ask_owned(to, Request::Client(request), options);
-                Either::Left(call.with_failover(has_failover).with_extension(extension))
-            }
-            Err(error) => Either::Right(ready(Err(CallError::NoAddress(error)))),
+        match self.call(snapshot, server, request, options, has_failover) {
+            Ok(call) => Either::Left(call.with_extension(extension)),
+            Err(error) => Either::Right(ready(Err(error))),
         }
     }
 }

@@ -89,7 +89,7 @@ impl<S: Socket> Client<S> {
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
         let silence = self.silence(left).min(left / shares);
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
-        let servers = snapshot.candidates(task.key, n, &local, &self.overdue(task.kind));
+        let servers = snapshot.candidates(task.key, n, &local, &self.overdue(&snapshot, task.kind));
         let last = servers.last().copied();
         Candidates {
             snapshot,
@@ -148,6 +148,7 @@ where
             is_short_only,
             ..CallOptions::until(deadline)
         };
+        let began = Instant::now();
         let answered =
             self.client.call_extended(snapshot, server, request, options, has_failover, extension).await;
         self.client.window(kind).heard(&answered);
@@ -157,6 +158,7 @@ where
             }) => self.candidates.failed(server, kind, failure, maybe_done_before, attempts),
             Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
                 snapshot.trust(server);
+                self.client.note_answer(snapshot, server, began);
                 self.candidates.answered(server, (self.read)(answer), maybe_done_before, attempts)
             }
             Ok(Answered { maybe_done_before, .. }) => {

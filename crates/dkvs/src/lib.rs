@@ -81,6 +81,7 @@ mod connect;
 mod context;
 mod coordinate;
 mod deferred;
+mod distance;
 mod error;
 mod failover;
 mod follow;

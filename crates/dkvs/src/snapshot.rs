@@ -24,6 +24,7 @@ use dkvs_proto::message::client::{self as wire, Failure, OwnerAnswer, QuorumMiss
 use tokio::time::Instant;
 
 use crate::context::Context;
+use crate::distance::Distances;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, StandIn, in_words};
 use crate::lock;
 
@@ -68,6 +69,7 @@ pub(crate) struct Snapshot {
     /// Servers to ask last, and until when. Bounded by the size of the ring.
     suspects: Mutex<BTreeMap<ServerIndex, Instant>>,
     suspects_gauge: Gauge,
+    pub(crate) distances: Arc<Distances>,
 }
 
 /// The last fetch of the ring that a refused operation triggered.
@@ -109,6 +111,7 @@ impl Snapshot {
             is_sloppy: false,
             suspects,
             suspects_gauge,
+            distances: Arc::default(),
         }
     }
 
@@ -120,21 +123,30 @@ impl Snapshot {
         Self { epoch: report.view.epoch, view, defaults, is_sloppy: report.sloppy, ..untold }
     }
 
-    /// The snapshot for a newer view. Remaining servers keep their addresses, and suspects stay suspects.
+    /// The snapshot for a newer view. Remaining servers keep their addresses and distances, and suspects stay suspects.
     pub(crate) fn next(&self, ring: Ring, report: &RingReport) -> Self {
         let (before, now) = (self.ring.servers(), ring.servers());
         let addresses = self.addresses.follow(before, now);
         let still =
             |(server, until): (&ServerIndex, &Instant)| Some((now.position(&before[*server].name)?, *until));
         let suspects = lock(&self.suspects).iter().filter_map(still).collect();
-        Self { suspects: Mutex::new(suspects), ..Self::told(ring, addresses, report) }
+        let distances = Arc::new(self.distances.moved(|server| now.position(&before[server].name)));
+        Self { suspects: Mutex::new(suspects), distances, ..Self::told(ring, addresses, report) }
     }
 
     /// The same cluster with other addresses, which are in the ring's order.
     pub(crate) fn at(&self, addresses: Addresses) -> Self {
         let (ring, view) = (self.ring.clone(), self.view.clone());
         let suspects_gauge = Gauge::new(ring.servers().len());
-        Self { ring, view, addresses, suspects: Mutex::default(), suspects_gauge, ..*self }
+        Self {
+            ring,
+            view,
+            addresses,
+            suspects: Mutex::default(),
+            suspects_gauge,
+            distances: Arc::default(),
+            ..*self
+        }
     }
 
     // ---------------------------------------------------------------------------------------------- quorums
@@ -222,7 +234,7 @@ impl Snapshot {
         self.addresses.current(server)
     }
 
-    /// The candidate coordinators, best first: owners before other servers, and suspects last. During a membership
+    /// The candidate coordinators, best first: near owners before far ones, then other servers, and suspects last. During a membership
     /// change, owners in both layouts come first, then owners in the new one. At other times an owner among `local`
     /// comes first.
     pub(crate) fn candidates(
@@ -242,6 +254,8 @@ impl Snapshot {
         let ring = &*self.ring;
         let mut candidates =
             if first.iter().all(is_slow) { ring.preference_list(partition) } else { first }.to_vec();
+        let owners = n.min(candidates.len());
+        self.distances.nearest_first(&mut candidates[..owners]);
         if ring.is_changing() {
             let (owners, old) = (ring.owners(partition, n), ring.settled_owners(partition, n));
             candidates.sort_by_key(|server| (!owners.contains(server), !old.contains(server)));
@@ -267,6 +281,7 @@ impl Snapshot {
         };
         let mut layouts: Vec<_> = self.ring.layouts().iter().zip(&quorums).map(in_layout).collect();
         let mut readers: Vec<_> = Slots::on(&self.ring, partition, &quorums, None).owners().collect();
+        self.distances.nearest_first(&mut readers);
         self.slow_last(&mut readers, overdue);
         readers.retain(|reader| {
             let counts = layouts.iter_mut().filter(|(owners, needed)| *needed > 0 && owners.contains(reader));

@@ -3,6 +3,7 @@
 
 mod checkers;
 mod determinism;
+mod distance;
 mod fleet;
 mod round_trips;
 mod stops;

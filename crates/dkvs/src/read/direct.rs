@@ -14,6 +14,7 @@ use futures::{FutureExt, StreamExt};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::hedging::{Event, next_event};
 use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
@@ -38,6 +39,14 @@ pub(crate) trait Rules {
 
     /// Has `ask` put the first questions about a key. The error ends its read at once.
     fn begin(&self, key: &Bytes, ask: impl FnMut(Question)) -> Result<Self::Progress, Self::Outcome>;
+
+    /// The same question for another owner, unless the key has had a hedge. `is_allowed` spends the budget.
+    fn hedge(
+        &self,
+        progress: &mut Self::Progress,
+        late: Question,
+        is_allowed: impl FnOnce() -> bool,
+    ) -> Option<Question>;
 
     fn request(&self, question: Question, keys: impl Iterator<Item = Bytes>) -> ClientRequest;
 
@@ -117,7 +126,11 @@ impl DirectRead<'_> {
             reads.push(begun.map_err(|outcome| done(index, outcome)).ok());
         }
         let mut left = reads.iter().flatten().count();
-        let mut under_way = FuturesUnordered::new();
+        client.hedges().earn(left);
+        let (mut under_way, mut has_hedged) = (FuturesUnordered::new(), false);
+        let watch = |call, message: Packed<Question, usize>, began, may_be_late| {
+            next_event(call, may_be_late).map(move |event| (message, began, event))
+        };
         while left > 0 {
             for message in std::mem::take(&mut packer) {
                 let request =
@@ -130,13 +143,29 @@ impl DirectRead<'_> {
                 };
                 let call =
                     client.call(self.snapshot, message.key.owner, request, options, message.key.has_failover);
-                under_way.push(call.map(move |answered| (message, answered)));
+                under_way.push(watch(call, message, Instant::now(), true));
             }
-            let Some((Packed { key: question, items: indices, .. }, answered)) = under_way.next().await
-            else {
-                return;
+            let Some((message, began, event)) = under_way.next().await else { return };
+            let answered = match event {
+                Event::Ended(answered) => answered,
+                Event::Late(call) => {
+                    for &index in &message.items {
+                        let hedge =
+                            |progress| rules.hedge(progress, message.key, || client.hedges().try_spend());
+                        if let Some(question) = reads[index].as_mut().and_then(hedge) {
+                            self.pack(&mut packer, index, question, datagram);
+                            has_hedged = true;
+                        }
+                    }
+                    under_way.push(watch(Ok(call), message, began, false));
+                    continue;
+                }
             };
+            let Packed { key: question, items: indices, .. } = message;
             client.window(QuorumKind::Read).heard(&answered);
+            if answered.is_ok() {
+                client.note_answer(self.snapshot, question.owner, began);
+            }
             let mut copies = rules.copies(question.owner, answered.map(|answered| answered.answer));
             if let Ok(copies) = &copies {
                 self.learn_lengths::<R>(question, indices.len(), copies, datagram);
@@ -154,6 +183,10 @@ impl DirectRead<'_> {
                     }
                 }
             }
+        }
+        if has_hedged {
+            let stragglers = under_way.map(|(message, began, event)| (message.key.owner, began, event));
+            client.follow_stragglers(self.snapshot, stragglers);
         }
     }
 

@@ -35,6 +35,7 @@ impl OwnerOrder {
         }
         let quorum = snapshot.quorum(chosen)?;
         let mut owners = Owners::from_slice(snapshot.ring.owners_of_key(key, quorum.n()));
+        snapshot.distances.nearest_first(&mut owners);
         // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
         let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());
         let servers = snapshot.ring.servers().len();
@@ -46,6 +47,7 @@ impl OwnerOrder {
         } else if !rest.is_empty() {
             rest.rotate_left(self.turn % rest.len());
         }
+        snapshot.distances.nearest_first(&mut owners);
         if (quorum.r() > 1 || self.puts_locally)
             && let Some(at) = owners.iter().position(|owner| self.local.contains(owner))
         {

@@ -6,8 +6,8 @@
 //!                                          not equal: a server coordinates the get, with read repair
 //! ```
 //! Equal digests mean equal records, so R owners hold the values that the get returns. The client merges and writes
-//! nothing. The owners take turns, and one in the client's own process always comes first. An owner that fails is
-//! replaced by the next one. During a membership change, R owners of each layout must agree.
+//! nothing. The nearest owners take turns, and one in the client's own process always comes first. An owner that fails
+//! is replaced by the next one. During a membership change, R owners of each layout must agree.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,6 +49,9 @@ struct KeyRead {
     /// The owners that may replace one that fails, the best one last.
     spare: Owners,
     answered: Owners,
+    has_hedged: bool,
+    /// A late owner and its hedge, until one of them fails.
+    twins: Option<[ServerIndex; 2]>,
     /// The copy that has the values.
     whole: Option<OwnCopy>,
     digest: Option<EntryHash>,
@@ -78,7 +81,7 @@ impl<S: Socket> Client<S> {
             local: self.local_servers(snapshot),
             turn: self.reads().fetch_add(1, Ordering::Relaxed),
             puts_locally: self.puts_locally().load(Ordering::Relaxed),
-            overdue: self.overdue(QuorumKind::Read),
+            overdue: self.overdue(snapshot, QuorumKind::Read),
         };
         let read = DirectRead {
             snapshot,
@@ -122,6 +125,20 @@ impl Rules for QuorumRules<'_> {
         }
         spare.reverse();
         Ok(KeyRead { r, spare, ..KeyRead::default() })
+    }
+
+    fn hedge(
+        &self,
+        read: &mut KeyRead,
+        late: Question,
+        is_allowed: impl FnOnce() -> bool,
+    ) -> Option<Question> {
+        if read.has_hedged || read.spare.is_empty() || !is_allowed() {
+            return None;
+        }
+        let owner = read.spare.pop()?;
+        (read.has_hedged, read.twins) = (true, Some([late.owner, owner]));
+        Some(Question { owner, has_failover: true, ..late })
     }
 
     fn request(
@@ -207,7 +224,7 @@ impl KeyRead {
         if question.with_values {
             self.whole = Some(copy);
         }
-        if self.answered.len() < self.r {
+        if self.answered.len() < self.r || self.whole.is_none() {
             return Step::Wait;
         }
         // An owner that has dropped the bytes of an expired value hides it, whatever another owner's clock says.
@@ -229,6 +246,9 @@ impl KeyRead {
         question: Question,
         options: ReadOptions,
     ) -> Step<ReadOutcome> {
+        if self.twins.take_if(|twins| twins.contains(&question.owner)).is_some() {
+            return Step::Wait;
+        }
         let is_over = Instant::now() >= options.deadline;
         if let Some(owner) = self.spare.pop().filter(|_| !is_over) {
             return Step::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });

@@ -46,7 +46,10 @@ struct RegisterRules<'a> {
 /// One register's progress towards its quorum.
 struct Reading<'a> {
     group: &'a Group,
+    /// The answers that are still needed. A hedge adds none.
     unanswered: usize,
+    /// The owner for a hedge.
+    spare: Option<ServerIndex>,
     tally: Tally,
     /// The answer of the owner that has run the command.
     held: Option<(Held, Hint)>,
@@ -112,7 +115,8 @@ impl<S: Socket> Client<S> {
         let turn = self.reads().fetch_add(1, Ordering::Relaxed) % servers.len();
         servers.rotate_left(turn);
         servers.sort_by_key(|server| !local.contains(server));
-        snapshot.slow_last(&mut servers, &self.overdue(QuorumKind::Read));
+        snapshot.distances.nearest_first(&mut servers);
+        snapshot.slow_last(&mut servers, &self.overdue(snapshot, QuorumKind::Read));
         let read = DirectRead {
             snapshot,
             keys: names,
@@ -145,15 +149,27 @@ impl<'a> Rules for RegisterRules<'a> {
             (*self.command == *FETCH_TIMED).then(|| likely_proposer(self.snapshot, group)).flatten();
         let others =
             self.servers.iter().filter(|&&server| group.owners.contains(&server) && Some(server) != proposer);
-        let mut asked = SmallVec::<[ServerIndex; 8]>::new();
-        for &owner in proposer.iter().chain(others) {
+        let (mut owners, mut asked) = (proposer.iter().chain(others), SmallVec::<[ServerIndex; 8]>::new());
+        for &owner in &mut owners {
             ask(Question { owner, with_values: asked.is_empty(), has_failover: true });
             asked.push(owner);
             if group.is_quorum(|owner| asked.contains(&owner)) {
                 break;
             }
         }
-        Ok(Reading { group, unanswered: asked.len(), tally: Tally::default(), held: None })
+        let spare = owners.next().copied();
+        Ok(Reading { group, unanswered: asked.len(), spare, tally: Tally::default(), held: None })
+    }
+
+    fn hedge(
+        &self,
+        reading: &mut Reading<'a>,
+        late: Question,
+        is_allowed: impl FnOnce() -> bool,
+    ) -> Option<Question> {
+        let needs_proposer = late.with_values && *self.command == *FETCH_TIMED;
+        let owner = reading.spare.take_if(|_| !needs_proposer && is_allowed())?;
+        Some(Question { owner, ..late })
     }
 
     fn request(
@@ -200,8 +216,8 @@ impl<'a> Rules for RegisterRules<'a> {
         if question.with_values {
             reading.held = Some((held, Hint::Proposer(self.snapshot.ring.id(), question.owner)));
         }
-        reading.unanswered -= 1;
-        if reading.unanswered > 0 {
+        reading.unanswered = reading.unanswered.saturating_sub(1);
+        if reading.unanswered > 0 || reading.held.is_none() {
             return Step::Wait;
         }
         let is_decided = |(held, _): &(Held, Hint)| reading.tally.has_decided(reading.group, held.ballot);

@@ -99,6 +99,8 @@ pub(crate) struct Call {
     pub(super) sign_of_life: bool,
     /// Whether some transmission was answered with `Busy`.
     pub(super) is_busy: bool,
+    /// Whether a retransmission was due, and the caller could ask another server.
+    pub(super) is_late: bool,
     pub(super) state: CallState,
 }
 
@@ -208,6 +210,16 @@ impl Call {
         self.has_lost_link = true;
         if self.is_idempotent || self.times_sent == 0 || self.sign_of_life {
             self.end(End::LinkBroken, woken);
+        }
+    }
+
+    /// Wakes a caller that could ask another server, the first time that a retransmission is due.
+    pub(super) fn note_late(&mut self, woken: &mut Woken) {
+        if let CallState::Waiting(waker) = &mut self.state
+            && self.failover_after.is_some()
+            && !std::mem::replace(&mut self.is_late, true)
+        {
+            woken.extend(waker.take());
         }
     }
 

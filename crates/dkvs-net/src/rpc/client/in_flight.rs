@@ -168,6 +168,7 @@ impl Peers {
             has_lost_link: false,
             sign_of_life: false,
             is_busy: false,
+            is_late: false,
             state: CallState::Waiting(waker.cloned()),
         });
         if self.is_closed {
@@ -234,6 +235,10 @@ impl Peers {
             }
             CallState::Over => panic!("a call was asked again after it had ended"),
         }
+    }
+
+    pub(crate) fn is_late(&self, to: SocketAddr, id: u64) -> bool {
+        self.peers.get(&to).and_then(|peer| peer.calls.get(&id)).is_some_and(|call| call.is_late)
     }
 
     /// Removes a call. The caller must drop it outside the lock, for the reason given in [`Peers::poll`].
@@ -394,6 +399,7 @@ impl Peers {
                 } else if call.sign_of_life && call.failover_after.is_some_and(|max| peer.silence >= max) {
                     call.end(End::Silent(peer.silence), woken);
                 } else if now >= call.repeat_at && (call.sign_of_life || now >= call.repeat_at + delay) {
+                    call.note_late(woken);
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));
                     repeated += u64::from(call.times_sent > 0 && call.lane != Lane::Link);

@@ -310,6 +310,14 @@ impl<S: Socket> Calling<S> {
         self.question.extension = extension;
         self
     }
+
+    /// Whether the answer is later than usual for this server, so that a hedged request may pay. The task is woken when
+    /// that happens. Only an idempotent request [with a failover](Self::with_failover) can be late.
+    #[must_use]
+    pub fn is_late(&self) -> bool {
+        let Stage::Short(InFlight { shared, to, id: Some(id) }) = &self.stage else { return false };
+        shared.with(|Datagrams { peers, .. }| peers.is_late(*to, *id))
+    }
 }
 
 impl<S: Socket> std::fmt::Debug for Calling<S> {

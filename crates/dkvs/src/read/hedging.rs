@@ -1,0 +1,98 @@
+//! Hedged requests (Dean and Barroso 2013, *The Tail at Scale*): if an owner is late, a read asks one more.
+//!
+//! An answer is late when its request is first retransmitted, which follows from the owner's usual round trips. When
+//! all owners are slow, hedges would only add to their load, so they have a budget.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Answered, CallError, Calling, Socket};
+use futures::{FutureExt, Stream, StreamExt};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::error::QuorumKind;
+use crate::snapshot::Snapshot;
+
+/// One read in so many may be hedged.
+const READS_PER_HEDGE: usize = 20;
+
+/// Hedges that can be saved up: enough for the reads under way when a server stalls.
+const SAVED_MAX: usize = 256;
+
+/// The reads that no hedge has used up yet.
+#[derive(Default)]
+pub(crate) struct HedgeBudget(AtomicUsize);
+
+impl HedgeBudget {
+    pub(super) fn earn(&self, reads: usize) {
+        if self.0.load(Ordering::Relaxed) < SAVED_MAX * READS_PER_HEDGE {
+            self.0.fetch_add(reads, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn try_spend(&self) -> bool {
+        let spend = |saved: usize| saved.checked_sub(READS_PER_HEDGE);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+    }
+}
+
+/// What a read learns about one of its calls.
+pub(super) enum Event<S: Socket> {
+    Ended(Result<Answered, CallError>),
+    /// The call goes on.
+    Late(Calling<S>),
+}
+
+/// Waits until a call ends or, if it `may_be_late`, is late.
+pub(super) async fn next_event<S: Socket>(
+    call: Result<Calling<S>, CallError>,
+    may_be_late: bool,
+) -> Event<S> {
+    let mut call = match call {
+        Ok(call) => call,
+        Err(error) => return Event::Ended(Err(error)),
+    };
+    let mut has_begun = false;
+    let ended = poll_fn(|cx| match call.poll_unpin(cx) {
+        Poll::Ready(answered) => Poll::Ready(Some(answered)),
+        Poll::Pending if std::mem::replace(&mut has_begun, true) && may_be_late && call.is_late() => {
+            Poll::Ready(None)
+        }
+        Poll::Pending => Poll::Pending,
+    });
+    ended.await.map_or_else(|| Event::Late(call), Event::Ended)
+}
+
+impl<S: Socket> Client<S> {
+    /// Lets the calls that have lost against their hedges end in the background. While they wait, other reads avoid
+    /// their owners. And their ends tell a silent owner from a far one.
+    pub(super) fn follow_stragglers(
+        &self,
+        snapshot: &Snapshot,
+        calls: impl Stream<Item = (ServerIndex, Instant, Event<S>)> + Send + 'static,
+    ) {
+        let (client, ring) = (self.clone(), snapshot.ring.id());
+        self.window(QuorumKind::Read).runtime.spawn(calls.for_each_concurrent(
+            None,
+            move |(owner, began, event)| {
+                let client = client.clone();
+                async move {
+                    let answered = match event {
+                        Event::Ended(answered) => answered,
+                        Event::Late(call) => call.await,
+                    };
+                    let snapshot = client.snapshot();
+                    match answered {
+                        _ if snapshot.ring.id() != ring => {}
+                        Ok(_) => client.note_answer(&snapshot, owner, began),
+                        Err(CallError::Absent(_) | CallError::Silent(_)) => snapshot.suspect(owner),
+                        Err(_) => {}
+                    }
+                }
+            },
+        ));
+    }
+}
