@@ -61,6 +61,12 @@ impl Distances {
         Self { measured: Mutex::new(measured), has_far: self.has_far().into() }
     }
 
+    /// The round trip to a server; zero for a near one.
+    pub(crate) fn of(&self, server: ServerIndex) -> Duration {
+        let measured = self.has_far().then(|| lock(&self.measured).get(&server).copied());
+        measured.flatten().map_or(Duration::ZERO, |it| it.round_trip)
+    }
+
     /// Sorts by distance. Servers that are about equally far keep their order.
     pub(crate) fn nearest_first(&self, servers: &mut [ServerIndex]) {
         if !self.has_far() {

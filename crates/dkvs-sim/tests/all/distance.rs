@@ -95,6 +95,19 @@ fn a_record_is_sent_to_a_far_owner_once() -> Result<()> {
 }
 
 #[test]
+fn a_far_proposer_has_time_to_prepare_a_change() -> Result<()> {
+    run(3, async |fleet| {
+        // The way there and a prepare take longer than a near server may be silent.
+        let round_trip = Duration::from_millis(150);
+        set_last(fleet, Link::Slow(round_trip / 2));
+        let add = |key| async { fleet.client(0).register(1, key).add(1).await };
+        let times = times(add).await?;
+        assert!(times[KEYS / 2..].iter().all(|&time| time < round_trip * 4), "{times:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_read_asks_one_more_owner_if_one_stalls() -> Result<()> {
     for is_register in [false, true] {
         run(3, async |fleet| {

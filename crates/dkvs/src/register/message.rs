@@ -71,7 +71,7 @@ impl<S: Socket> Client<S> {
 
     pub(super) async fn send_commands(
         &self,
-        Destination { snapshot, owner, timeout }: &Destination,
+        Destination { snapshot, owner, timeout, was_late }: &Destination,
         passed_over: &[ServerIndex],
         commands: Vec<Order>,
         deadline: Instant,
@@ -79,8 +79,11 @@ impl<S: Socket> Client<S> {
     ) -> Result<Vec<Outcome>, CallError> {
         let len = commands.len();
         let left = deadline.saturating_duration_since(Instant::now());
+        // The lease lasts as long as the server may be silent, and must outlast the way there and a prepare.
+        let silence = self.silence(*timeout);
+        let leeway = if *was_late { silence } else { (snapshot.distances.of(*owner) * 2).min(silence) };
         let options = CallOptions {
-            silence: Some(self.silence(*timeout)),
+            silence: Some(silence + leeway),
             passed_on: commands.iter().any(|command| command.action.is_first_copy()),
             ..CallOptions::until(deadline)
         };
@@ -92,9 +95,11 @@ impl<S: Socket> Client<S> {
             orders: commands,
         });
         let has_failover = snapshot.ring.servers().len() > 1;
+        let began = Instant::now();
         let answered = self.call_extended(snapshot, *owner, request, options, has_failover, extension).await;
         self.window(QuorumKind::Write).heard(&answered);
         let Answered { answer, maybe_done_before, .. } = answered?;
+        self.note_answer(snapshot, *owner, began);
         let mut outcomes = match answer {
             Answer::Client(ClientAnswer::Proposed(outcomes)) if outcomes.len() == len => outcomes,
             Answer::Client(ClientAnswer::Failed(Failure::Refused(refusal))) => {

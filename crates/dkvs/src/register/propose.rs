@@ -57,6 +57,7 @@ struct Submission<'a, S: Socket> {
     hint: Option<Hint>,
     /// Whether the next attempt may share its message.
     is_batched: bool,
+    was_late: bool,
     route: Route,
 }
 
@@ -96,7 +97,7 @@ impl<S: Socket> Register<S> {
         let snapshot = self.client.with_registers(self.client.allow_for_start(attempts.deadline)).await;
         attempts.set_extension(self.client.extension(start, self.timeout));
         let route = self.route(snapshot.map_err(|error| attempts.unless_done(error))?, hint);
-        let mut submission = Submission { register: self, action, hint, is_batched, route };
+        let mut submission = Submission { register: self, action, hint, is_batched, was_late: false, route };
         self.client.fail_over(&mut submission, &mut attempts).await
     }
 
@@ -154,7 +155,8 @@ impl<S: Socket> Operation for Submission<'_, S> {
     async fn attempt(&mut self, owner: ServerIndex, attempts: &mut Attempts) -> Attempt<Executed> {
         let Register { client, name, timeout } = self.register;
         let Route { snapshot, passed_over, .. } = &self.route;
-        let to = || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout };
+        let to =
+            || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
         let mut command = Order { name: name.clone(), action: self.action.clone() };
         if let Action::Commit { has_your_time, .. } = &mut command.action {
             *has_your_time = self.hint == Some(Hint::Proposer(snapshot.ring.id(), owner));
@@ -214,6 +216,7 @@ impl<S: Socket> Submission<'_, S> {
                 if outcome == Outcome::Interrupted {
                     self.may_be_done(attempts);
                 }
+                self.was_late |= outcome == Outcome::Late;
                 self.report(owner, OwnerReport::TimedOut, attempts);
                 pause(RETRY_PAUSE, attempts).await;
                 self.route.next = Some(owner);

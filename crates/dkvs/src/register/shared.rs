@@ -40,6 +40,8 @@ pub(super) struct Destination {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) owner: ServerIndex,
     pub(super) timeout: Duration,
+    /// Whether the command's lease has run out at a proposer before. Such a command goes alone.
+    pub(super) was_late: bool,
 }
 
 impl PartialEq for Destination {
