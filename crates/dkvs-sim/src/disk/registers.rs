@@ -21,6 +21,11 @@ impl Disk {
         copies(&self.lock().visible).map(|(_, name, value)| (name, held(value))).collect()
     }
 
+    /// Returns whether a register lies in a block of which not even the keys can be read.
+    pub(crate) fn has_lost_name(&self, register: &Name) -> bool {
+        copies(&self.lock().visible).any(|(_, name, value)| name == *register && value == UNREADABLE)
+    }
+
     /// Damages the copy of some register, if there is one. Returns the register.
     pub(crate) fn spoil_register(&self, how: Spoil) -> Option<Name> {
         let mut platter = self.lock();

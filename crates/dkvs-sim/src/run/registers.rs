@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use dkvs_core::ring::ServerIndex;
+
 use super::{LOOK_PAUSE, Run, WIND_UP};
 use crate::clock::SkewedClock;
 use crate::history::registers::{Census, Held};
@@ -62,6 +64,12 @@ impl Run {
             census.registers = self.shared.register_census().registers;
             // The auditor does not change the registers of Redis clients.
             census.registers.retain(|name, _| name.db != REDIS_DB);
+            // A register that only one owner has accepted was never decided. If that loses its name, nobody can repair it.
+            census.registers.retain(|name, copies| {
+                let has_lost_name =
+                    |owner: &ServerIndex| self.shared.servers[owner.as_usize()].disk.has_lost_name(name);
+                !(copies.held.len() == 1 && copies.held.keys().all(has_lost_name))
+            });
             // Without a scrub, a corrupt copy stays unnoticed while its server has the register in memory.
             for copies in census.registers.values_mut().filter(|_| self.shared.plan.scrub.0 == 0) {
                 copies.owners.retain(|owner| copies.held.get(owner) != Some(&Held::Damaged));
