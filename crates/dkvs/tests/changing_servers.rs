@@ -65,7 +65,10 @@ impl World {
             Request::Client(ClientRequest::Get(Get { ring, .. })) => *ring,
             _ => own,
         };
-        self.heard.push((port, request.clone(), asked_for == own));
+        // On a slow machine the client measures its distance.
+        if !matches!(&request, Request::Client(ClientRequest::ReadMany(probe)) if probe.keys.is_empty()) {
+            self.heard.push((port, request.clone(), asked_for == own));
+        }
         if asked_for != own {
             if let Some(left) = &mut self.refusals_left {
                 *left -= 1;
