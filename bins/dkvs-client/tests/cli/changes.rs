@@ -33,7 +33,8 @@ fn cluster_status_lists_all_servers() {
     );
     assert!(lines[0].ends_with(": 3 servers; 3 copies of each key"), "{status:?}");
     for (line, name) in lines[2..].iter().zip(&cluster.names) {
-        assert!(line.starts_with(&name.ring_text()) && line.ends_with(" up"), "{status:?}");
+        let has_state_and_share = line.split_whitespace().rev().take(2).eq(["100.0%", "up"]);
+        assert!(line.starts_with(&name.ring_text()) && has_state_and_share, "{status:?}");
     }
     let json = cluster.run("cluster status --json").json();
     assert_eq!((&json["is_changing"], &json["servers"][2]["state"]), (&false.into(), &"up".into()), "{json}");
