@@ -32,6 +32,7 @@ use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::{self, select_all};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
@@ -41,6 +42,9 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// A witness that is silent for this long counts as down.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// The first questions after a start go to so many witnesses at once. They are not paced, because votes wait for them.
+const WITNESSES_AT_ONCE: usize = 8;
 
 /// Servers that start together have met by then.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
@@ -105,7 +109,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
                 sleep(peers.until_turn(server, self.config.ping_interval * TURN_PINGS)).await;
             }
             while self.owners.replica.voting() == Voting::Yes {
-                if peers.is_up(server) && self.testimony_of(server).await == Testimony::Confirms {
+                if peers.is_up(server) && self.is_witness(server).await {
                     let count = self.vote_count();
                     if count.count > told {
                         let ask = Ask::Register(RegisterAsk::Count(count));
@@ -137,15 +141,20 @@ impl<S: Socket, T: Store> Registers<S, T> {
     async fn hear_witnesses(&self) {
         let (peers, replica) = (&self.owners.peers, &self.owners.replica);
         let testimonies = &self.disk_check.testimonies;
+        let first_round = &Semaphore::new(WITNESSES_AT_ONCE);
         let attempts = |server: ServerIndex| {
             Box::pin(stream::unfold(None, move |last| async move {
-                match last {
+                let _permit = match last {
                     Some(Testimony::Confirms) => return None,
                     Some(Testimony::Awaited | Testimony::Absent) => {
                         sleep(peers.stretched(server, ASK_PAUSE)).await;
+                        peers.visit(server).await
                     }
-                    None => {}
-                }
+                    None if peers.is_large() && !peers.is_neighbor(server) => {
+                        first_round.acquire().await.ok()
+                    }
+                    None => None,
+                };
                 let testimony = self.testimony_of(server).await;
                 testimonies.borrow_mut()[server.as_usize()] = testimony;
                 Some(((), Some(testimony)))
@@ -157,6 +166,14 @@ impl<S: Socket, T: Store> Registers<S, T> {
             if is_confirmed(&all, replica.may_be_copy()) && self.has_close_one_confirmed() {
                 return replica.confirm_counter(0);
             }
+        }
+    }
+
+    /// Whether a server has confirmed the disk. If not, it is asked in the background.
+    async fn is_witness(&self, server: ServerIndex) -> bool {
+        self.has_confirmed(server) || {
+            let _visit = self.owners.peers.visit(server).await;
+            self.testimony_of(server).await == Testimony::Confirms
         }
     }
 
@@ -182,7 +199,6 @@ impl<S: Socket, T: Store> Registers<S, T> {
             Ok(_) => Err(Testimony::Absent),
             Err(testimony) => Err(testimony),
         };
-        let _visit = peers.visit(server).await;
         let heard = ask_counter().await?;
         if heard > replica.vote_counter_due() {
             replica.lose_vote();

@@ -61,6 +61,20 @@ fn all_servers_learn_of_a_failure_and_its_end_also_if_its_neighbors_share_it() -
 }
 
 #[test]
+fn a_restarted_server_does_not_ask_far_witnesses_one_by_one() -> Result<()> {
+    run(SERVERS, async |fleet| {
+        let round_trip = Duration::from_millis(100);
+        fleet.divide(|server| server == 7, Link::Slow(round_trip / 2));
+        let disk = fleet.kill(7).await;
+        fleet.start(7, disk).await?;
+        sleep(round_trip * u32::from(SERVERS)).await;
+        let status = fleet.client(7).register_status(ServerIndex::new(7)).await?;
+        assert_eq!(status.map(|status| status.voting), Some(Voting::Yes));
+        Ok(())
+    })
+}
+
+#[test]
 fn only_the_smaller_side_of_a_network_partition_sends_its_clients_away() -> Result<()> {
     run(SERVERS, async |fleet| {
         for link in [Link::Cut, Link::Whole] {
