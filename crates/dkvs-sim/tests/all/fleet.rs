@@ -63,6 +63,9 @@ fn all_servers_learn_of_a_failure_and_its_end_also_if_its_neighbors_share_it() -
 #[test]
 fn a_restarted_server_does_not_ask_far_witnesses_one_by_one() -> Result<()> {
     run(SERVERS, async |fleet| {
+        // After a round of tombstone GC, the first peer that answers confirms the disk's GC count.
+        fleet.client(0).delete("key").await?;
+        sleep(200 * SECOND).await;
         let round_trip = Duration::from_millis(100);
         fleet.divide(|server| server == 7, Link::Slow(round_trip / 2));
         let disk = fleet.kill(7).await;
