@@ -10,6 +10,7 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
@@ -18,7 +19,7 @@ use dkvs_net::scripted::{Heard, Message, Scripted};
 use dkvs_net::{Port, Socket};
 use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};
+use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, List, Put, PutBody, Read, ReadMany,
 };
@@ -297,6 +298,8 @@ fn requests() -> Vec<(Role, Request)> {
         propose(Action::Read("".into())),
         Request::Client(ClientRequest::ReadRegisters(registers)),
         Request::Client(ClientRequest::ListRegisters { list: list.clone(), db: 1 }),
+        Request::Client(ClientRequest::ScopedGet(get.clone(), Scoped::default())),
+        Request::Admin(AdminRequest::Ring.aware()),
         Request::Client(ClientRequest::Get(get)),
         Request::Client(ClientRequest::Read(read)),
         Request::Client(ClientRequest::List(list)),
@@ -313,6 +316,10 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Recover { epoch, lost: Vec::new() },
         AdminRequest::Registers,
         AdminRequest::RegisterCounts,
+        AdminRequest::Lag,
+        AdminRequest::Cluster.aware(),
+        AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
+        AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
         AdminRequest::ExplainRegister { ring, name: key.into() },
         AdminRequest::RecoverRegisters { epoch },
     ];
@@ -334,12 +341,17 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Counts(Vec::new()),
         Ask::CountOf(disk),
         Ask::Suspects(Vec::new()),
+        Ask::Quiet,
+        Ask::Relay { entries: Vec::new(), durability, cause, copies: 0 },
         Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
         Ask::Register(RegisterAsk::CountOf(disk)),
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
     let mut requests = vec![(Role::Write, put(ring, 1)), (Role::Server, propose(Action::Settle))];
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Publish(Vec::new())))));
+    requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Spread(Vec::new())))));
+    let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
+    requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
     requests.extend(changes.map(|action| (Role::Write, propose(action))));
     requests.extend(reads.into_iter().map(|request| (Role::Read, request)));
     requests.extend(admin.into_iter().map(|request| (Role::Admin, Request::Admin(request))));
@@ -360,7 +372,10 @@ fn place(request: &Request) -> usize {
             ClientRequest::ReadRegisters(_) => 28,
             ClientRequest::ListRegisters { .. } => 29,
             ClientRequest::FrontEnd(FrontEndAsk::Publish(_)) => 39,
+            ClientRequest::FrontEnd(FrontEndAsk::Spread(_)) => 44,
             ClientRequest::FrontEnd(_) => 40,
+            ClientRequest::ScopedPut(..) => 45,
+            ClientRequest::ScopedGet(..) => 46,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -382,6 +397,11 @@ fn place(request: &Request) -> usize {
             AdminRequest::ExplainRegister { .. } => 36,
             AdminRequest::RecoverRegisters { .. } => 37,
             AdminRequest::RegisterCounts => 42,
+            AdminRequest::Aware(AboutView::Ring) => 47,
+            AdminRequest::Aware(AboutView::Cluster) => 48,
+            AdminRequest::Aware(AboutView::Change(_)) => 49,
+            AdminRequest::Aware(AboutView::Recover { .. }) => 50,
+            AdminRequest::Lag => 51,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -402,6 +422,8 @@ fn place(request: &Request) -> usize {
             Ask::MergeExtra { .. } => 27,
             Ask::Register(_) => 38,
             Ask::Suspects(_) => 43,
+            Ask::Relay { .. } => 52,
+            Ask::Quiet => 53,
         },
     }
 }

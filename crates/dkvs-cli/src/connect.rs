@@ -48,7 +48,13 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Finds the ring and checks the quorums against it.
     pub(crate) async fn open(common: &Common) -> Result<Self, Failure> {
-        let client = connect(common).await?;
+        let mut client = connect(common).await?;
+        if let Some(name) = &common.datacenter {
+            client.set_datacenter(name).await?;
+        }
+        if let Some(scope) = common.scope {
+            client = client.in_scope(scope);
+        }
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
         let (timeout, value_len_max) = (common.timeout, config(common).value_len_max);
@@ -86,8 +92,12 @@ impl Cluster {
         self.value_len_max
     }
 
-    /// Copies of each key.
+    /// Copies of each key, in all datacenters together.
     pub(crate) fn n(&self) -> usize {
+        let ring = self.client.ring();
+        if ring.datacenters().len() > 1 {
+            return ring.copies();
+        }
         self.client.quorum(None, None, None).map_or(1, Quorum::n)
     }
 }

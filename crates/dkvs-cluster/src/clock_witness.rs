@@ -1,4 +1,6 @@
 //! Asks peers for the time before expired values are dropped, so that one fast clock cannot destroy data.
+//!
+//! The clocks of a datacenter may be wrong together, so the witnesses are in another one, if there is one.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -25,7 +27,9 @@ pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
     if peers.others().next().is_none() {
         return Some(WallMs::MAX);
     }
-    let witnesses = candidates(&peers).into_iter().filter(|server| peers.is_up(*server)).take(WITNESSES);
+    let far: Vec<_> = peers.successors().filter(|&server| peers.is_far(server)).collect();
+    let witnesses = if far.is_empty() { candidates(&peers) } else { far };
+    let witnesses = witnesses.into_iter().filter(|server| peers.is_up(*server)).take(WITNESSES);
     join_all(witnesses.map(|server| time_of(&peers, server))).await.into_iter().flatten().max()
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::{Db0, Wish};
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};
 use dkvs_net::{Addresses, EndpointConfig};
@@ -39,6 +40,8 @@ pub struct ServerConfig {
     pub quorum: Quorum,
     /// Whether clients use sloppy quorums by default.
     pub sloppy: bool,
+    /// The scope of the requests that choose none.
+    pub scope: Scope,
     /// How durable a write is before it is acknowledged.
     pub durability: Durability,
     /// Free disk bytes required for puts. Below a quarter of this, no record is written. 0 for no limit.
@@ -118,6 +121,7 @@ impl ServerConfig {
             is_joining: false,
             quorum,
             sloppy: false,
+            scope: Scope::default(),
             durability: Durability::Fsync,
             disk_free_bytes_min: 256 << 20,
             scrub_bytes_per_s: 4 << 20,

@@ -24,6 +24,7 @@ use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
 use dkvs_net::Socket;
+use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
@@ -65,6 +66,7 @@ pub(crate) struct Published(Mutex<Findings>);
 pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
+    pub(crate) lags: Vec<LagReport>,
     /// Servers that answered by UDP and not by TCP in the last round of probes.
     tcp_blocked: BTreeSet<ServerName>,
 }
@@ -126,7 +128,7 @@ pub(crate) async fn watch<S: Socket, T: Store>(monitor: impl Fn() -> Monitor<S, 
 impl<S: Socket, T: Store> Monitor<S, T> {
     /// Computes the state, publishes it, and logs a change.
     pub(crate) fn check(&self) -> Health {
-        let Owners { peers, replica, clock } = &*self.owners;
+        let Owners { peers, replica, clock, .. } = &*self.owners;
         let blocked = self.published.lock().tcp_blocked.clone();
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
         // A joining server briefly knows no cluster after it starts. That is not a fault.
@@ -157,6 +159,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
         let before = {
             let mut findings = self.published.lock();
             findings.certificate_expires = facts.certificate_expires;
+            findings.lags = self.owners.lag();
             std::mem::replace(&mut findings.health, health.clone()).state
         };
         if health.state != before {

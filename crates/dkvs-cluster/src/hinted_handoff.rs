@@ -10,6 +10,8 @@
 //!
 //! After a membership change, the target may have left or no longer own the key. The hint may be the only copy of a
 //! write, so it then goes to all current owners.
+//!
+//! Hints for another datacenter go [in batches](crate::datacenters::hints).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,6 +23,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
 use dkvs_replica::{Hint, ReplicaError, Target, Terms};
 use dkvs_storage::Store;
@@ -28,6 +31,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::datacenters;
 use crate::owners::Owners;
 
 /// The largest window of hints in flight to one target. Overload or a timeout shrinks the window to 1, and each
@@ -63,7 +67,10 @@ pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>
 pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: ServerIndex) {
     let Owners { peers, replica, .. } = &*owners;
     let target = peers.target(server);
-    let may_go = || peers.is_up(server) || !peers.ring.stays(server);
+    let is_far = peers.is_far(server);
+    let may_relay = |other| !peers.ring.is_far(other, server) && peers.is_up(other);
+    let may_go =
+        || peers.is_up(server) || !peers.ring.stays(server) || is_far && peers.others().any(may_relay);
     let news = &peers.work(server).hinted_handoff;
     let mut in_flight_max = IN_FLIGHT_MAX;
     let mut refused_retry = RETRY;
@@ -74,11 +81,15 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: S
             continue;
         }
         // Boxed, because each peer has such a task, and most of them sleep.
-        let pass =
-            Box::pin(all(&owners, Some(server), target, &mut in_flight_max)).await.unwrap_or_else(|error| {
-                tracing::warn!(server = %peers.name(server), %error, "cannot deliver hints; trying again");
-                Pass::Stuck
-            });
+        let pass = if is_far {
+            Box::pin(datacenters::hints::all(&owners, server, target)).await
+        } else {
+            Box::pin(all(&owners, Some(server), target, &mut in_flight_max)).await
+        };
+        let pass = pass.unwrap_or_else(|error| {
+            tracing::warn!(server = %peers.name(server), %error, "cannot deliver hints; trying again");
+            Pass::Stuck
+        });
         match pass {
             Pass::Delivered => refused_retry = RETRY,
             Pass::Refused => {
@@ -90,7 +101,7 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: S
     }
 }
 
-enum Pass {
+pub(crate) enum Pass {
     Delivered,
     /// Some hints were refused permanently, and the rest were acknowledged.
     Refused,
@@ -138,7 +149,9 @@ async fn all<S: Socket, T: Store>(
     }
 }
 
-enum Delivery {
+/// From the best to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Delivery {
     Done,
     /// Refused permanently. The hint is kept, and delivery of the others continues.
     Refused,
@@ -148,7 +161,7 @@ enum Delivery {
     GiveUp,
 }
 
-async fn one<S: Socket, T: Store>(
+pub(crate) async fn one<S: Socket, T: Store>(
     owners: &Rc<Owners<S, T>>,
     server: Option<ServerIndex>,
     target: Target,
@@ -165,24 +178,35 @@ async fn one<S: Socket, T: Store>(
         replica.load_hints(Some(target), &key).await?;
         let commit = replica.hint_delivered(target, &key, None, Terms::BACKGROUND.durability)?;
         replica.done(commit).await?;
-        server.iter().for_each(|&server| peers.work(server).compare.request());
+        if let Some(server) = server {
+            peers
+                .far_datacenter(server)
+                .inspect(|datacenter| owners.lags.dropped(datacenter, Instant::now()));
+            peers.work(server).compare.request();
+        }
         return Ok(Delivery::Done);
     };
     let fingerprint = EntryHash::of(&key, &record);
-    let terms = Terms { durability, ..Terms::BACKGROUND };
+    let terms = Terms { durability, ..owners.catch_up() };
     let bytes = Bytes::from(record::to_vec(&record));
     let mut receivers = hint_receivers(&peers.ring, server, &key);
     if !peers.ring.is_first_layout() && receivers.last().is_some_and(|&last| !peers.ring.owns(last, &key)) {
         // The target may no longer own the key. It gets an extra copy only if a put asked for one.
         let copies = replica.fetch(&key).await?.entry().copies;
         receivers.retain(|&to| {
-            peers.ring.owns(to, &key) || peers.ring.owners_of_key(&key, copies.into()).contains(&to)
+            peers.ring.owns(to, &key) || peers.ring.holders(&key, copies.into()).any(|holder| holder == to)
         });
     }
     // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
     for to in receivers {
-        let merged = owners.merge(to, key.clone(), bytes.clone(), terms, Instant::now() + ANSWER_MAX);
-        let Err(reason) = merged.await else { continue };
+        let (entry, deadline) =
+            (Entry { key: key.clone(), record: bytes.clone() }, Instant::now() + ANSWER_MAX);
+        let merged = if to == peers.me {
+            owners.merge(to, entry.key, entry.record, terms, deadline).await.map(drop)
+        } else {
+            owners.deliver(to, vec![entry], terms, deadline).await
+        };
+        let Err(reason) = merged else { continue };
         tracing::debug!(?server, ?reason, "a hint was not acknowledged");
         return Ok(match reason {
             OwnerAnswer::Refused(Refusal::Overloaded) => {

@@ -17,6 +17,7 @@
 //! | `register`           |        | linearizable keys: proposer and acceptor of CASPaxos            |
 //! | `hinted_handoff`     | §4.6   | delivers the writes that an owner missed                        |
 //! | `anti_entropy`       | §4.7   | finds and repairs all other differences with Merkle trees       |
+//! | `datacenters`        | §4.6   | carries each record across to another datacenter once           |
 //! | `membership`         | §4.9   | adds, removes and replaces servers                              |
 //! | `tombstone_gc`       |        | removes a tombstone once no older value can return              |
 //! | `corruption_repair`  |        | restores corrupt records from the other owners                  |
@@ -42,6 +43,8 @@ mod register;
 mod hinted_handoff;
 
 mod anti_entropy;
+
+mod datacenters;
 
 mod membership;
 

@@ -122,6 +122,11 @@ impl Source for Metrics {
             "How far this server's clock is ahead of the median of its own and its peers'. Negative if it is behind.",
             Value::Gauge(if error_ms < 0 { -error_s } else { error_s }),
         ));
+        metrics.extend(self.health.lock().lags.iter().map(|lag| {
+            let help = "Age of this server's oldest write that another datacenter may lack.";
+            let lag_s = Value::Gauge(to_f64(lag.lag_ms) / 1_000.0);
+            Metric::new("datacenter_lag_seconds", help, lag_s).label("datacenter", &lag.datacenter)
+        }));
         metrics.extend(self.health.lock().certificate_expires.map(|time| {
             let help = "When the certificate of the process expires, in seconds since 1970.";
             gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)
@@ -174,12 +179,14 @@ impl ClientReply {
     pub(crate) fn new(reply: Responder, request: &ClientRequest, metrics: &Arc<Metrics>) -> Self {
         let operation = match request {
             ClientRequest::Put(Put { forwarded: true, .. })
+            | ClientRequest::ScopedPut(Put { forwarded: true, .. }, _)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Propose(_)
             | ClientRequest::FrontEnd(_) => None,
-            ClientRequest::Put(Put { body: PutBody::Value(_), .. }) => Some(Operation::Put),
-            ClientRequest::Put(Put { body: PutBody::Tombstone, .. }) => Some(Operation::Delete),
-            ClientRequest::Get(_) => Some(Operation::Get),
+            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
+                Some(if put.body == PutBody::Tombstone { Operation::Delete } else { Operation::Put })
+            }
+            ClientRequest::Get(_) | ClientRequest::ScopedGet(..) => Some(Operation::Get),
             ClientRequest::Read(Read { with_values: true, .. })
             | ClientRequest::ReadMany(ReadMany { with_values: true, .. }) => Some(Operation::Read),
             ClientRequest::Read(Read { with_values: false, .. })

@@ -1,25 +1,30 @@
 //! One interface to any server's copy of a key, so that callers need not distinguish local from remote.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::Dot;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
+use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Replica, ReplicaError, Terms};
 use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
+use crate::datacenters::lag::{Crossing, Lags};
 use crate::deadline::CallDeadline;
 use crate::peers::{Peers, another_question};
 
@@ -33,6 +38,16 @@ pub(crate) struct Owners<S: Socket, T> {
     pub(crate) peers: Rc<Peers<S>>,
     pub(crate) replica: Rc<Replica<T>>,
     pub(crate) clock: Rc<Clock>,
+    pub(crate) lags: Rc<Lags>,
+    /// The longest timeout of a background call with records.
+    pub(crate) call_max: Duration,
+}
+
+/// The answer of a [relay](crate::datacenters::relay).
+#[derive(Default)]
+pub(crate) struct Relayed {
+    pub(crate) holders: Vec<ServerIndex>,
+    pub(crate) missed: Vec<Dot>,
 }
 
 pub(crate) enum Copy {
@@ -76,6 +91,76 @@ impl<S: Socket, T: Store> Owners<S, T> {
             Ask::MergeMany { entries, durability, cause }
         };
         merged(self.peers.ask(server, ask, deadline).await?)
+    }
+
+    /// Has a server merge records, and spread them to the other owners in its datacenter.
+    pub(crate) async fn relay(
+        &self,
+        server: ServerIndex,
+        entries: Vec<Entry>,
+        Terms { durability, cause, copies }: Terms,
+        deadline: impl Into<CallDeadline>,
+    ) -> Result<Relayed, OwnerAnswer> {
+        match self.peers.ask(server, Ask::Relay { entries, durability, cause, copies }, deadline).await {
+            Ok(ReplicaAnswer::Relayed { holders, missed }) => Ok(Relayed { holders, missed }),
+            Ok(_) => Err(another_question()),
+            Err(reason) => {
+                if !matches!(reason, OwnerAnswer::Refused(Refusal::Overloaded | Refusal::WrongRing { .. })) {
+                    self.peers.work(server).failed_as_relay.set(Some(Instant::now()));
+                }
+                Err(reason)
+            }
+        }
+    }
+
+    /// Has a remote server merge records that it has missed. A far one relays them.
+    pub(crate) async fn deliver(
+        &self,
+        server: ServerIndex,
+        entries: Vec<Entry>,
+        terms: Terms,
+        deadline: Instant,
+    ) -> Result<(), OwnerAnswer> {
+        if self.peers.is_far(server) {
+            return self.relay(server, entries, terms, deadline).await.map(drop);
+        }
+        self.merge_many(server, entries, terms, deadline).await.map(drop)
+    }
+
+    /// The terms for hints and anti-entropy.
+    pub(crate) fn catch_up(&self) -> Terms {
+        let cause = if self.peers.ring.has_datacenters() { Cause::CatchUp } else { Cause::Background };
+        Terms { cause, ..Terms::BACKGROUND }
+    }
+
+    /// Sorts records by the other servers of this datacenter that hold their keys.
+    pub(crate) fn near_shares(&self, entries: &[Entry], copies: u16) -> BTreeMap<ServerIndex, Vec<Entry>> {
+        let (peers, mut shares) = (&self.peers, BTreeMap::<_, Vec<_>>::new());
+        for entry in entries {
+            let holders = peers.ring.all_holders(Partition::of_key(&entry.key), copies).into_iter();
+            let near = holders.filter(|&holder| holder != peers.me && !peers.is_far(holder));
+            near.for_each(|holder| shares.entry(holder).or_default().push(entry.clone()));
+        }
+        shares
+    }
+
+    /// Counts a write that is on its way to a server in the lag of that datacenter.
+    pub(crate) fn crossing(&self, to: ServerIndex, since: Instant) -> Option<Crossing> {
+        self.lags.begin(self.peers.far_datacenter(to)?, since)
+    }
+
+    pub(crate) fn lag(&self) -> Vec<LagReport> {
+        self.lags.report(|target| self.replica.hints_for(target).hints > 0)
+    }
+
+    /// What this server knows of a key as a stand-in: its hints, and its record if it is an owner in another datacenter.
+    pub(crate) async fn stand_in_record(&self, key: &Bytes) -> Result<Record, ReplicaError> {
+        let (mut record, ring) = (self.replica.fetch_hints(key).await?, &self.peers.ring);
+        if ring.datacenters().len() > 1 && ring.owns(self.peers.me, key) {
+            let own = Some(self.replica.fetch(key).await?.entry()).filter(|own| !own.is_incomplete);
+            record.merge(&own.ok_or(ReplicaError::Damaged)?.record);
+        }
+        Ok(record)
     }
 
     async fn merge_here(&self, key: &Bytes, record: &Bytes, terms: Terms) -> Result<Vec<Dot>, ReplicaError> {
@@ -136,6 +221,8 @@ impl<S: Socket, T: Store> Owners<S, T> {
             | ReplicaAnswer::View(_)
             | ReplicaAnswer::Vote(_)
             | ReplicaAnswer::Voted { .. }
+            | ReplicaAnswer::Relayed { .. }
+            | ReplicaAnswer::Quiet(_)
             | ReplicaAnswer::Count { .. } => Err(another_question()),
         }
     }
@@ -148,7 +235,7 @@ impl<S: Socket, T: Store> Owners<S, T> {
         deadline: impl Into<CallDeadline>,
     ) -> Result<Record, OwnerAnswer> {
         if server == self.peers.me {
-            return self.here(deadline, self.replica.fetch_hints(&key)).await;
+            return self.here(deadline, self.stand_in_record(&key)).await;
         }
         let answer = self.peers.ask(server, Ask::FetchHints { key }, deadline).await?;
         let ReplicaAnswer::Record(record) = answer else { return Err(another_question()) };
@@ -201,6 +288,9 @@ impl<S: Socket, T: Store> Owners<S, T> {
         terms: Terms,
         lease: &Lease,
     ) -> Merging {
+        if terms.cause == Cause::CatchUp {
+            self.peers.far.caught_up(record.len());
+        }
         let terms = self.terms_here(key, terms);
         self.replica.merge(key, &self.received(from, record)?, terms, lease)
     }

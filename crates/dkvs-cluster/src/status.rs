@@ -14,7 +14,8 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{
-    AdminAnswer, AdminRequest, HintReport, KeyReport, PeerReport, RingReport, SiblingReport, StatusReport,
+    AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, PeerReport, RingReport,
+    ScopedDefaults, SiblingReport, StatusReport,
 };
 use dkvs_proto::message::health::HealthState;
 use dkvs_proto::message::register::RegisterReport;
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 
 use crate::anti_entropy;
 use crate::config::ServerConfig;
+use crate::datacenters::turns::ALL_AFTER;
 use crate::exclusion::Exclusion;
 use crate::health::Monitor;
 use crate::membership::Membership;
@@ -46,9 +48,24 @@ pub(crate) struct Status<S: Socket, T> {
 
 impl<S: Socket, T: Store> Status<S, T> {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
+        let (request, is_aware) = match request {
+            AdminRequest::Aware(request) => (request.into(), true),
+            request => (request, false),
+        };
         match request {
+            AdminRequest::Ring
+            | AdminRequest::Cluster
+            | AdminRequest::Change(_)
+            | AdminRequest::Recover { .. }
+                if !is_aware && self.membership.views.view().has_datacenters() =>
+            {
+                AdminAnswer::Refused(Refusal::Invalid(NEEDS_DATACENTERS.into()))
+            }
+            AdminRequest::Aware(_) => unreachable!("a request about the view holds no other"),
+            AdminRequest::Lag => AdminAnswer::Lag(self.owners.lag()),
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
                 Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
+                Some(_) | None if is_aware => AdminAnswer::ScopedRing(self.ring(), self.defaults()),
                 Some(_) | None => AdminAnswer::Ring(self.ring()),
             },
             AdminRequest::Status => AdminAnswer::Status(Box::new(self.status())),
@@ -128,8 +145,15 @@ impl<S: Socket, T: Store> Status<S, T> {
         RingReport { view: ViewReport::from(&*view), r, w, sloppy: self.config.sloppy }
     }
 
+    fn defaults(&self) -> ScopedDefaults {
+        let ServerConfig { quorum, scope, .. } = *self.config;
+        let quorum =
+            [quorum.n(), quorum.r(), quorum.w()].map(|number| u16::try_from(number).unwrap_or(u16::MAX));
+        ScopedDefaults { scope, quorum }
+    }
+
     fn status(&self) -> StatusReport {
-        let Owners { peers, replica, clock } = &*self.owners;
+        let Owners { peers, replica, clock, .. } = &*self.owners;
         let (totals, [found, _, waiting]) = (replica.totals(), replica.damage());
         let counters = peers.endpoint.counters();
         let (disk_free, health) = (replica.free_space(), self.monitor().check());
@@ -164,7 +188,8 @@ impl<S: Socket, T: Store> Status<S, T> {
 
     /// Worst-case time to convergence once all faults have ended: this server was empty, or all others were.
     fn converges_in(&self, totals: &Totals) -> Option<Duration> {
-        let noticed = self.config.ping_interval * 2;
+        let has_far = self.owners.peers.ring.datacenters().len() > 1;
+        let noticed = self.config.ping_interval * 2 + if has_far { ALL_AFTER } else { Duration::ZERO };
         let registers = self.owners.replica.register_totals();
         let entries = totals.keys + totals.tombstones + registers.keys + registers.tombstones;
         let compared = anti_entropy::takes_at_most(
@@ -203,7 +228,7 @@ impl<S: Socket, T: Store> Status<S, T> {
 
     /// This server's record of a key, and its hints for the key. The server need not own the key.
     async fn explain(&self, key: &Bytes) -> Result<KeyReport, ReplicaError> {
-        let Owners { peers, replica, clock } = &*self.owners;
+        let Owners { peers, replica, clock, .. } = &*self.owners;
         let stored = replica.fetch(key).await?;
         let is_damaged = stored.is_incomplete();
         let stored = if is_damaged { Stored::NOTHING } else { stored };

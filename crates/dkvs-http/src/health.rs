@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use dkvs::{HealthState, Liveness, ServerName, Status};
+use dkvs::{HealthState, Liveness, Scope, ServerIndex, ServerName, Status};
 use dkvs_metrics::Source;
 use futures::future::join_all;
 use serde_json::json;
@@ -68,18 +68,21 @@ fn require(name: &ServerName, server: &dyn Source, passes: fn(HealthState) -> bo
     health.map_or(Ok(()), |health| Err(health.describe(name)))
 }
 
-/// Checks that every key has a quorum.
+/// Checks that every key has a quorum. Other datacenters do not count: one that is cut off keeps its clients.
 fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
-    let quorum = front_end.client.quorum(None, None, None).map_err(|error| error.to_string())?;
+    let (client, ring) = (front_end.client.in_scope(Scope::Local), front_end.client.ring());
+    let quorum = client.quorum(None, None, None).map_err(|error| error.to_string())?;
+    let home = client.datacenter().and_then(|name| ring.datacenter_named(&name));
+    let is_near = |server: &ServerIndex| ring.datacenter_of(*server) == home;
     let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down);
-    let (down, ring) = (Vec::from_iter(down.map(|peer| peer.server)), front_end.client.ring());
+    let down: Vec<_> = down.map(|peer| peer.server).filter(is_near).collect();
     let is_placed = !down.is_empty() && !ring.is_changing() && status.ring == ring.id().to_string();
     // Otherwise assume the worst: that all of them own one key.
     let missing = if is_placed { ring.most_copies_on(|server| down.contains(&server)) } else { down.len() };
     if missing + quorum.r().max(quorum.w()) <= quorum.n() {
         return Ok(());
     }
-    let (down, servers) = (down.len(), ring.servers().len());
+    let (down, servers) = (down.len(), ring.servers().indices().filter(is_near).count());
     Err(format!("{down} of {servers} servers are down, so some keys have no quorum: start them"))
 }
 

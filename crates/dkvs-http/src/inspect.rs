@@ -10,7 +10,7 @@ use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 use dkvs::{Client, Partition};
-use dkvs_json::{Copies, ServerJson};
+use dkvs_json::{Copies, DatacenterJson, ServerJson};
 use futures::future::join;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -47,6 +47,8 @@ pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value
         "change": change,
         "has_registers": client.has_registers(),
         "redis_db0": client.redis_db0().name(),
+        "datacenter": client.datacenter(),
+        "datacenters": DatacenterJson::all(&ring, &reports),
         "servers": servers,
     }))
 }
@@ -86,11 +88,11 @@ pub(crate) async fn ring(State(front_end): State<Arc<FrontEnd>>) -> Response {
 /// fraction for which it is any of the N owners.
 fn ring_json(client: &Client) -> String {
     let ring = client.ring();
-    let n = client.quorum(None, None, None);
-    let (n, r, w) = n.map_or((1, 1, 1), |quorum| (quorum.n(), quorum.r(), quorum.w()));
+    let quorum = client.quorum(None, None, None);
+    let (n, r, w) = quorum.map_or((1, 1, 1), |quorum| (quorum.n(), quorum.r(), quorum.w()));
     let mut counts = vec![(0_u32, 0_u32); ring.servers().len()];
     for partition in (0..=u16::MAX).map(Partition::new) {
-        for (place, owner) in ring.owners(partition, n).iter().enumerate() {
+        for (place, owner) in ring.owners(partition, ring.copies()).iter().enumerate() {
             let (first, all) = &mut counts[owner.as_usize()];
             *first += u32::from(place == 0);
             *all += 1;
@@ -144,8 +146,7 @@ pub(crate) async fn explain(
 }
 
 async fn explain_key(client: &Client, key: Bytes) -> Value {
-    let n = client.quorum(None, None, None).map_or(1, dkvs::Quorum::n);
-    let copies = Copies::ask(client, &key, n).await;
+    let copies = Copies::ask(client, &key, client.ring().copies()).await;
     let mut json = json!(copies.json());
     json["ok"] = copies.has_answer().into();
     json

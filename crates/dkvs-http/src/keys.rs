@@ -18,7 +18,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use dkvs::{Context, Got, Operation, Put};
+use dkvs::{Context, Got, Operation, Put, Scope, StandIn};
 use dkvs_metrics::Outcome;
 use serde::Deserialize;
 use serde_json::{Value as Json_, json};
@@ -29,12 +29,15 @@ use crate::request::{self, check_whole, key_in, settings};
 
 const PREFIX: &str = "/v1/keys/";
 
+const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
+
 /// Query parameters of a get. Unknown ones are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Reading {
     n: Option<usize>,
     r: Option<usize>,
+    scope: Option<String>,
     sloppy: Option<bool>,
     /// If present, return the latest sibling instead of a 300.
     latest: Option<String>,
@@ -46,9 +49,22 @@ pub(crate) struct Reading {
 pub(crate) struct Writing {
     n: Option<usize>,
     w: Option<usize>,
+    scope: Option<String>,
     sloppy: Option<bool>,
     /// In seconds.
     ttl: Option<f64>,
+}
+
+fn scope(name: &str) -> Result<Scope, Early> {
+    name.parse().map_err(|error| usage(&format!("scope is {name:?}; {error}")))
+}
+
+/// Names the servers that stood in for owners, since such an answer promises less.
+fn add_stand_ins(answer: &mut Response, stand_ins: &[StandIn]) {
+    let names: Vec<_> = stand_ins.iter().map(|stand_in| stand_in.server.to_string()).collect();
+    if let (false, Ok(names)) = (names.is_empty(), names.join(", ").try_into()) {
+        answer.headers_mut().insert(STAND_INS, names);
+    }
 }
 
 // ------------------------------------------------------------------------------------------------------- get
@@ -69,6 +85,9 @@ pub(crate) async fn get(
         if let Some(r) = settings.r {
             get = get.r(r);
         }
+        if let Some(name) = &settings.scope {
+            get = get.scope(scope(name)?);
+        }
         if let Some(sloppy) = settings.sloppy {
             get = get.sloppy(sloppy);
         }
@@ -88,6 +107,7 @@ pub(crate) async fn get(
             Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(&got))).into_response()),
         };
         add_context(&mut answer, got.context());
+        add_stand_ins(&mut answer, got.stand_ins());
         Ok((outcome, answer))
     };
     front_end.count(Operation::Get, answer).await
@@ -168,6 +188,9 @@ async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Re
     if let Some(w) = settings.w {
         put = put.w(w);
     }
+    if let Some(name) = &settings.scope {
+        put = put.scope(scope(name)?);
+    }
     if let Some(sloppy) = settings.sloppy {
         put = put.sloppy(sloppy);
     }
@@ -177,6 +200,7 @@ async fn write(mut put: Put, settings: &Writing, context: Option<Context>) -> Re
     let written = put.await.map_err(|failure| error(&failure))?;
     let mut answer = StatusCode::NO_CONTENT.into_response();
     add_context(&mut answer, written.context());
+    add_stand_ins(&mut answer, written.stand_ins());
     Ok((Outcome::Ok, answer))
 }
 

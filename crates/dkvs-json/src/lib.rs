@@ -2,12 +2,14 @@
 //!
 //! The names of the fields are a promise to scripts.
 
+mod datacenter;
 mod key;
 mod register;
 mod server;
 
 use std::time::Duration;
 
+pub use datacenter::DatacenterJson;
 pub use key::{Copies, CopiesJson, KeyCopy};
 pub use register::AcceptorJson;
 use serde::Serialize;

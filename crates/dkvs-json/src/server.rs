@@ -11,6 +11,7 @@ use crate::{Answered, ms};
 pub struct ServerJson {
     #[serde(flatten)]
     status: Answered<StatusJson>,
+    datacenter: Option<String>,
     health: &'static str,
     health_reason: Option<String>,
     health_advice: Option<&'static str>,
@@ -110,6 +111,11 @@ impl ServerJson {
         let state = health.map(|health| health.state);
         Self {
             status: Answered::of(name, &report.status, |status| status_json(ring, status.clone())),
+            datacenter: ring
+                .servers()
+                .position(name)
+                .and_then(|at| ring.servers()[at].datacenter())
+                .map(String::from),
             health: state.map_or("down", HealthState::name),
             health_reason: health.map(|health| health.reason.clone()).filter(|reason| !reason.is_empty()),
             health_advice: state.and_then(HealthState::advice),

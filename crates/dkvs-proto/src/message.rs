@@ -14,10 +14,9 @@ pub mod repair;
 pub mod replica;
 pub mod view;
 
-use admin::{AdminAnswer, AdminRequest};
+use admin::{AboutView, AdminAnswer, AdminRequest};
 use client::{ClientAnswer, ClientRequest};
 use dkvs_core::ring::RingId;
-use front_end::FrontEndAsk;
 use replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +44,14 @@ pub enum Answer {
     Replica(ReplicaAnswer),
     /// To a [`Request::Admin`].
     Admin(AdminAnswer),
+}
+
+impl Refusal {
+    /// Whether it is [`NEEDS_DATACENTERS`](admin::NEEDS_DATACENTERS).
+    #[must_use]
+    pub fn needs_datacenters(&self) -> bool {
+        matches!(self, Self::Invalid(reason) if reason == admin::NEEDS_DATACENTERS)
+    }
 }
 
 impl Request {
@@ -115,13 +122,15 @@ impl Request {
             Self::Client(
                 ClientRequest::Put(_)
                 | ClientRequest::Get(_)
+                | ClientRequest::ScopedPut(..)
+                | ClientRequest::ScopedGet(..)
                 | ClientRequest::List(_)
                 | ClientRequest::Propose(_)
                 | ClientRequest::ListRegisters { .. }
                 | ClientRequest::FrontEnd(_),
             ) => true,
             Self::Replica(request) => match request.ask {
-                Ask::Ping | Ask::Suspects(_) => false,
+                Ask::Ping | Ask::Suspects(_) | Ask::Quiet => false,
                 Ask::Merge { .. } | Ask::Fetch { .. } => true,
                 Ask::View { .. } | Ask::Join(_) | Ask::Vote { .. } => true,
                 Ask::CountOf(_) => false,
@@ -132,6 +141,7 @@ impl Request {
                 | Ask::Reap { .. }
                 | Ask::MergeMany { .. }
                 | Ask::MergeExtra { .. }
+                | Ask::Relay { .. }
                 | Ask::FetchMany(_)
                 | Ask::Register(_) => true,
             },
@@ -139,12 +149,15 @@ impl Request {
                 AdminRequest::Ring
                 | AdminRequest::Status
                 | AdminRequest::Registers
-                | AdminRequest::RegisterCounts,
+                | AdminRequest::RegisterCounts
+                | AdminRequest::Aware(AboutView::Ring)
+                | AdminRequest::Lag,
             ) => false,
             Self::Admin(
                 AdminRequest::Scan { .. }
                 | AdminRequest::Explain { .. }
                 | AdminRequest::Cluster
+                | AdminRequest::Aware(_)
                 | AdminRequest::Change(_)
                 | AdminRequest::Recover { .. }
                 | AdminRequest::ExplainRegister { .. }
@@ -157,13 +170,14 @@ impl Request {
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
         match self {
-            Self::Client(ClientRequest::Put(_)) => false,
-            Self::Client(ClientRequest::FrontEnd(ask)) => !matches!(ask, FrontEndAsk::Publish(_)),
+            Self::Client(ClientRequest::Put(_) | ClientRequest::ScopedPut(..)) => false,
+            Self::Client(ClientRequest::FrontEnd(ask)) => !ask.is_publish(),
             Self::Client(ClientRequest::Propose(propose)) => {
                 !propose.orders.iter().any(|order| order.action.is_first_copy())
             }
             Self::Client(
                 ClientRequest::Get(_)
+                | ClientRequest::ScopedGet(..)
                 | ClientRequest::Read(_)
                 | ClientRequest::List(_)
                 | ClientRequest::ReadMany(_)

@@ -3,13 +3,14 @@
 //! The simulator gives the front end a client on a simulated network. The command table holds plain function pointers,
 //! so nothing above this file can be generic. [`Cluster`] adds nothing to the client's methods.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::{Basis, Changed, Db0, Forecast, Register, RegisterError, Transaction};
 use dkvs::{
-    Client, Context, Error, Get, Got, Hlc, KeyPage, KeyReport, KeyWalk, Put, Quorum, Ring, ServerName,
+    Client, Context, Error, Get, Got, Hlc, KeyPage, KeyReport, KeyWalk, Put, Quorum, Ring, Scope, ServerName,
     Socket, Status, TTL_MAX, WallMs, Written,
 };
 use dkvs_commands::{Command, Reply, Slot};
@@ -19,12 +20,13 @@ use futures::stream::BoxStream;
 
 use crate::machine::time;
 
-/// A connection's N, R and W. `None` means the cluster's default.
+/// A connection's N, R, W and scope. `None` means the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct QuorumChoice {
     pub(crate) n: Option<usize>,
     pub(crate) r: Option<usize>,
     pub(crate) w: Option<usize>,
+    pub(crate) scope: Option<Scope>,
 }
 
 /// A write of one key.
@@ -81,6 +83,8 @@ pub(crate) type Found<'a> = &'a mut (dyn FnMut(usize, Got) + Send);
 /// A `timeout` of `None` is the client's usual one.
 pub(crate) trait Cluster: Send + Sync + 'static {
     fn ring(&self) -> Arc<Ring>;
+    fn datacenter(&self) -> Option<String>;
+    fn scope(&self) -> Scope;
     fn has_registers(&self) -> bool;
     fn redis_db0(&self) -> Db0;
     fn value_len_max(&self) -> usize;
@@ -143,6 +147,14 @@ impl<S: Socket> Cluster for Client<S> {
         self.ring()
     }
 
+    fn datacenter(&self) -> Option<String> {
+        self.datacenter()
+    }
+
+    fn scope(&self) -> Scope {
+        self.scope()
+    }
+
     fn has_registers(&self) -> bool {
         self.has_registers()
     }
@@ -155,8 +167,8 @@ impl<S: Socket> Cluster for Client<S> {
         self.value_len_max()
     }
 
-    fn quorum(&self, QuorumChoice { n, r, w }: QuorumChoice) -> Result<Quorum, Error> {
-        self.quorum(n, r, w)
+    fn quorum(&self, QuorumChoice { n, r, w, scope }: QuorumChoice) -> Result<Quorum, Error> {
+        in_scope(self, scope).quorum(n, r, w)
     }
 
     fn refresh(&self, is_local: bool) -> BoxFuture<'_, ()> {
@@ -198,7 +210,9 @@ impl<S: Socket> Cluster for Client<S> {
         choice: QuorumChoice,
         found: Found<'a>,
     ) -> BoxFuture<'a, ()> {
-        Box::pin(self.try_get_each(keys, choice.n, choice.r, found))
+        Box::pin(
+            async move { in_scope(self, choice.scope).try_get_each(keys, choice.n, choice.r, found).await },
+        )
     }
 
     fn put(&self, change: Change, choice: QuorumChoice, timeout: Option<Duration>) -> Call<'static, Written> {
@@ -216,6 +230,7 @@ impl<S: Socket> Cluster for Client<S> {
         put = change.written.into_iter().fold(put, Put::written);
         put = choice.n.into_iter().fold(put, Put::n);
         put = choice.w.into_iter().fold(put, Put::w);
+        put = choice.scope.into_iter().fold(put, Put::scope);
         put = timeout.into_iter().fold(put, Put::timeout);
         // Redis clients see one of the siblings in any case.
         put.prefer_local().into_future()
@@ -289,7 +304,11 @@ impl<S: Socket> AnyTransaction for Transaction<S> {
 
 fn get<S: Socket>(client: &Client<S>, key: Bytes, choice: QuorumChoice) -> Get<S> {
     let get = choice.n.into_iter().fold(client.get(key), Get::n);
-    choice.r.into_iter().fold(get, Get::r)
+    choice.scope.into_iter().fold(choice.r.into_iter().fold(get, Get::r), Get::scope)
+}
+
+fn in_scope<S: Socket>(client: &Client<S>, scope: Option<Scope>) -> Cow<'_, Client<S>> {
+    scope.map_or(Cow::Borrowed(client), |scope| Cow::Owned(client.in_scope(scope)))
 }
 
 fn register<S: Socket>(client: &Client<S>, name: &RegisterName, timeout: Option<Duration>) -> Register<S> {

@@ -7,7 +7,7 @@
 //!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
 //! Two peers that own a partition together with this server never descend the tree at the same time, or both would send
-//! its records. Any peer may compare the root at any time.
+//! its records. Any peer may compare the root at any time. Peers in other datacenters take turns by themselves.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,8 @@ pub struct Pair {
     pub moved: Cell<u64>,
     /// Whether a full round has completed on this ring. If so, the peer has all earlier data of this server on disk.
     pub is_settled: Cell<bool>,
+    /// Whether they exchange records between two datacenters.
+    pub is_far: bool,
 }
 
 impl Pair {
@@ -88,8 +90,9 @@ impl AntiEntropy {
         interval: Duration,
         bytes_per_s_max: u64,
     ) -> Self {
-        let pair = |shared| Pair {
+        let pair = |(server, shared)| Pair {
             shared,
+            is_far: keyspace == Keyspace::Records && ring.is_far(me, server),
             agreed: Cell::default(),
             differing: Cell::default(),
             moved: Cell::default(),
@@ -97,7 +100,7 @@ impl AntiEntropy {
         };
         Self {
             keyspace,
-            pairs: placement::shared_partitions(ring, me).into_iter().map(pair).collect(),
+            pairs: ring.servers().indices().zip(placement::shared_partitions(ring, me)).map(pair).collect(),
             interval,
             visitors: RefCell::default(),
             pace: Pace::new(bytes_per_s_max),
@@ -111,6 +114,9 @@ impl AntiEntropy {
 
     /// Grants or renews an exchange, unless another peer is at work on one of its partitions.
     fn admit(&self, from: ServerIndex) -> bool {
+        if self.with(from).is_far {
+            return true;
+        }
         let now = Instant::now();
         let mut visitors = self.visitors.borrow_mut();
         visitors.retain(|_, until| now < *until);

@@ -31,7 +31,7 @@ pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerI
             return replica.erase_register(key).map(drop);
         }
         replica.load(key).await?;
-        replica.leave(key, |copies| ring.owners_of_key(key, copies.into()).contains(&me))
+        replica.leave(key, |copies| ring.holders(key, copies.into()).any(|holder| holder == me))
     };
     let one_page = async |keyspace, after: &Bytes| {
         if after.is_empty() {

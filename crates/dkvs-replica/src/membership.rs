@@ -5,6 +5,7 @@
 //!   meta/"votes"   the view's epoch, and the votes in it
 //!   meta/"disk"    the disk ID                           drawn at the first start
 //!   meta/"counts"  each disk's tombstone GC count        for rollback detection
+//!   meta/"reached" for each other datacenter, a time     it has this server's earlier writes
 //! ```
 //! [`dkvs_core::membership::view`] and [`dkvs_core::membership::paxos`] have the rules. [`Replica::note`] syncs each
 //! note before any message reports it. Otherwise a restarted server could vote twice, or resume an obsolete layout.
@@ -13,6 +14,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::paxos::{Ballot, TooLate, Votes};
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
@@ -31,6 +33,7 @@ const VIEW: &[u8] = b"view";
 const VOTES: &[u8] = b"votes";
 const DISK: &[u8] = b"disk";
 const COUNTS: &[u8] = b"counts";
+const REACHED: &[u8] = b"reached";
 
 /// The stored votes: epoch, promised ballot, accepted proposal.
 type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
@@ -40,6 +43,8 @@ type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
 pub struct Notes {
     /// `None` in epoch 0.
     pub view: Option<View>,
+    /// See [`Views::note_reached`].
+    pub reached: Vec<(String, WallMs)>,
     votes: Option<(u64, Votes)>,
     disk: Option<DiskId>,
     counts: Vec<(DiskId, u64)>,
@@ -61,6 +66,8 @@ impl Notes {
         };
         Ok(Self {
             view: read_note(contents, VIEW, |report| view_of(&report))?,
+            // It only feeds a metric.
+            reached: read_note(contents, REACHED, Some).ok().flatten().unwrap_or_default(),
             votes: read_note(contents, VOTES, votes_of)?,
             disk: read_note(contents, DISK, Some)?,
             counts: read_note(contents, COUNTS, Some)?.unwrap_or_default(),
@@ -186,6 +193,12 @@ impl<T: Store> Views<T> {
             *known = (*known).max(*count);
         }
         let commit = self.replica.note(COUNTS, &self.counts())?;
+        Ok(self.replica.done(commit).await?)
+    }
+
+    /// Persists, for each other datacenter, a time before which it has all writes of this server.
+    pub async fn note_reached(&self, reached: &[(String, WallMs)]) -> Result<(), ReplicaError> {
+        let commit = self.replica.note(REACHED, &reached)?;
         Ok(self.replica.done(commit).await?)
     }
 

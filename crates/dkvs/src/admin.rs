@@ -3,8 +3,10 @@
 //! Admin requests name no addressee, and a stale host name may lead to another server of the ring. A status tells whose
 //! it is, because it lists all servers but its own.
 
+use std::net::SocketAddr;
+
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::{CallError, CallOptions, Endpoint, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -18,6 +20,24 @@ use crate::snapshot::Snapshot;
 /// Whether a request has failed because another server has answered it.
 pub(crate) fn has_met_another(error: &Error) -> bool {
     matches!(error, Error::Connect { reason, .. } if *reason == in_words(&Refusal::AnotherServer))
+}
+
+/// Sends an admin request in the form that the server takes. That is the plain one, which older servers know too,
+/// unless the cluster has datacenters.
+pub(crate) async fn call<S: Socket>(
+    endpoint: &Endpoint<S>,
+    to: SocketAddr,
+    request: AdminRequest,
+    has_datacenters: bool,
+    options: CallOptions,
+) -> Result<Answer, CallError> {
+    if !has_datacenters {
+        match endpoint.call(to, &Request::Admin(request.clone()), options.clone()).await {
+            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) if refusal.needs_datacenters() => {}
+            answer => return answer,
+        }
+    }
+    endpoint.call(to, &Request::Admin(request.aware()), options).await
 }
 
 impl<S: Socket> Client<S> {
@@ -55,12 +75,10 @@ impl<S: Socket> Client<S> {
         };
         let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
         let options = CallOptions::until(Instant::now() + self.config().timeout);
-        let by_stream = matches!(request, AdminRequest::Scan { .. });
-        let request = Request::Admin(request);
-        let answer = if by_stream {
-            self.endpoint().call_by_stream(to, &request, options).await
+        let answer = if matches!(request, AdminRequest::Scan { .. }) {
+            self.endpoint().call_by_stream(to, &Request::Admin(request), options).await
         } else {
-            self.endpoint().call(to, &request, options).await
+            call(self.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
         };
         match answer.map_err(|error| no_answer(error.to_string()))? {
             Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {
@@ -82,10 +100,14 @@ impl<S: Socket> Client<S> {
 fn asks_for_own_data(request: &AdminRequest) -> bool {
     match request {
         AdminRequest::Scan { after, .. } => after.is_none(),
-        AdminRequest::Explain { .. } | AdminRequest::ExplainRegister { .. } | AdminRequest::Registers => true,
+        AdminRequest::Explain { .. }
+        | AdminRequest::ExplainRegister { .. }
+        | AdminRequest::Registers
+        | AdminRequest::Lag => true,
         AdminRequest::Ring
         | AdminRequest::Status
         | AdminRequest::Cluster
+        | AdminRequest::Aware(_)
         | AdminRequest::RegisterCounts
         | AdminRequest::Change(_)
         | AdminRequest::Recover { .. }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
@@ -38,11 +39,12 @@ pub(crate) const NONSENSE: &str = "it answered another question; is it of anothe
 /// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
 pub struct Client<S: Socket = Port> {
     inner: Arc<Inner<S>>,
+    scope: Option<Scope>,
 }
 
 impl<S: Socket> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
+        Self { inner: self.inner.clone(), scope: self.scope }
     }
 }
 
@@ -107,7 +109,8 @@ impl<S: Socket> Client<S> {
         Self::of(socket, Snapshot::new(ring, addresses, defaults), config)
     }
 
-    pub(crate) fn of(socket: S, snapshot: Snapshot, config: ClientConfig) -> Result<Self, Error> {
+    pub(crate) fn of(socket: S, mut snapshot: Snapshot, config: ClientConfig) -> Result<Self, Error> {
+        snapshot.home.follow(&snapshot.ring, &[]);
         let (endpoint, mut random) = endpoint(socket, &config)?;
         let inner = Inner {
             snapshot: RwLock::new(Arc::new(snapshot)),
@@ -127,7 +130,23 @@ impl<S: Socket> Client<S> {
             puts_locally: AtomicBool::new(false),
             progress_limits: OnceLock::new(),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self { inner: Arc::new(inner), scope: None })
+    }
+
+    /// A clone whose requests and listings have this scope, unless they choose one.
+    #[must_use]
+    pub fn in_scope(&self, scope: Scope) -> Self {
+        Self { scope: Some(scope), ..self.clone() }
+    }
+
+    /// The scope of the requests that choose none: this clone's, or else the cluster's.
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        self.scope.unwrap_or_else(|| self.snapshot().scope)
+    }
+
+    pub(crate) fn set_scope(&mut self, scope: Scope) {
+        self.scope = Some(scope);
     }
 
     /// This client's id in the records that it writes. Each record also carries a sequence number, which starts at 0
@@ -167,7 +186,8 @@ impl<S: Socket> Client<S> {
     }
 
     /// The quorum of a request with this N, R and W; `None` takes the default. During a membership change this is the
-    /// quorum in the new layout, and requests also need one in the old layout.
+    /// quorum in the new layout, and requests also need one in the old layout. With datacenters it is that in
+    /// the client's own, or among all owners if the [scope](Client::scope) is `global`.
     ///
     /// # Errors
     /// [`Error::Usage`] if the numbers are impossible on this ring.
@@ -178,7 +198,7 @@ impl<S: Socket> Client<S> {
     /// Fills in a request's missing N, R and W from the client's configuration.
     pub(crate) fn chosen(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Chosen {
         let config = &self.inner.config;
-        Chosen { n: n.or(config.n), r: r.or(config.r), w: w.or(config.w) }
+        Chosen { n: n.or(config.n), r: r.or(config.r), w: w.or(config.w), scope: self.scope }
     }
 
     /// The request's choice wins, then the client's configuration, then the cluster's. The default is strict.
@@ -191,7 +211,8 @@ impl<S: Socket> Client<S> {
         self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn replace_snapshot(&self, next: Snapshot) {
+    pub(crate) fn replace_snapshot(&self, mut next: Snapshot) {
+        next.home.follow(&next.ring, &self.local_servers(&next));
         *self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 

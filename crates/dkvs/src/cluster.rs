@@ -20,18 +20,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
 pub use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 pub use dkvs_core::ring::servers::{ServerEntry, Zone};
-use dkvs_core::ring::servers::{ServerIndex, ServerList, ServerName};
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{CallError, CallOptions, Socket};
 pub use dkvs_proto::message::admin::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterReport};
 use dkvs_proto::message::view::{LayoutReport, NameReport};
-use dkvs_proto::message::{Answer, Refusal, Request};
+use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::Instant;
 
+use crate::admin;
 use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::follow::first_answer;
@@ -181,6 +183,10 @@ impl<S: Socket> Client<S> {
         goal: Option<Layout>,
         lost: &BTreeSet<ServerName>,
     ) -> Result<u64, Error> {
+        if goal.as_ref().is_some_and(|goal| !goal.datacenters().is_empty()) {
+            // An older server would drop the zones that it cannot read.
+            self.with_protocol(DATACENTERS_PROTOCOL).await?;
+        }
         let change = Change { epoch, goal: goal.as_ref().map(LayoutReport::from), lost: reports(lost) };
         let is_done = |view: &View| {
             goal.as_ref() == Some(view.goal()) && (lost.is_subset(&view.lost) || view.new.is_none())
@@ -196,6 +202,16 @@ impl<S: Socket> Client<S> {
     pub async fn recover(&self, epoch: u64, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
         let is_done = |view: &View| lost.iter().all(|name| view.goal().servers.position(name).is_none());
         self.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
+    }
+
+    async fn with_protocol(&self, protocol: u16) -> Result<(), Error> {
+        let is_spoken = || self.snapshot().ring.features().speaks(protocol);
+        if !is_spoken() {
+            self.refresh().await?;
+        }
+        let advice =
+            "datacenters need all servers to have met, and to run this release: start or upgrade the others";
+        if is_spoken() { Ok(()) } else { Err(Error::Usage(advice.into())) }
     }
 
     /// Submits a command made for `epoch`. `is_done` tells from a later view whether the command took effect.
@@ -272,14 +288,14 @@ impl<S: Socket> Client<S> {
         let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
         let ask = async |request, silence| {
             let options = CallOptions { silence: Some(silence), ..CallOptions::until(deadline) };
-            self.endpoint().call(to, &Request::Admin(request), options).await
+            admin::call(self.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
         };
         let silence_max = self.config().silence_max;
         let answer = if let AdminRequest::Change(_) | AdminRequest::Recover { .. } = request {
             // If a server does not answer a command, the outcome is unknown. So first check that it is up.
             match ask(AdminRequest::Ring, silence_max).await {
                 // A member that has lost its disk may consider itself a cluster of its own.
-                Ok(Answer::Admin(AdminAnswer::Ring(report)))
+                Ok(Answer::Admin(AdminAnswer::Ring(report) | AdminAnswer::ScopedRing(report, _)))
                     if View::try_from(&report.view).is_ok_and(|view| is_foreign(snapshot, &view)) =>
                 {
                     Ok(Answer::Admin(AdminAnswer::Refused(Refusal::AnotherServer)))
@@ -303,7 +319,7 @@ fn reports(names: &BTreeSet<ServerName>) -> Vec<NameReport> {
 
 /// The servers to ask, in order: those that stay before those that leave, and suspects last.
 fn members(snapshot: &Snapshot) -> Vec<ServerIndex> {
-    let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
+    let mut servers = snapshot.best_first();
     servers.sort_by_key(|server| !snapshot.ring.stays(*server));
     snapshot.suspects_last(&mut servers);
     servers
@@ -378,13 +394,13 @@ pub fn zone(layout: &Layout, server: &ServerName, zone: Option<Zone>) -> Result<
     edit(layout, server, |entry| entry.zone = zone)
 }
 
-/// Changes N, the number of replicas of each key.
+/// Changes N, the number of replicas of each key. With datacenters, each of them keeps so many.
 #[must_use]
 pub fn copies(layout: &Layout, copies: usize) -> Layout {
-    Layout { copies, servers: layout.servers.clone() }
+    Layout { copies, servers: layout.servers.clone().without_own_copies() }
 }
 
-fn entries(layout: &Layout) -> Vec<ServerEntry> {
+pub(crate) fn entries(layout: &Layout) -> Vec<ServerEntry> {
     layout.servers.iter().cloned().collect()
 }
 
@@ -399,8 +415,8 @@ fn edit(layout: &Layout, server: &ServerName, edit: impl FnOnce(&mut ServerEntry
     with_entries(layout, entries)
 }
 
-fn with_entries(layout: &Layout, entries: Vec<ServerEntry>) -> Result<Layout, Error> {
-    let servers = ServerList::new(entries).map_err(|error| Error::Usage(error.fault.to_string()))?;
+pub(crate) fn with_entries(layout: &Layout, entries: Vec<ServerEntry>) -> Result<Layout, Error> {
+    let servers = layout.servers.edited(entries).map_err(|error| Error::Usage(error.fault.to_string()))?;
     Ok(Layout { copies: layout.copies, servers })
 }
 

@@ -9,15 +9,15 @@ use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerList, ServerName};
 use dkvs_net::{Addresses, CallOptions, Port, resolve};
-use dkvs_proto::message::Request;
-use dkvs_proto::message::admin::{AdminRequest, RingReport};
+use dkvs_proto::message::admin::AdminRequest;
 use tokio::time::Instant;
 
+use crate::admin;
 use crate::client::{Client, SILENCE_SHARE, endpoint};
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::follow::{first_answer, ring_in};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Reported, Snapshot};
 
 impl Client {
     /// Connects to the cluster of the server at `HOST:PORT`. Given several servers, separated by commas, it needs an
@@ -39,10 +39,13 @@ impl Client {
             servers.split(',').map(|name| name.trim().parse()).collect::<Result<_, _>>()?;
         let report = ask_for_ring(&names, &config).await?;
         let unusable = |reason| Error::Connect { server: servers.to_owned(), reason };
-        let view = View::try_from(&report.view).map_err(unusable)?;
+        let view = View::try_from(&report.ring.view).map_err(unusable)?;
         let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
         let (addresses, port) = reach(ring.servers()).await?;
-        Self::of(port, Snapshot::told(ring, addresses, &report), config)
+        let client = Self::of(port, Snapshot::told(ring, addresses, &report), config)?;
+        // If this fails, the first operation tries again.
+        let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
+        Ok(client)
     }
 
     /// Creates a client from the list in a `servers.txt`, without contacting any server. A server whose name does not
@@ -66,7 +69,7 @@ async fn reach(servers: &ServerList) -> Result<(Addresses, Port), Error> {
     Ok((addresses, port))
 }
 
-async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<RingReport, Error> {
+async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<Reported, Error> {
     // A wrong setting is the caller's mistake, not a server's.
     config.endpoint.clone().validated()?;
     let start = Instant::now();
@@ -78,26 +81,26 @@ async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<R
         let in_vain = in_vain.into_iter().map(|(server, report)| (server.clone(), report));
         Error::Unavailable(no_server(in_vain.collect(), start))
     })?;
-    if servers.len() == 1 || report.view.epoch > 0 || report.view.old.servers.len() > 1 {
+    if servers.len() == 1 || report.ring.view.epoch > 0 || report.ring.view.old.servers.len() > 1 {
         return Ok(report);
     }
     // A member that has lost its disk may not have heard from its cluster yet. Prefer the view of another server.
     let ask_member = |server| async move {
         let report = ask(server).await?;
-        if report.view.epoch > 0 { Ok(report) } else { Err(OwnerReport::Failed("it knows no view".into())) }
+        if report.ring.view.epoch > 0 {
+            Ok(report)
+        } else {
+            Err(OwnerReport::Failed("it knows no view".into()))
+        }
     };
     let deadline = deadline.min(Instant::now() + silence);
     Ok(first_answer(servers.iter().collect(), Duration::ZERO, deadline, ask_member).await.unwrap_or(report))
 }
 
-async fn ask(
-    server: &ServerName,
-    config: &ClientConfig,
-    deadline: Instant,
-) -> Result<RingReport, OwnerReport> {
+async fn ask(server: &ServerName, config: &ClientConfig, deadline: Instant) -> Result<Reported, OwnerReport> {
     let failed = |reason: &dyn ToString| OwnerReport::Failed(reason.to_string());
     let to = resolve(&server.host().to_string(), server.port()).await.map_err(|error| failed(&error))?;
     let port = Port::for_calls(&[to]).map_err(|error| failed(&error))?;
     let (endpoint, _) = endpoint(port, config).map_err(|error| failed(&error))?;
-    ring_in(endpoint.call(to, &Request::Admin(AdminRequest::Ring), CallOptions::until(deadline)).await)
+    ring_in(admin::call(&endpoint, to, AdminRequest::Ring, false, CallOptions::until(deadline)).await)
 }

@@ -89,7 +89,12 @@ impl<S: Socket> Client<S> {
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
         let silence = self.silence(left).min(left / shares);
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
-        let servers = snapshot.candidates(task.key, n, &local, &self.overdue(&snapshot, task.kind));
+        let overdue = self.overdue(&snapshot, task.kind);
+        let servers = if snapshot.ring.has_datacenters() {
+            snapshot.scoped_candidates(task.key, task.chosen, is_sloppy, &local, &overdue)
+        } else {
+            snapshot.candidates(task.key, n, &local, &overdue)
+        };
         let last = servers.last().copied();
         Candidates {
             snapshot,
@@ -136,10 +141,9 @@ where
         let request =
             match snapshot.terms(chosen, *is_sloppy, deadline.saturating_duration_since(Instant::now())) {
                 Ok(terms) => (self.request)(terms),
-                Err(error) => return Attempt::Outdated(snapshot.clone(), error.into()),
+                Err(error) => return Attempt::Outdated(snapshot.clone(), error),
             };
-        let is_forwarded =
-            kind == QuorumKind::Write && !snapshot.coordinates(server, key, snapshot.copies(chosen));
+        let is_forwarded = kind == QuorumKind::Write && !snapshot.coordinates(server, key, chosen);
         let has_failover = Some(server) != *last;
         let options = CallOptions {
             // The last server may only be busy, and there is no other to save time for.

@@ -24,7 +24,7 @@ use crate::lock;
 use crate::snapshot::Snapshot;
 
 /// Shorter round trips, and smaller differences, do not count. Within a datacenter they show the load, not the path.
-const NEAR: Duration = Duration::from_millis(10);
+pub(crate) const NEAR: Duration = Duration::from_millis(10);
 
 /// The first probe may wait for a handshake, and any may be lost.
 const PROBES_MAX: usize = 3;
@@ -158,17 +158,24 @@ impl<S: Socket> Client<S> {
     /// Probes a server in the background, if that is due.
     fn measure(&self, snapshot: &Snapshot, server: ServerIndex, now: Instant) {
         let Some(before) = snapshot.distances.begin(server, now) else { return };
-        let (endpoint, timeout) = (self.endpoint().clone(), self.timeout());
-        let (to, distances) = (snapshot.address_of(server), Arc::clone(&snapshot.distances));
+        let probed = self.probe(snapshot, server, (before * 9 / 8).max(NEAR));
+        let distances = Arc::clone(&snapshot.distances);
+        self.window(QuorumKind::Read)
+            .runtime
+            .spawn(async move { distances.end(server, probed.await, Instant::now()) });
+    }
+
+    /// Measures the round trip to a server, as [`quickest`] does.
+    pub(crate) fn probe(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        expected: Duration,
+    ) -> impl Future<Output = Option<Duration>> + use<S> {
+        let (endpoint, timeout, to) = (self.endpoint().clone(), self.timeout(), snapshot.address_of(server));
         let probe =
             ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
-        self.window(QuorumKind::Read).runtime.spawn(async move {
-            let round_trip = match to {
-                Ok(to) => quickest(&endpoint, to, probe, timeout, (before * 9 / 8).max(NEAR)).await,
-                Err(_) => None,
-            };
-            distances.end(server, round_trip, Instant::now());
-        });
+        async move { quickest(&endpoint, to.ok()?, probe, timeout, expected).await }
     }
 }
 

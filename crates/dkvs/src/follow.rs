@@ -22,15 +22,16 @@ use std::time::Duration;
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallOptions, Socket};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, RingReport};
-use dkvs_proto::message::{Answer, Request};
+use dkvs_proto::message::Answer;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::admin;
 use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
-use crate::snapshot::{Asked, Outcome, Snapshot};
+use crate::snapshot::{Asked, Outcome, Reported, Snapshot};
 
 /// The pause before a retry when a server's view is stale.
 const PAUSE: Duration = Duration::from_millis(15);
@@ -68,9 +69,7 @@ impl<S: Socket> Client<S> {
                 }
                 Err(OwnerReport::Failed("it is on another ring".into()))
             };
-            let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
-            snapshot.suspects_last(&mut servers);
-            match hedged(servers, deadline, ask).await {
+            match hedged(snapshot.best_first(), deadline, ask).await {
                 // The answer may come from a server that has left. Ask again on the ring that it sent.
                 Ok(Outcome::Newer) => {}
                 Ok(_) => return Ok(()),
@@ -126,6 +125,9 @@ impl<S: Socket> Client<S> {
         deadline: Instant,
     ) -> Result<(), Error> {
         if matches!(refused, Error::Usage(_)) {
+            if snapshot.home.is_open(&snapshot.ring) {
+                return self.find_home(&[], deadline).await;
+            }
             // The cluster may have grown.
             let deadline = deadline.min(Instant::now() + self.config().silence_max);
             let _ = timeout_at(deadline, self.refresh()).await;
@@ -198,9 +200,8 @@ impl<S: Socket> Client<S> {
                 Outcome::Newer => Ok(Outcome::Newer),
             }
         };
-        let mut others: Vec<_> =
-            snapshot.ring.servers().indices().filter(|server| *server != stranger).collect();
-        snapshot.suspects_last(&mut others);
+        let mut others = snapshot.best_first();
+        others.retain(|server| *server != stranger);
         let deadline = deadline.min(Instant::now() + self.config().silence_max);
         hedged(others, deadline, ask).await.unwrap_or(Outcome::Foreign)
     }
@@ -210,10 +211,10 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         server: ServerIndex,
         deadline: Instant,
-    ) -> Result<RingReport, OwnerReport> {
+    ) -> Result<Reported, OwnerReport> {
         let to = snapshot.address_of(server).map_err(|error| OwnerReport::Failed(error.to_string()))?;
-        let request = Request::Admin(AdminRequest::Ring);
-        ring_in(self.endpoint().call(to, &request, CallOptions::until(deadline)).await)
+        let (has_datacenters, options) = (snapshot.ring.has_datacenters(), CallOptions::until(deadline));
+        ring_in(admin::call(self.endpoint(), to, AdminRequest::Ring, has_datacenters, options).await)
     }
 
     /// Asks `first` for the ring, then the others, until one answers.
@@ -222,33 +223,32 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         first: Option<ServerIndex>,
         deadline: Instant,
-    ) -> Result<RingReport, Vec<(ServerIndex, OwnerReport)>> {
+    ) -> Result<Reported, Vec<(ServerIndex, OwnerReport)>> {
         let ask = |server| self.ask_one_for_ring(snapshot, server, deadline);
-        let mut servers: Vec<ServerIndex> = snapshot.ring.servers().indices().collect();
-        snapshot.suspects_last(&mut servers);
+        let mut servers = snapshot.best_first();
         servers.sort_by_key(|server| Some(*server) != first);
         hedged(servers, deadline, ask).await
     }
 
     /// Adopts the view in `report` if it is newer, and shares a disk with the known one.
-    fn take(&self, known: &Snapshot, report: &RingReport) -> Outcome {
+    fn take(&self, known: &Snapshot, report: &Reported) -> Outcome {
         let is_foreign =
-            |ours: &View| View::try_from(&report.view).is_ok_and(|view| view.is_foreign_to(ours));
-        if report.view.epoch > known.epoch && known.view.as_ref().is_some_and(is_foreign) {
+            |ours: &View| View::try_from(&report.ring.view).is_ok_and(|view| view.is_foreign_to(ours));
+        if report.ring.view.epoch > known.epoch && known.view.as_ref().is_some_and(is_foreign) {
             return Outcome::Foreign;
         }
         self.take_newer(known, report)
     }
 
     /// Adopts a newer view although it shares no disk with the known one. Returns whether it did.
-    fn take_foreign(&self, known: &Snapshot, report: &RingReport) -> bool {
+    fn take_foreign(&self, known: &Snapshot, report: &Reported) -> bool {
         self.take_newer(known, report) == Outcome::Newer
     }
 
-    fn take_newer(&self, known: &Snapshot, report: &RingReport) -> Outcome {
-        let view = View::try_from(&report.view);
+    fn take_newer(&self, known: &Snapshot, report: &Reported) -> Outcome {
+        let view = View::try_from(&report.ring.view);
         // Building a large ring takes milliseconds.
-        if report.view.epoch < known.epoch {
+        if report.ring.view.epoch < known.epoch {
             return Outcome::Behind;
         } else if !known.lacks_defaults() && view.as_ref().is_ok_and(|view| Some(view) == known.view.as_ref())
         {
@@ -261,7 +261,7 @@ impl<S: Socket> Client<S> {
                 return Outcome::Behind;
             }
         };
-        match report.view.epoch.cmp(&known.epoch) {
+        match report.ring.view.epoch.cmp(&known.epoch) {
             Ordering::Less => Outcome::Behind,
             Ordering::Equal if ring.id() == known.ring.id() => {
                 // A lone server has its features in epoch 0, where the ring id does not cover them.
@@ -276,7 +276,7 @@ impl<S: Socket> Client<S> {
                 Outcome::Foreign
             }
             Ordering::Greater => {
-                tracing::debug!(epoch = report.view.epoch, ring = %ring.id(), "the servers have changed");
+                tracing::debug!(epoch = report.ring.view.epoch, ring = %ring.id(), "the servers have changed");
                 self.replace_snapshot(known.next(ring, report));
                 Outcome::Newer
             }
@@ -284,9 +284,12 @@ impl<S: Socket> Client<S> {
     }
 }
 
-pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<RingReport, OwnerReport> {
+pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<Reported, OwnerReport> {
     match answer {
-        Ok(Answer::Admin(AdminAnswer::Ring(ring))) => Ok(ring),
+        Ok(Answer::Admin(AdminAnswer::Ring(ring))) => Ok(Reported { ring, scoped: None }),
+        Ok(Answer::Admin(AdminAnswer::ScopedRing(ring, scoped))) => {
+            Ok(Reported { ring, scoped: Some(scoped) })
+        }
         Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Err(OwnerReport::Failed(in_words(&refusal))),
         Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
             Err(OwnerReport::Failed(NONSENSE.into()))

@@ -47,7 +47,7 @@ impl<S: Socket> Client<S> {
         let snapshot = self.snapshot();
         let server = snapshot.ring.servers().position(server)?;
         // Subscribers of a restarted server may have had the message from its last process.
-        let passed_on = matches!(ask, FrontEndAsk::Publish(_));
+        let passed_on = ask.is_publish();
         let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.timeout()) };
         let request = Request::Client(ClientRequest::FrontEnd(ask));
         let answered = self.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::quorum::scope::Scope;
 use dkvs_net::{Port, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest};
 use futures::future::BoxFuture;
@@ -123,6 +124,12 @@ impl<S: Socket> Get<S> {
         self
     }
 
+    /// Sets the datacenters in which N and R count.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.client.set_scope(scope);
+        self
+    }
+
     /// Whether other servers may stand in for owners that are down, and answer with the writes that they keep
     /// for them. Then a get may miss the latest write, even if R + W > N. See docs/consistency.md, *Sloppy
     /// quorums*.
@@ -202,8 +209,8 @@ impl<S: Socket> Get<S> {
                 }
             }
         }
-        let request = |Terms { ring, n, r, is_sloppy: sloppy, timeout_ms, .. }| {
-            ClientRequest::Get(wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy })
+        let request = |Terms { ring, n, r, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
+            ClientRequest::get(wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy }, scoped)
         };
         let read = |answer| if let ClientAnswer::Get(done) = answer { Some(done) } else { None };
         let task = Task {

@@ -12,13 +12,13 @@ use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Refusal, Request};
-use futures::future::{join, join_all};
-use tokio::time::{Instant, sleep};
+use futures::future::{join_all, join3};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::has_met_another;
 use crate::client::{Client, NONSENSE};
 use crate::error::Error;
-use crate::inspect::Status;
+use crate::inspect::{Lag, Status};
 use crate::snapshot::Snapshot;
 
 /// Time for a new view to reach all live servers. Until then, differing rings are not a fault.
@@ -32,6 +32,8 @@ pub struct ServerHealth {
     pub health: Result<Health, Error>,
     /// May fail even if `health` is known, because a long status needs TCP.
     pub status: Result<Status, Error>,
+    /// How far the other datacenters may be behind it. Empty if it does not tell.
+    pub lags: Vec<Lag>,
 }
 
 impl<S: Socket> Client<S> {
@@ -56,10 +58,15 @@ impl<S: Socket> Client<S> {
         let deadline = Instant::now() + timeout.min(self.config().timeout);
         let ask = |server| self.ask_for_health(snapshot, server, deadline);
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
-        let (answers, statuses) = join(answers, self.statuses_on(snapshot, timeout)).await;
-        let server =
-            |(answer, status)| ServerHealth { health: judge(&snapshot.ring, answer, &status), status };
-        answers.into_iter().zip(statuses).map(server).collect()
+        let lags = async |server| timeout_at(deadline, self.lags_on(snapshot, server)).await.ok()?.ok();
+        let lags = join_all(snapshot.ring.servers().indices().map(&lags));
+        let (answers, statuses, lags) = join3(answers, self.statuses_on(snapshot, timeout), lags).await;
+        let server = |((answer, status), lags): (_, Option<_>)| ServerHealth {
+            health: judge(&snapshot.ring, answer, &status),
+            status,
+            lags: lags.unwrap_or_default(),
+        };
+        answers.into_iter().zip(statuses).zip(lags).map(server).collect()
     }
 
     async fn ask_for_health(

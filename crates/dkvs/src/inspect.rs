@@ -7,7 +7,9 @@ use bytes::Bytes;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, PeerReport, ScanEntry, ScanPage, StatusReport};
+use dkvs_proto::message::admin::{
+    AdminAnswer, AdminRequest, LagReport, PeerReport, ScanEntry, ScanPage, StatusReport,
+};
 pub use dkvs_proto::message::admin::{
     HintReport, KeyReport, Liveness, Operation, RequestsReport, SiblingReport, SiblingState,
 };
@@ -133,6 +135,16 @@ impl Status {
     }
 }
 
+/// How far another datacenter may be behind a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Lag {
+    /// The other datacenter.
+    pub datacenter: String,
+    /// The age of the server's oldest write that it may lack.
+    pub age: Duration,
+}
+
 /// A key on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -208,6 +220,25 @@ impl<S: Socket> Client<S> {
         let answer = self.ask_admin(snapshot, server, AdminRequest::Status).await?;
         let AdminAnswer::Status(report) = answer else { return Err(nonsense(snapshot, server)) };
         Ok(status(*report))
+    }
+
+    /// How far each other datacenter may be behind a server. Empty unless the cluster has several.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] when the server does not answer, or is not in the cluster.
+    pub async fn lags(&self, server: impl Into<ServerRef>) -> Result<Vec<Lag>, Error> {
+        let (snapshot, server) = self.find(server.into()).await?;
+        self.lags_on(&snapshot, server).await
+    }
+
+    pub(crate) async fn lags_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Vec<Lag>, Error> {
+        if snapshot.ring.datacenters().len() < 2 {
+            return Ok(Vec::new());
+        }
+        let answer = self.ask_admin(snapshot, server, AdminRequest::Lag).await?;
+        let AdminAnswer::Lag(reports) = answer else { return Err(nonsense(snapshot, server)) };
+        let lag = |LagReport { datacenter, lag_ms }| Lag { datacenter, age: Duration::from_millis(lag_ms) };
+        Ok(reports.into_iter().map(lag).collect())
     }
 
     /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and

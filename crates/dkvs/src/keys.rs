@@ -15,6 +15,7 @@ use bytes::Bytes;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::scope::Count;
 use dkvs_core::register::partition_of;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
@@ -22,6 +23,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, CallOptions, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use dkvs_proto::message::{Answer, Request};
+use futures::future::try_join_all;
 use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
@@ -123,19 +125,9 @@ impl<S: Socket> Client<S> {
         pace: &mut Pace,
         listing: Listing,
     ) -> Result<KeyPage, Error> {
-        let chosen = self.chosen(None, None, None);
-        let numbers = |quorum: Quorum| (quorum.n(), quorum.r());
-        let (n, r) = match listing {
-            Listing::Registers(_) => {
-                let acceptors = snapshot.ring.group(from).settled();
-                (acceptors.copies, acceptors.needed())
-            }
-            Listing::Keys | Listing::LastWrites if snapshot.ring.is_changing() => {
-                numbers(snapshot.read_quorums(chosen)?[0])
-            }
-            Listing::Keys | Listing::LastWrites => numbers(snapshot.quorum(chosen)?),
-        };
-        let last = last_with_owners_of(&snapshot.ring, from, n);
+        let counts = self.counts(snapshot, from, listing)?;
+        let r = counts.iter().map(|count| count.quorum.r()).sum();
+        let last = last_with_owners_of(&snapshot.ring, from, &counts);
         let mut keys = Vec::new();
         let mut after = Bytes::new();
         loop {
@@ -151,9 +143,11 @@ impl<S: Socket> Client<S> {
                 Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
                 Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
             };
-            let merged = self.merged(snapshot, from, (n, r), listing, request, pace.deadline()).await?;
+            let lists =
+                counts.iter().map(|&count| self.lists(snapshot, from, count, &request, pace.deadline()));
+            let lists = try_join_all(lists).await?;
             pace.answered();
-            let Merged { keys: mut found, reached } = merged;
+            let Merged { keys: mut found, reached } = Merged::of(lists.into_iter().flatten(), listing);
             let next = match &reached {
                 None => last.number().checked_add(1).map(Partition::new),
                 Some((partition, _)) => Some(*partition),
@@ -172,18 +166,29 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Asks `r` of the owners for their lists.
-    async fn merged(
+    /// The quorums of a listing in the old layout.
+    fn counts(&self, snapshot: &Snapshot, from: Partition, listing: Listing) -> Result<Vec<Count>, Error> {
+        if let Listing::Registers(_) = listing {
+            let acceptors = snapshot.ring.group(from).settled();
+            let quorum = Quorum::new(acceptors.copies, acceptors.needed(), acceptors.needed())?;
+            return Ok(vec![Count { layout: 0, datacenter: None, quorum }]);
+        }
+        let quorums = snapshot.read_quorums(self.chosen(None, None, None))?;
+        Ok(quorums.counts().iter().copied().filter(|count| count.layout == 0).collect())
+    }
+
+    /// Asks R of a count's owners for their lists.
+    async fn lists(
         &self,
         snapshot: &Snapshot,
         partition: Partition,
-        (n, r): (usize, usize),
-        listing: Listing,
+        count: Count,
         request: impl Fn(ServerIndex) -> ClientRequest,
         deadline: Instant,
-    ) -> Result<Merged, Error> {
-        let start = Instant::now();
-        let mut owners = snapshot.ring.settled_owners(partition, n);
+    ) -> Result<Vec<Listed>, Error> {
+        let (start, r) = (Instant::now(), count.quorum.r());
+        let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
+        snapshot.nearest_first(&mut owners);
         snapshot.suspects_last(&mut owners);
         let has_alternative = owners.len() > r;
         let mut owners = owners.into_iter();
@@ -191,13 +196,12 @@ impl<S: Socket> Client<S> {
             |owner, has_alternative| self.list(snapshot, owner, request(owner), deadline, has_alternative);
         let mut under_way: FuturesUnordered<_> =
             owners.by_ref().take(r).map(|owner| ask(owner, has_alternative)).collect();
-        let mut merged = Merged { keys: BTreeMap::new(), reached: None };
-        let mut reports = Vec::new();
+        let (mut lists, mut reports) = (Vec::new(), Vec::new());
         while let Some((owner, answer)) = under_way.next().await {
             match answer? {
                 Ok(listed) => {
                     reports.push((owner, OwnerReport::Ok));
-                    merged.add(listed, listing);
+                    lists.push(listed);
                 }
                 Err(report) => {
                     reports.push((owner, report));
@@ -213,8 +217,7 @@ impl<S: Socket> Client<S> {
                 }
             }
         }
-        merged.cut();
-        Ok(merged)
+        Ok(lists)
     }
 
     /// Asks one owner. The outer error means that the owner has another view.
@@ -284,12 +287,16 @@ impl<S: Socket> Client<S> {
 }
 
 /// The end of the run of partitions that starts at `from` and has the same owners.
-fn last_with_owners_of(ring: &Ring, from: Partition, n: usize) -> Partition {
-    if n == ring.layouts()[0].servers() {
+fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partition {
+    let old = &ring.layouts()[0];
+    let servers = |count: &Count| {
+        count.datacenter.map_or(old.servers(), |datacenter| old.datacenters()[datacenter].servers)
+    };
+    if counts.iter().all(|count| count.quorum.n() == servers(count)) {
         return Partition::new(u16::MAX);
     }
     let sorted = |partition| {
-        let mut owners = ring.settled_owners(partition, n);
+        let mut owners: Vec<_> = counts.iter().flat_map(|count| count.owners(ring, partition)).collect();
         owners.sort_unstable();
         owners
     };
@@ -299,6 +306,13 @@ fn last_with_owners_of(ring: &Ring, from: Partition, n: usize) -> Partition {
 }
 
 impl Merged {
+    fn of(lists: impl Iterator<Item = Listed>, listing: Listing) -> Self {
+        let mut merged = Self { keys: BTreeMap::new(), reached: None };
+        lists.for_each(|listed| merged.add(listed, listing));
+        merged.cut();
+        merged
+    }
+
     fn add(&mut self, Listed { keys, reached }: Listed, listing: Listing) {
         let partition =
             if matches!(listing, Listing::Registers(_)) { partition_of } else { Partition::of_key };

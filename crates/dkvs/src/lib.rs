@@ -68,6 +68,17 @@
 //! other servers may stand in for owners that are down. That guarantees less, so the result lists them separately
 //! ([`Written::stand_ins`], [`Got::stand_ins`]).
 //!
+//! # Datacenters
+//! In a cluster with [datacenters], a request waits only for the owners in the client's own, which is the nearest
+//! unless it is [told one](Client::set_datacenter). Another [`Scope`] makes it wait for the others too:
+//!
+//! ```no_run
+//! # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
+//! client.put("password", "secret").scope(dkvs::Scope::Each).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Membership changes
 //! Servers may join and leave while clients read and write. The client notices, fetches the new ring and retries the
 //! operation. At least one server that it knows must remain. [`cluster`] has the commands that change membership.
@@ -80,6 +91,7 @@ mod config;
 mod connect;
 mod context;
 mod coordinate;
+pub mod datacenters;
 mod deferred;
 mod distance;
 mod error;
@@ -89,6 +101,7 @@ mod front_ends;
 mod get;
 mod got;
 mod health;
+mod home;
 mod inspect;
 mod into_bytes;
 mod key_walk;
@@ -100,6 +113,7 @@ mod progress;
 mod put;
 mod read;
 pub mod register;
+mod scoped;
 mod snapshot;
 pub mod types;
 
@@ -116,8 +130,8 @@ pub use get::Get;
 pub use got::{Got, Version};
 pub use health::{Health, HealthState, ServerHealth};
 pub use inspect::{
-    Entry, HintReport, KeyReport, Liveness, Operation, Page, Peer, RequestsReport, ServerRef, SiblingReport,
-    SiblingState, Status,
+    Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, ServerRef,
+    SiblingReport, SiblingState, Status,
 };
 pub use into_bytes::IntoBytes;
 pub use keys::KeyPage;
@@ -135,6 +149,7 @@ pub use dkvs_core::causal::hlc::{Hlc, WallMs};
 pub use dkvs_core::causal::version::Dot;
 pub use dkvs_core::limits::EXPIRES_MAX;
 pub use dkvs_core::quorum::Quorum;
+pub use dkvs_core::quorum::scope::Scope;
 pub use dkvs_core::ring::position::{Partition, Position};
 pub use dkvs_core::ring::servers::{self, ServerIndex, ServerList, ServerName};
 pub use dkvs_core::ring::{Node, Ring, RingId};

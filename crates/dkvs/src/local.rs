@@ -37,6 +37,11 @@ impl<S: Socket> Client<S> {
         }
         if self.local().set(names).is_ok() {
             self.endpoint().link_locally(links);
+            let _asked = self.asked().lock().await;
+            let snapshot = self.snapshot();
+            if snapshot.ring.has_datacenters() {
+                self.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
+            }
         }
     }
 

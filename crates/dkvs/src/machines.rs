@@ -32,6 +32,7 @@ pub fn servers(layout: &Layout, host: &Host) -> Result<Vec<ServerName>, Error> {
 }
 
 /// Adds servers of one machine. All its servers get the `zone`, or else the one that it has, or else one of its own.
+/// A zone such as `eu/` stands for one of its own in that datacenter.
 ///
 /// # Errors
 /// As [`cluster::add`].
@@ -44,8 +45,11 @@ pub fn add(
     servers.iter().try_fold(layout.clone(), |goal, server| {
         let mut beside = layout.servers.iter().filter(|entry| entry.name.host() == server.host());
         let zone = zone.or_else(|| beside.find_map(|entry| entry.zone.as_ref())).cloned();
-        let zone = zone.unwrap_or_else(|| Zone::of_host(server.host()));
-        let goal = cluster::add(&goal, server.clone(), nodes, None)?;
+        let zone = zone
+            .clone()
+            .filter(|zone| !zone.local_name().is_empty())
+            .unwrap_or_else(|| own_zone(server.host(), zone.as_ref()));
+        let goal = cluster::add(&goal, server.clone(), nodes, Some(zone.clone()))?;
         let all = self::servers(&goal, server.host())?;
         all.iter().try_fold(goal, |goal, server| cluster::zone(&goal, server, Some(zone.clone())))
     })
@@ -65,11 +69,21 @@ pub fn remove(layout: &Layout, host: &Host) -> Result<Layout, Error> {
 /// [`Error::Usage`] if the machine has no server, or a new one is a member.
 pub fn replace(layout: &Layout, host: &Host, with: &Host) -> Result<Layout, Error> {
     servers(layout, host)?.iter().try_fold(layout.clone(), |goal, server| {
-        let own_zone = Some(Zone::of_host(server.host()));
-        let has_own_zone = goal.servers.iter().any(|entry| entry.name == *server && entry.zone == own_zone);
-        let goal = if has_own_zone { cluster::zone(&goal, server, Some(Zone::of_host(with)))? } else { goal };
+        let zone = layout.servers.position(server).and_then(|server| layout.servers[server].zone.as_ref());
+        let has_own_zone = zone == Some(&own_zone(host, zone));
+        let goal =
+            if has_own_zone { cluster::zone(&goal, server, Some(own_zone(with, zone)))? } else { goal };
         cluster::replace(&goal, server, name(with, server.port())?)
     })
+}
+
+/// The zone of a machine alone, in the datacenter of `beside`.
+fn own_zone(host: &Host, beside: Option<&Zone>) -> Zone {
+    let own = Zone::of_host(host);
+    beside
+        .and_then(Zone::datacenter)
+        .and_then(|datacenter| Zone::in_datacenter(datacenter, Some(&own)))
+        .unwrap_or(own)
 }
 
 fn name(host: &Host, port: u16) -> Result<ServerName, Error> {

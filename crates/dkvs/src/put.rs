@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Port, Socket};
@@ -130,6 +131,12 @@ impl<S: Socket> Put<S> {
         self
     }
 
+    /// Sets the datacenters in which N and W count. All owners get the write, whatever the scope.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.client.set_scope(scope);
+        self
+    }
+
     /// Sets how durable the write must be before a server acknowledges it. The server's own setting is the minimum.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
@@ -230,8 +237,8 @@ impl<S: Socket> Put<S> {
             expires,
             written: self.written,
         };
-        let request = |Terms { ring, n, w, is_sloppy: sloppy, timeout_ms, .. }| {
-            ClientRequest::Put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() })
+        let request = |Terms { ring, n, w, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
+            ClientRequest::put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() }, scoped)
         };
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
         let mut permit = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::View;
 use dkvs_core::quorum::route::RouteReply;
+use dkvs_core::quorum::scope::{Count, Quorums, Scope, Scoped};
 use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::position::Partition;
@@ -19,13 +20,14 @@ use dkvs_core::ring::{Placed, Ring, RingId, placement};
 use dkvs_metrics::{Gauge, Level};
 use dkvs_net::Addresses;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::admin::RingReport;
+use dkvs_proto::message::admin::{RingReport, ScopedDefaults};
 use dkvs_proto::message::client::{self as wire, Failure, OwnerAnswer, QuorumMissed};
 use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::distance::Distances;
 use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, StandIn, in_words};
+use crate::home::Home;
 use crate::lock;
 
 /// How long a server that failed to answer is asked last.
@@ -34,12 +36,13 @@ const SUSPICION: Duration = Duration::from_secs(5);
 /// The same for a server with a stale view, which usually catches up within milliseconds.
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
-/// N, R and W as set by the request or the client's configuration.
+/// N, R, W and scope as set by the request or the client's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Chosen {
     pub(crate) n: Option<usize>,
     pub(crate) r: Option<usize>,
     pub(crate) w: Option<usize>,
+    pub(crate) scope: Option<Scope>,
 }
 
 /// The fields of a request that are computed anew for each attempt.
@@ -52,6 +55,14 @@ pub(crate) struct Terms {
     pub(crate) w: u16,
     pub(crate) is_sloppy: bool,
     pub(crate) timeout_ms: u32,
+    /// `None` without datacenters.
+    pub(crate) scoped: Option<Scoped>,
+}
+
+/// A server's answer about its ring.
+pub(crate) struct Reported {
+    pub(crate) ring: RingReport,
+    pub(crate) scoped: Option<ScopedDefaults>,
 }
 
 /// The cluster at one moment.
@@ -63,7 +74,10 @@ pub(crate) struct Snapshot {
     pub(crate) view: Option<View>,
     pub(crate) addresses: Addresses,
     /// The cluster's default quorum, if known.
-    defaults: Option<Quorum>,
+    pub(crate) defaults: Option<Quorum>,
+    /// The default scope.
+    pub(crate) scope: Scope,
+    pub(crate) home: Home,
     /// Whether requests are sloppy by default.
     pub(crate) is_sloppy: bool,
     /// Servers to ask last, and until when. Bounded by the size of the ring.
@@ -108,6 +122,8 @@ impl Snapshot {
             view: None,
             addresses,
             defaults,
+            scope: Scope::default(),
+            home: Home::default(),
             is_sloppy: false,
             suspects,
             suspects_gauge,
@@ -116,22 +132,35 @@ impl Snapshot {
     }
 
     /// Builds a snapshot from a server's report. `ring` must be the ring of the report's view.
-    pub(crate) fn told(ring: Ring, addresses: Addresses, report: &RingReport) -> Self {
-        let defaults = Quorum::new(ring.copies(), report.r.into(), report.w.into()).ok();
+    pub(crate) fn told(
+        ring: Ring,
+        addresses: Addresses,
+        Reported { ring: report, scoped }: &Reported,
+    ) -> Self {
+        let scoped = scoped.filter(|_| ring.has_datacenters());
+        let plain = [ring.copies(), report.r.into(), report.w.into()];
+        let [n, r, w] = scoped.map_or(plain, |scoped| scoped.quorum.map(usize::from));
+        let (defaults, scope) =
+            (Quorum::new(n, r, w).ok(), scoped.map_or_else(Scope::default, |scoped| scoped.scope));
         let view = View::try_from(&report.view).ok();
         let untold = Self::new(ring, addresses, None);
-        Self { epoch: report.view.epoch, view, defaults, is_sloppy: report.sloppy, ..untold }
+        Self { epoch: report.view.epoch, view, defaults, scope, is_sloppy: report.sloppy, ..untold }
     }
 
     /// The snapshot for a newer view. Remaining servers keep their addresses and distances, and suspects stay suspects.
-    pub(crate) fn next(&self, ring: Ring, report: &RingReport) -> Self {
+    pub(crate) fn next(&self, ring: Ring, report: &Reported) -> Self {
         let (before, now) = (self.ring.servers(), ring.servers());
         let addresses = self.addresses.follow(before, now);
         let still =
             |(server, until): (&ServerIndex, &Instant)| Some((now.position(&before[*server].name)?, *until));
         let suspects = lock(&self.suspects).iter().filter_map(still).collect();
         let distances = Arc::new(self.distances.moved(|server| now.position(&before[server].name)));
-        Self { suspects: Mutex::new(suspects), distances, ..Self::told(ring, addresses, report) }
+        Self {
+            suspects: Mutex::new(suspects),
+            distances,
+            home: self.home.clone(),
+            ..Self::told(ring, addresses, report)
+        }
     }
 
     /// The same cluster with other addresses, which are in the ring's order.
@@ -145,19 +174,34 @@ impl Snapshot {
             suspects: Mutex::default(),
             suspects_gauge,
             distances: Arc::default(),
+            home: self.home.clone(),
             ..*self
         }
+    }
+
+    /// The same cluster for a client with another home.
+    pub(crate) fn with_home(&self, home: Home) -> Self {
+        let suspects = Mutex::new(lock(&self.suspects).clone());
+        Self { home, suspects, distances: self.distances.clone(), ..self.at(self.addresses.clone()) }
     }
 
     // ---------------------------------------------------------------------------------------------- quorums
 
     /// A request's N in the latest layout.
     pub(crate) fn copies(&self, chosen: Chosen) -> usize {
+        if self.ring.has_datacenters()
+            && let Ok(quorum) = self.quorum_at_home(chosen)
+        {
+            return quorum.n();
+        }
         chosen.n.unwrap_or(self.ring.copies())
     }
 
     /// A request's quorum in the latest layout, with the cluster's defaults filled in.
     pub(crate) fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
+        if self.ring.has_datacenters() {
+            return self.quorum_at_home(chosen);
+        }
         let servers = self.ring.layouts().last().map_or(0, Placed::servers);
         let n = self.copies(chosen);
         let defaults = self.defaults_for(n);
@@ -175,35 +219,41 @@ impl Snapshot {
         self.defaults.filter(|defaults| defaults.n() == n)
     }
 
-    /// The read quorums during a membership change, one per layout. The cluster reports its R for the new layout only;
-    /// a majority of the old one may be larger.
-    pub(crate) fn read_quorums(&self, chosen: Chosen) -> Result<Vec<Quorum>, QuorumError> {
+    /// All that a read waits for. During a membership change, the cluster reports its R for the new layout only; a
+    /// majority of the old one may be larger.
+    pub(crate) fn read_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
+        if self.ring.has_datacenters() {
+            return self.scoped_quorums(chosen);
+        } else if !self.ring.is_changing() {
+            return Ok(Quorums::of_layouts(&self.ring, &[self.quorum(chosen)?]));
+        }
         let defaults = self.defaults_for(self.copies(chosen));
-        let Chosen { n, r, w } = chosen;
+        let Chosen { n, r, w, .. } = chosen;
         let r_min = defaults.filter(|_| r.is_none()).map_or(1, Quorum::r);
         let at_least =
             |quorum: Quorum| Quorum::new(quorum.n(), quorum.r().max(r_min.min(quorum.n())), quorum.w());
-        placement::quorums(&self.ring, n, r, w)?.into_iter().map(at_least).collect()
+        let quorums = placement::quorums(&self.ring, n, r, w)?.into_iter().map(at_least);
+        Ok(Quorums::of_layouts(&self.ring, &quorums.collect::<Result<Vec<_>, _>>()?))
     }
 
-    /// During a membership change, numbers that the caller left unset go out as 0, so that each layout uses its own.
-    pub(crate) fn terms(
-        &self,
-        chosen: Chosen,
-        is_sloppy: bool,
-        left: Duration,
-    ) -> Result<Terms, QuorumError> {
+    /// Numbers that the caller left unset go out as 0 if each layout or datacenter has to use its own.
+    pub(crate) fn terms(&self, chosen: Chosen, is_sloppy: bool, left: Duration) -> Result<Terms, Error> {
         // The ring has fewer than 2^16 servers.
         let number = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
-        let [n, r, w] = if self.ring.is_changing() {
+        let scoped = self.ring.has_datacenters().then(|| self.scoped(chosen));
+        let as_chosen = || [chosen.n, chosen.r, chosen.w].map(|chosen| chosen.map_or(0, number));
+        let [n, r, w] = if scoped.is_some() {
+            self.scoped_quorums(chosen)?;
+            as_chosen()
+        } else if self.ring.is_changing() {
             placement::quorums(&self.ring, chosen.n, chosen.r, chosen.w)?;
-            [chosen.n, chosen.r, chosen.w].map(|chosen| chosen.map_or(0, number))
+            as_chosen()
         } else {
             let quorum = self.quorum(chosen)?;
             [quorum.n(), quorum.r(), quorum.w()].map(number)
         };
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        Ok(Terms { ring: self.ring.id(), n, r, w, is_sloppy, timeout_ms })
+        Ok(Terms { ring: self.ring.id(), n, r, w, is_sloppy, timeout_ms, scoped })
     }
 
     // ---------------------------------------------------------------------------------------------- servers
@@ -234,6 +284,14 @@ impl Snapshot {
         self.addresses.current(server)
     }
 
+    /// All servers: near ones first, and suspects last.
+    pub(crate) fn best_first(&self) -> Vec<ServerIndex> {
+        let mut servers: Vec<_> = self.ring.servers().indices().collect();
+        self.nearest_first(&mut servers);
+        self.suspects_last(&mut servers);
+        servers
+    }
+
     /// The candidate coordinators, best first: near owners before far ones, then other servers, and suspects last. During a membership
     /// change, owners in both layouts come first, then owners in the new one. At other times an owner among `local`
     /// comes first.
@@ -247,10 +305,7 @@ impl Snapshot {
         let partition = Partition::of_key(key);
         let first = self.ring.owners(partition, (n + 1).max(Ring::QUICK_OWNERS));
         // A client may reach only a few servers. Any of them can forward its operations.
-        let is_slow = |server: &ServerIndex| {
-            lock(&self.suspects).contains_key(server)
-                || self.address_of(*server).is_ok_and(|to| overdue.contains(&to))
-        };
+        let is_slow = |server: &ServerIndex| self.is_slow(*server, overdue);
         let ring = &*self.ring;
         let mut candidates =
             if first.iter().all(is_slow) { ring.preference_list(partition) } else { first }.to_vec();
@@ -266,34 +321,41 @@ impl Snapshot {
         candidates
     }
 
-    /// The fewest owners that form a read quorum in both layouts. Owners in both come first: they count twice, and new
-    /// owners may not have the key yet. `None` if too many owners have lost their disks.
+    /// The fewest owners that form all `quorums`. Owners in both layouts come first: they count twice, and new owners
+    /// may not have the key yet. `None` if too many owners have lost their disks.
     pub(crate) fn readers(
         &self,
         key: &[u8],
-        chosen: Chosen,
+        quorums: &Quorums,
         overdue: &[SocketAddr],
-    ) -> Result<Option<Vec<ServerIndex>>, QuorumError> {
+    ) -> Option<Vec<ServerIndex>> {
         let partition = Partition::of_key(key);
-        let quorums = self.read_quorums(chosen)?;
-        let in_layout = |(layout, quorum): (&Placed, &Quorum)| {
-            (layout.owners(partition, quorum.n()).collect::<Vec<_>>(), quorum.r())
-        };
-        let mut layouts: Vec<_> = self.ring.layouts().iter().zip(&quorums).map(in_layout).collect();
-        let mut readers: Vec<_> = Slots::on(&self.ring, partition, &quorums, None).owners().collect();
-        self.distances.nearest_first(&mut readers);
+        let in_count =
+            |count: &Count| (count.owners(&self.ring, partition).collect::<Vec<_>>(), count.quorum.r());
+        let mut counts: Vec<_> = quorums.counts().iter().map(in_count).collect();
+        let mut readers: Vec<_> = Slots::of(&self.ring, partition, quorums, None).owners().collect();
+        self.nearest_first(&mut readers);
         self.slow_last(&mut readers, overdue);
         readers.retain(|reader| {
-            let counts = layouts.iter_mut().filter(|(owners, needed)| *needed > 0 && owners.contains(reader));
-            counts.map(|(_, needed)| *needed -= 1).count() > 0
+            let open = counts.iter_mut().filter(|(owners, needed)| *needed > 0 && owners.contains(reader));
+            open.map(|(_, needed)| *needed -= 1).count() > 0
         });
-        Ok(layouts.iter().all(|(_, needed)| *needed == 0).then_some(readers))
+        counts.iter().all(|(_, needed)| *needed == 0).then_some(readers)
     }
 
     /// Whether `server` coordinates writes of this key itself. Other servers may forward them.
-    pub(crate) fn coordinates(&self, server: ServerIndex, key: &[u8], n: usize) -> bool {
+    pub(crate) fn coordinates(&self, server: ServerIndex, key: &[u8], chosen: Chosen) -> bool {
         let partition = Partition::of_key(key);
+        if self.ring.has_datacenters() {
+            return self.owners_in_scope(partition, chosen).contains(&server);
+        }
+        let n = self.copies(chosen);
         self.ring.layouts().iter().all(|layout| layout.owners(partition, n).any(|owner| owner == server))
+    }
+
+    pub(crate) fn is_slow(&self, server: ServerIndex, overdue: &[SocketAddr]) -> bool {
+        lock(&self.suspects).contains_key(&server)
+            || self.address_of(server).is_ok_and(|to| overdue.contains(&to))
     }
 
     /// Moves servers with overdue answers to the end, and suspects behind them.
@@ -362,7 +424,12 @@ impl Snapshot {
         if refusal == Refusal::AnotherServer {
             self.addresses.look_again(server);
         }
+        let elsewhere =
+            |theirs| Error::WrongRing { server: self.name(server), theirs, ours: self.ring.id().to_string() };
         match refusal {
+            Refusal::Invalid(_) if refusal.needs_datacenters() => {
+                (RouteReply::Refused, elsewhere("with datacenters".into()))
+            }
             Refusal::Overloaded
             | Refusal::Stopping
             | Refusal::NotOwner
@@ -374,10 +441,7 @@ impl Snapshot {
             Refusal::BadContext | Refusal::TooLong { .. } | Refusal::Invalid(_) => {
                 (RouteReply::Refused, refused(&refusal))
             }
-            Refusal::WrongRing { ring } => {
-                let (theirs, ours) = (ring.to_string(), self.ring.id().to_string());
-                (RouteReply::Refused, Error::WrongRing { server: self.name(server), theirs, ours })
-            }
+            Refusal::WrongRing { ring } => (RouteReply::Refused, elsewhere(ring.to_string())),
             Refusal::TooManySiblings { siblings, siblings_max, context } => {
                 let server = self.name(server);
                 let context = Context(context.0);

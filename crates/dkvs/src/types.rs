@@ -7,6 +7,7 @@ pub use dkvs_core::causal::version::{Actor, VersionVector};
 pub use dkvs_core::membership::view::{ClusterSettings, DiskId, Wish};
 pub use dkvs_core::merkle::EntryHash;
 pub use dkvs_core::quorum::QuorumError;
+pub use dkvs_core::quorum::scope::ScopeError;
 pub use dkvs_core::ring::Placed;
 pub use dkvs_core::ring::groups::{Acceptors, Group};
 pub use dkvs_net::addresses::{Addresses, Resolver};

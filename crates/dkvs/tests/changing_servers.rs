@@ -102,6 +102,8 @@ impl World {
                 ClientAnswer::Put(PutDone { acked: Vec::new(), context: Token(Bytes::new()), stand_ins })
             }
             ClientRequest::List(_)
+            | ClientRequest::ScopedPut(..)
+            | ClientRequest::ScopedGet(..)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Propose(_)
             | ClientRequest::FrontEnd(_)

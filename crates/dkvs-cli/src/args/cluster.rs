@@ -26,13 +26,19 @@ Examples:
   dkvs-client cluster remove 10.0.0.2 4000
   dkvs-client cluster replace --lost 10.0.0.3 4000 10.0.0.5 4000
   dkvs-client cluster set servers.txt --dry-run
+  dkvs-client cluster add-datacenter us 10.1.0.1:4000 10.1.0.2:4000 10.1.0.3:4000
 
-docs/operations.md has an example for each.";
+docs/operations.md and docs/datacenters.md have an example for each.";
 
 const LOST_HELP: &str = "\
 The disk of the server is lost, or the server will never return. The change does not wait for it then. Writes that \
 only this server had are lost. If half or more of the copies of a register are lost, it may go back to an \
 older value";
+
+const DESTROYED_HELP: &str = "\
+The datacenter is destroyed. Go on without it, also if it had half of the servers or more. Writes that had not left it \
+are lost. A cut link looks the same from here: if its servers still run, they go on taking writes that the others never \
+see";
 
 const RECOVER_HELP: &str = "\
 Use it only if half of the servers or more will never return. Other commands need the votes of more than half of the \
@@ -72,7 +78,7 @@ pub(crate) enum ClusterCommand {
         /// Its nodes on the ring: with twice as many, it gets twice the keys [default: as most other servers]
         #[arg(long, value_name = "COUNT", value_parser = count::<u32>)]
         nodes: Option<u32>,
-        /// Its zone, such as a rack; the copies of a key go to different zones
+        /// Its zone, such as a rack; the copies of a key go to different zones. With datacenters: eu/rack-1, or eu/
         #[arg(long, value_parser = zone)]
         zone: Option<Zone>,
     },
@@ -131,6 +137,33 @@ For a new disk in the same server, name it twice:
         #[arg(long, long_help = LOST_HELP)]
         lost: bool,
     },
+    /// Put all servers in a datacenter, so that others can be added; no key moves
+    NameDatacenter {
+        /// Its name, such as eu
+        name: String,
+    },
+    /// Add a datacenter with all its servers; start them first, on empty data directories
+    AddDatacenter {
+        /// Its name, such as us
+        name: String,
+        /// Its servers. Those of one host share a zone. For other zones, use 'cluster set'
+        #[arg(required = true, value_name = "IP PORT")]
+        servers: Vec<String>,
+        /// Its copies of each key [default: the cluster's N]
+        #[arg(long, value_name = "COUNT", value_parser = count::<usize>)]
+        copies: Option<usize>,
+    },
+    /// Remove a datacenter with all its servers; its clients go on in another one
+    RemoveDatacenter {
+        /// Its name
+        name: String,
+        /// It is destroyed. Go on without it, also if it had half of the servers or more
+        #[arg(long, long_help = DESTROYED_HELP)]
+        lost: bool,
+        /// Confirm that its servers are off
+        #[arg(long, requires = "lost")]
+        yes: bool,
+    },
     /// Change a server's number of nodes, and so its part of the keys
     Weight {
         #[command(flatten)]
@@ -149,9 +182,9 @@ For a new disk in the same server, name it twice:
     },
     /// Change the number of servers that keep each key, for requests that do not choose one
     Copies {
-        /// The number of copies
-        #[arg(value_parser = count::<usize>)]
-        copies: usize,
+        /// The number of copies, in each datacenter; or numbers for some datacenters, as in: eu=3 us=2
+        #[arg(required = true, value_parser = copies_word)]
+        copies: Vec<CopiesWord>,
     },
     /// Change the servers to those in a file like servers.txt
     Set {
@@ -175,6 +208,13 @@ For a new disk in the same server, name it twice:
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// An argument of `cluster copies`.
+#[derive(Clone, Debug)]
+pub(crate) enum CopiesWord {
+    All(usize),
+    In(String, usize),
 }
 
 /// A server, as `servers.txt` names it.
@@ -245,9 +285,16 @@ fn host(text: &str) -> Result<Host, &'static str> {
         .map_err(|_| "expected an IP address or a host name, without a port")
 }
 
+fn copies_word(text: &str) -> Result<CopiesWord, String> {
+    match text.split_once('=') {
+        Some((datacenter, copies)) => Ok(CopiesWord::In(datacenter.into(), count(copies)?)),
+        None => count(text).map(CopiesWord::All),
+    }
+}
+
 fn zone(text: &str) -> Result<Zone, String> {
     Zone::new(text)
-        .ok_or_else(|| "it must have 1 to 32 letters, digits, dots, hyphens and underscores".into())
+        .ok_or_else(|| "it must have 1 to 32 letters, digits, dots, hyphens and underscores, also after a datacenter and a slash".into())
 }
 
 impl ClusterOp {
@@ -264,10 +311,17 @@ impl ClusterOp {
             ClusterCommand::Replace { server, with_ip, with_port, .. } => {
                 server.name().and_then(|_| name(with_ip, with_port)).map(drop)
             }
-            ClusterCommand::Recover { lost, .. } => names(lost).map(drop),
+            ClusterCommand::AddDatacenter { servers, .. } if servers.len() % 2 == 1 => {
+                Err(Failure::Usage("each server is IP PORT or HOST:PORT, and one lacks its port".into()))
+            }
+            ClusterCommand::Recover { lost: servers, .. } | ClusterCommand::AddDatacenter { servers, .. } => {
+                names(servers).map(drop)
+            }
             ClusterCommand::Status { .. }
             | ClusterCommand::RemoveMachine { .. }
             | ClusterCommand::ReplaceMachine { .. }
+            | ClusterCommand::NameDatacenter { .. }
+            | ClusterCommand::RemoveDatacenter { .. }
             | ClusterCommand::Copies { .. }
             | ClusterCommand::Set { .. }
             | ClusterCommand::Abort => Ok(()),

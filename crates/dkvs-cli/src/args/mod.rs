@@ -24,10 +24,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
+use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser, ValueHint};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use dkvs::{Durability, Quorum};
+use dkvs::{Durability, Quorum, Scope};
 
 use self::bench::BenchOp;
 use self::bulk::BulkOp;
@@ -124,6 +124,15 @@ pub(crate) struct Common {
     /// Servers that must agree on a read [default: the cluster's R, usually a majority of N]
     #[arg(short, global = true, value_name = "R", value_parser = count::<usize>, allow_negative_numbers = true)]
     pub(crate) r: Option<usize>,
+
+    /// The datacenters in which N, R and W count: this client's, each of them, or all together [default: the
+    /// cluster's, usually local; each for backup and restore]
+    #[arg(long, global = true, value_name = "SCOPE", value_parser = scope())]
+    pub(crate) scope: Option<Scope>,
+
+    /// The datacenter that this client is in [default: the nearest]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) datacenter: Option<String>,
 
     /// Let other servers stand in for owners that are down; a read may then miss the latest write
     #[arg(long, global = true)]
@@ -247,7 +256,8 @@ pub(crate) fn command() -> Command {
 /// Whether an operation uses the common option with this id.
 fn has_effect(op: &str, option: &str) -> bool {
     let is_among = |options: &[&str]| options.contains(&option);
-    let is_about_quorums = is_among(&["n", "r", "w", "durability", "sloppy", "strict"]);
+    let is_about_quorums =
+        is_among(&["n", "r", "w", "durability", "sloppy", "strict", "scope", "datacenter"]);
     match op {
         "put" | "delete" => option != "r",
         "get" | "find" => !is_among(&["w", "durability"]),
@@ -370,6 +380,10 @@ impl Op {
             Self::Manual(ManualOp::Man { .. }) => "man",
         }
     }
+}
+
+fn scope() -> impl TypedValueParser<Value = Scope> {
+    PossibleValuesParser::new(Scope::ALL.map(Scope::name)).try_map(|name| name.parse::<Scope>())
 }
 
 fn bytes() -> impl TypedValueParser<Value = Bytes> {

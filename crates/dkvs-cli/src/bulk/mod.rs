@@ -57,7 +57,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use dkvs::register::{Db0, RegisterError};
-use dkvs::{Bytes, KeyPage, KeyWalk, Listing, Partition};
+use dkvs::{Bytes, KeyPage, KeyWalk, Listing, Partition, Scope};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 
@@ -119,11 +119,17 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
 }
 
 /// Opens the cluster so that reads and listings find every write that its default W has acknowledged, unless `-r` asks
-/// for less. The cluster's own defaults may be weaker: a sloppy quorum, or R + W <= N.
+/// for less. The cluster's own defaults may be weaker: a sloppy quorum, R + W <= N, or a single datacenter.
 async fn open_strict(common: &Common) -> Result<Cluster, Failure> {
-    let common = Common { sloppy: false, strict: true, ..common.clone() };
+    let common =
+        Common { sloppy: false, strict: true, scope: common.scope.or(Some(Scope::Each)), ..common.clone() };
     let cluster = Cluster::open(&common).await?;
     persist(cluster.timeout(), || cluster.client.refresh()).await?;
+    if cluster.client.scope() != Scope::Each && cluster.client.ring().datacenters().len() > 1 {
+        note(
+            "this scope may miss the latest writes of other datacenters: only --scope each finds every write",
+        );
+    }
     let quorum = cluster.client.quorum(None, None, None)?;
     let needed = quorum.n() + 1 - quorum.w();
     if quorum.r() >= needed {

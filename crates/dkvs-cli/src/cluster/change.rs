@@ -12,7 +12,7 @@ use dkvs::{Client, Ring, ServerName, Status, machines};
 use futures::future::join_all;
 use serde::Serialize;
 
-use super::sizes;
+use super::{datacenters, sizes};
 use crate::args::cluster::{ClusterCommand, name, names};
 use crate::connect::read_servers;
 use crate::failure::Failure;
@@ -62,13 +62,16 @@ pub(super) async fn run(
     is_dry_run: bool,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let view = client.cluster().await?.view;
-    let Plan { step, lost, next } = plan(&view, command)?;
+    let status = client.cluster().await?;
+    let (Plan { step, lost, next }, view) = (plan(&status, command)?, status.view);
     let registers_may_go_back = client.has_registers() && !lost.is_empty() && has_lost_half(&next);
     if registers_may_go_back && out.format() != Format::Json {
         note(&format!("with half or more of their copies lost, {GO_BACK}"));
     }
-    if let (ClusterCommand::Recover { yes: false, .. }, false) = (command, is_dry_run) {
+    if let ClusterCommand::Recover { yes: false, .. }
+    | ClusterCommand::RemoveDatacenter { lost: true, yes: false, .. } = command
+        && !is_dry_run
+    {
         return Err(Failure::NotChanged(not_sure(&lost, &next)));
     }
     let moving = cluster::moving(&next)?;
@@ -99,10 +102,12 @@ pub(super) async fn run(
                     .iter()
                     .try_for_each(|line| out.text(format_args!("{line}\n")))?;
             }
+            if let Some(line) = datacenters::registers_in_words(&next.goal().datacenters()) {
+                out.text(format_args!("{line}\n"))?;
+            }
             out.finish()?;
-            let Layout { copies, servers } = next.goal();
-            let more = COPIES_USUAL.min(servers.len());
-            if *copies < more && !matches!(command, ClusterCommand::Copies { .. }) {
+            let more = COPIES_USUAL.min(next.goal().copies_max());
+            if next.goal().all_copies() < more && !matches!(command, ClusterCommand::Copies { .. }) {
                 note(&format!("to survive more failures: dkvs-client cluster copies {more}"));
             }
             if next.new.is_some() && !is_dry_run {
@@ -115,8 +120,8 @@ pub(super) async fn run(
             epoch,
             servers: next.old.servers.len(),
             servers_becoming: next.goal().servers.len(),
-            copies: next.old.copies,
-            copies_becoming: next.goal().copies,
+            copies: next.old.all_copies(),
+            copies_becoming: next.goal().all_copies(),
             keys_moving: if is_done { 0.0 } else { moving.keys },
             bytes_moving: bytes.filter(|_| !is_done),
             registers_may_go_back,
@@ -178,7 +183,7 @@ fn epoch_or_dry_run(epoch: Option<u64>) -> String {
 /// Whether the lost disks may have held half or more of a key's copies.
 fn has_lost_half(view: &View) -> bool {
     let ring = Ring::of_layout(view.old.clone());
-    2 * ring.most_copies_on(|server| view.lost.contains(&ring.servers()[server].name)) >= view.old.copies
+    2 * ring.most_copies_on(|server| view.lost.contains(&ring.servers()[server].name)) >= ring.copies()
 }
 
 /// Asks for `--yes`.
@@ -191,8 +196,8 @@ fn not_sure(lost: &BTreeSet<ServerName>, next: &View) -> String {
     )
 }
 
-fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
-    let latest = view.goal();
+fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failure> {
+    let (view, latest) = (&status.view, status.view.goal());
     let mut lost = BTreeSet::new();
     let goal = match command {
         ClusterCommand::Add { server, nodes, zone } => {
@@ -227,9 +232,24 @@ fn plan(view: &View, command: &ClusterCommand) -> Result<Plan, Failure> {
             lost.extend(machines::servers(latest, host).into_iter().flatten().filter(|_| *is_lost));
             machines::replace(latest, host, with_host)
         }
+        ClusterCommand::NameDatacenter { name } => dkvs::datacenters::name(latest, name),
+        ClusterCommand::AddDatacenter { name, servers, copies } => {
+            datacenters::add(latest, name, &names(servers)?, *copies)
+        }
+        ClusterCommand::RemoveDatacenter { name, lost: false, .. } => dkvs::datacenters::remove(latest, name),
+        ClusterCommand::RemoveDatacenter { name, lost: true, .. } => {
+            lost = datacenters::destroyed(status, name)?;
+            match view.recovered(&lost, view.disks.clone()) {
+                Err(ChangeError::Enough { .. }) if lost.iter().all(|server| !latest.has(server)) => {
+                    Ok(latest.clone())
+                }
+                Err(ChangeError::Enough { .. }) => dkvs::datacenters::remove(latest, name),
+                next => return Ok(Plan { step: Step::Recover, lost, next: next.map_err(refused)? }),
+            }
+        }
         ClusterCommand::Weight { server, count } => cluster::weight(latest, &server.name()?, *count),
         ClusterCommand::Zone { server, name } => cluster::zone(latest, &server.name()?, name.clone()),
-        ClusterCommand::Copies { copies } => Ok(cluster::copies(latest, *copies)),
+        ClusterCommand::Copies { copies } => datacenters::copies(latest, copies),
         ClusterCommand::Set { file } => {
             let servers = read_servers(file).map_err(Failure::Usage)?;
             Ok(Layout { copies: latest.copies, servers })
@@ -265,6 +285,8 @@ fn refused(error: ChangeError) -> Failure {
         | ChangeError::Unknown(_)
         | ChangeError::TooMany(_)
         | ChangeError::AllLost
+        | ChangeError::Datacenter(_)
+        | ChangeError::Moved(_)
         | ChangeError::NothingToAbort
         | ChangeError::Replaced(_) => String::new(),
     };
@@ -282,7 +304,7 @@ async fn bytes_moving(client: &Client, view: &View, moving: Moving) -> Option<u6
         Some(bytes + registers.map_or(0, |registers| registers.bytes))
     };
     let stored: Option<u64> = join_all(old.map(of_one)).await.into_iter().sum();
-    let each = stored? as f64 / view.old.copies as f64;
+    let each = stored? as f64 / view.old.all_copies() as f64;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is an estimate")]
     Some((each * moving.copies) as u64)
 }
@@ -342,7 +364,9 @@ mod tests {
     fn planned(view: &View, line: &str) -> Result<(String, usize), String> {
         let args = Args::read(format!("dkvs-client cluster {line}").split(' ').map(Into::into)).unwrap();
         let Op::Cluster(op) = args.op else { panic!("{line}") };
-        let Plan { next, lost, .. } = plan(view, &op.command).map_err(|failure| failure.to_string())?;
+        let Plan { next, lost, .. } =
+            plan(&ClusterStatus { view: view.clone(), members: Vec::new() }, &op.command)
+                .map_err(|failure| failure.to_string())?;
         let servers = next.goal().servers.to_string().replace("10.0.0.1 ", "").replace('\n', ",");
         Ok((servers, lost.len()))
     }

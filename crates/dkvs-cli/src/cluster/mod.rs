@@ -2,6 +2,8 @@
 
 mod change;
 
+pub(crate) mod datacenters;
+
 mod status;
 
 use std::io::Write;
@@ -69,13 +71,15 @@ fn sizes(old: &Layout, new: Option<&Layout>) -> String {
         let after = after.filter(|after| *after != before);
         after.map(|after| format!(", becoming {after}")).unwrap_or_default()
     };
-    let (servers, copies) = (old.servers.len(), old.copies);
+    let (servers, copies) = (old.servers.len(), old.all_copies());
+    let spread = datacenters::copies_in_words(new.unwrap_or(old));
+    let spread = if spread.is_empty() { spread } else { format!(" ({spread})") };
     format!(
-        "{}{}; {} of each key{}",
+        "{}{}; {} of each key{}{spread}",
         counted(servers, "server", "servers"),
         becoming(servers, new.map(|new| new.servers.len())),
         counted(copies, "copy", "copies"),
-        becoming(copies, new.map(|new| new.copies)),
+        becoming(copies, new.map(Layout::all_copies)),
     )
 }
 

@@ -1,6 +1,6 @@
 //! `cluster status`: the members, and the progress of a membership change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use dkvs::cluster::{Layout, MemberState, View};
 use dkvs::{Client, ClusterStatus, Member, Ring, ServerName};
 use serde::Serialize;
 
-use super::sizes;
+use super::{datacenters, sizes};
 use crate::failure::Failure;
 use crate::output::{Format, Output, note};
 use crate::progress::{Progress, grouped, uptime};
@@ -26,6 +26,8 @@ struct StatusJson {
     is_changing: bool,
     copies: usize,
     copies_becoming: usize,
+    /// The copies in each datacenter, once the change has ended.
+    datacenters: BTreeMap<String, usize>,
     protocol: u16,
     redis_db0: &'static str,
     servers: Vec<ServerJson>,
@@ -62,8 +64,15 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             let db0 = view.features().db0().name();
             let lacks = if client.has_registers() { "" } else { ", without registers" };
             out.text(format_args!("protocol {protocol}{lacks}; Redis database 0: {db0}\n"))?;
+            if let Some(line) = datacenters::registers_in_words(&view.goal().datacenters()) {
+                out.text(format_args!("{line}\n"))?;
+            }
             out.finish()?;
-            status.members.iter().filter_map(|member| advice(&status, member)).for_each(|text| note(&text));
+            let mut advice: Vec<_> =
+                status.members.iter().filter_map(|member| advice(&status, member)).collect();
+            let mut given = BTreeSet::new();
+            advice.retain(|text| given.insert(text.clone()));
+            advice.iter().for_each(|text| note(text));
             Ok(())
         }
         Format::Json => out.json(&status_json(&status)),
@@ -179,6 +188,12 @@ fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<S
     if is_given_up(view, server) {
         return None;
     }
+    if let Some(name) = silent_datacenter(status, server) {
+        return Some(format!(
+            "{name} is down or cut off. If it is destroyed, and its servers are off: dkvs-client cluster \
+             remove-datacenter {name} --lost"
+        ));
+    }
     let name = server.ring_text();
     match state {
         MemberState::Silent { .. } if view.new.is_some() => {
@@ -202,6 +217,17 @@ fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<S
         }
         MemberState::Follows { .. } | MemberState::Behind { .. } => None,
     }
+}
+
+/// The server's datacenter, if all of that is silent.
+fn silent_datacenter<'a>(
+    ClusterStatus { view, members }: &'a ClusterStatus,
+    server: &ServerName,
+) -> Option<&'a str> {
+    let datacenter = |server| view.old.servers[view.old.servers.position(server)?].datacenter();
+    let name = datacenter(server)?;
+    let mut there = members.iter().filter(|member| datacenter(&member.server) == Some(name));
+    there.all(|member| matches!(member.state, MemberState::Silent { .. })).then_some(name)
 }
 
 /// Whether the servers that are up can decide that this one has a new disk.
@@ -239,7 +265,9 @@ fn command_without(status: &ClusterStatus, server: &ServerName) -> String {
     let name = server.ring_text();
     let lost = if is_old { " --lost" } else { "" };
     let goal = view.goal();
-    if goal.has(server) && goal.servers.len() <= goal.copies {
+    let is_needed =
+        |left: Layout| left.check_datacenters().is_err() || left.servers.len() < left.all_copies();
+    if goal.has(server) && dkvs::cluster::remove(goal, server).map_or(true, is_needed) {
         format!("cluster replace{lost} {name} NEW_IP NEW_PORT")
     } else {
         format!("cluster remove{lost} {name}")
@@ -279,8 +307,9 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
         ok: true,
         epoch: view.epoch,
         is_changing: view.new.is_some(),
-        copies: view.old.copies,
-        copies_becoming: view.goal().copies,
+        copies: view.old.all_copies(),
+        copies_becoming: view.goal().all_copies(),
+        datacenters: view.goal().datacenters().into_iter().map(|it| (it.name, it.copies)).collect(),
         protocol: view.features().protocol(),
         redis_db0: view.features().db0().name(),
         servers: status.members.iter().map(server).collect(),

@@ -8,6 +8,8 @@ mod ring;
 
 mod registers;
 
+mod datacenters;
+
 mod status;
 
 mod peer_remarks;

@@ -55,6 +55,48 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     remarks
 }
 
+/// Replaces the `cuts` by one line for each two datacenters between which no server reaches any other.
+pub(super) fn take_cut_links(ring: &Ring, cuts: &mut Vec<Remark<'_>>) -> Vec<String> {
+    let size = |name| ring.servers().check_datacenter(name).unwrap_or_default();
+    let mut counts = far_counts(ring, cuts);
+    counts.retain(|(_, one, other), count| *count == 2 * size(one) * size(other));
+    cuts.retain(|cut| link(ring, cut).is_none_or(|link| !counts.contains_key(&link)));
+    counts.into_keys().map(|(_, one, other)| format!("the link between {one} and {other} is cut")).collect()
+}
+
+/// Keeps the first of many remarks of one kind between two datacenters.
+pub(super) fn by_datacenter<'a>(ring: &Ring, mut remarks: Vec<Remark<'a>>) -> Vec<Remark<'a>> {
+    let mut counts = far_counts(ring, &remarks);
+    remarks.retain_mut(|remark| {
+        let Some(link @ (_, one, other)) = link(ring, remark) else { return true };
+        let Some(&count) = counts.get(&link) else { return false };
+        if count > ALIKE_MAX {
+            remark.text += &format!(" (and {} more of this kind between {one} and {other})", count - 1);
+            counts.remove(&link);
+        }
+        true
+    });
+    remarks
+}
+
+/// A remark's kind, and the two datacenters of its servers, in order.
+type Link<'r> = (&'static str, &'r str, &'r str);
+
+fn link<'r>(ring: &'r Ring, remark: &Remark<'_>) -> Option<Link<'r>> {
+    let datacenter = |name| ring.servers()[ring.servers().position(name)?].datacenter();
+    let (one, other) = (datacenter(remark.by)?, datacenter(remark.about)?);
+    (one != other).then(|| (remark.kind, one.min(other), one.max(other)))
+}
+
+fn far_counts<'r>(ring: &'r Ring, remarks: &[Remark<'_>]) -> BTreeMap<Link<'r>, usize> {
+    let mut counts = BTreeMap::new();
+    remarks
+        .iter()
+        .filter_map(|remark| link(ring, remark))
+        .for_each(|link| *counts.entry(link).or_default() += 1);
+    counts
+}
+
 /// The lines of the remarks, in their order.
 pub(super) fn lines(remarks: Vec<Remark<'_>>) -> Vec<String> {
     let remarks = sum_up(remarks, |remark| remark.about, "likewise");

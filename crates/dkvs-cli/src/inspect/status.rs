@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use dkvs::register::RegisterStatus;
 use dkvs::{Client, Health, HealthState, Liveness, Ring, ServerHealth, ServerName, Status};
-use dkvs_json::ServerJson;
+use dkvs_json::{DatacenterJson, ServerJson};
 use serde::Serialize;
 
 use super::peer_remarks::{self, Remark};
-use super::{registers, shared_hosts};
+use super::{datacenters, registers, shared_hosts};
 use crate::cluster::under_way;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output, note};
@@ -42,6 +42,7 @@ struct StatusJson {
     change: Option<String>,
     has_registers: bool,
     redis_db0: &'static str,
+    datacenters: Vec<DatacenterJson>,
     servers: Vec<ServerJson>,
 }
 
@@ -55,6 +56,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
     } else {
         (!problems.is_empty()).then(|| Failure::Unhealthy(problems.clone()))
     };
+    let datacenters = DatacenterJson::all(&ring, &reports);
     let rows: Vec<_> = names(&ring).zip(reports).collect();
     match out.format() {
         Format::Text | Format::Raw => {
@@ -71,6 +73,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
                 table.iter_mut().for_each(|row| row.truncate(7));
             }
             out.table(&table, &[5, 6])?;
+            datacenters::write_table(&ring, &datacenters, out)?;
             registers::write_table(&ring, &registers, db0, out)?;
             out.finish()?;
             rows.iter().for_each(|(name, report)| remark_on(&ring, name, report));
@@ -90,7 +93,16 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
             let servers = rows.into_iter().zip(registers).map(server).collect();
             let has_registers = client.has_registers();
             let redis_db0 = db0.name();
-            out.json(&StatusJson { outcome, problems, warnings, change, has_registers, redis_db0, servers })?;
+            out.json(&StatusJson {
+                outcome,
+                problems,
+                warnings,
+                change,
+                has_registers,
+                redis_db0,
+                datacenters,
+                servers,
+            })?;
         }
     }
     out.finish()?;
@@ -121,6 +133,7 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
             Remark { kind: "cut", by: name, about: other, text: format!("{name} cannot reach {other}") }
         }));
     }
+    problems.extend(peer_remarks::take_cut_links(ring, &mut cuts));
     problems.extend(peer_remarks::lines(cuts));
     problems
 }
@@ -213,5 +226,5 @@ fn remarks_on_peers(ring: &Ring, rows: &[(&ServerName, ServerHealth)]) -> Vec<St
     let remarks = members.flat_map(|(name, status)| {
         status.peers.iter().flat_map(move |peer| peer_remarks::of(ring, name, status, peer))
     });
-    peer_remarks::lines(remarks.collect())
+    peer_remarks::lines(peer_remarks::by_datacenter(ring, remarks.collect()))
 }

@@ -23,6 +23,8 @@
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
 //! So a round may stop at any point, or run twice.
 //!
+//! Pairs in two datacenters [take turns](crate::datacenters::turns), and keep more messages under way.
+//!
 //! Registers have a Merkle tree and rounds of their own. They are never merged: a register that differs is settled by
 //! its proposer, which writes it to all owners.
 //!
@@ -37,8 +39,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::merkle::{EntryHash, LEAF_LEVEL, Node};
-use dkvs_core::ring::position::Partition;
+use dkvs_core::merkle::{EntryHash, LEAF_LEVEL, Node, PartitionSet};
+use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
@@ -49,12 +51,13 @@ use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
 use dkvs_replica::{HashPage, key_at, place_of, start_of};
 use dkvs_storage::Store;
-use futures::stream::{self, StreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::transfer::{CAPACITY_PAUSE, RECORD_LEN};
 use crate::anti_entropy::exchanges::{Halt, Records};
+use crate::datacenters::turns::{Turn, Turns};
 use crate::owners::Owners;
 use crate::peers::another_question;
 use crate::register::Registers;
@@ -83,6 +86,13 @@ const VISIT_TRIES: u32 = 10;
 const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
+
+/// Between datacenters a round trip costs more than the digests of so many keys, so a gap may have them.
+const FAR_GAP_KEYS: u64 = 64;
+const FAR_GAP_MAX: u16 = 256;
+
+/// Runs, and messages with hashes, that are under way to another datacenter.
+const FAR_AT_ONCE: usize = 16;
 
 /// The time between the first rounds with two peers. All servers may start at once.
 const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
@@ -135,7 +145,9 @@ pub(crate) async fn run<S: Socket, T: Store>(
     let news =
         if registers.is_some() { &peers.work(server).compare_registers } else { &peers.work(server).compare };
     let unwanted = RefCell::new(Unwanted::default());
-    let (mut has_reason, mut has_failed) = (is_changing || !news.is_done.get(), false);
+    let (turns, datacenter) = (Turns::default(), peers.far_datacenter(server).filter(|_| pair.is_far));
+    let is_unsure = || datacenter.is_some_and(|datacenter| owners.lags.is_unsure(datacenter));
+    let (mut has_reason, mut has_failed) = (is_changing || !news.is_done.get() || is_unsure(), false);
     let until_turn = || peers.until_turn(server, anti_entropy.interval.max(RETRY / 10));
     if !is_changing && peers.is_large() {
         let pause = if has_reason { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_turn() };
@@ -154,14 +166,19 @@ pub(crate) async fn run<S: Socket, T: Store>(
                 outgoing: &outgoing,
                 server,
                 pair,
+                turns: &turns,
                 record_max: RECORD_MAX.min(message_max),
                 records: Records::new(has_failed),
                 unwanted: &unwanted,
                 has_left_out: Cell::new(false),
             };
             // Boxed, because each peer has such a task, and most of them sleep.
-            let ended = Box::pin(round.run()).await;
+            let (began, ended) = (Instant::now(), Box::pin(round.run()).await);
             has_failed = ended.is_err();
+            if let (Some(datacenter), Ok(Ended::Agreed | Ended::Repaired(_))) = (datacenter, &ended) {
+                turns.has_led.set(false);
+                round.note_compared(datacenter, began);
+            }
             if is_changing
                 && !pair.is_settled.get()
                 && matches!(ended, Ok(Ended::Agreed | Ended::Repaired(_)))
@@ -170,7 +187,9 @@ pub(crate) async fn run<S: Socket, T: Store>(
             }
             match ended {
                 Ok(Ended::Agreed | Ended::Repaired(0)) => has_reason = false,
-                Ok(Ended::Repaired(_)) => (has_reason, pause) = (true, AFTER_REPAIR),
+                Ok(Ended::Repaired(_)) => {
+                    (has_reason, pause) = (true, if pair.is_far { RETRY } else { AFTER_REPAIR })
+                }
                 Ok(Ended::Later) => (has_reason, pause) = (true, RETRY),
                 Err(halt) => {
                     tracing::debug!(?server, %halt, "an anti-entropy round could not be finished");
@@ -181,6 +200,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
         if is_changing && !pair.is_settled.get() {
             (has_reason, pause) = (true, pause.min(RETRY));
         }
+        has_reason |= is_unsure();
         news.is_done.set(!has_reason);
         has_reason |= timeout(pause, news.requested.notified()).await.is_ok();
     }
@@ -210,6 +230,7 @@ struct Round<'a, S: Socket, T> {
     outgoing: &'a Mutex<()>,
     server: ServerIndex,
     pair: &'a Pair,
+    turns: &'a Turns,
     record_max: Duration,
     records: Records,
     unwanted: &'a RefCell<Unwanted>,
@@ -228,8 +249,24 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             self.pair.agreed();
             return Ok(Ended::Agreed);
         }
+        let mut turn = self.turn().await?;
+        if matches!(turn, Turn::Nothing) {
+            return Ok(Ended::Later);
+        }
         let _only_one = if let Some(held) = first { held } else { self.outgoing.lock().await };
-        let exchanged = self.exchange_all().await;
+        if matches!(turn, Turn::All) {
+            // The round that has held the lock may have begun to move records.
+            turn = self.turn().await?;
+        }
+        let exchanged = match turn {
+            Turn::Nothing => return Ok(Ended::Later),
+            Turn::Led(led) => {
+                self.exchange_all(&led).await?;
+                self.turns.has_led.set(true);
+                return Ok(Ended::Later);
+            }
+            Turn::All => self.exchange_all(&self.pair.shared).await,
+        };
         // Always release the peer. If this message is lost, the peer times out.
         let _ = self.ask(Compare::Done).await;
         match exchanged {
@@ -239,18 +276,44 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
         }
     }
 
-    async fn exchange_all(&self) -> Result<(), Halt> {
-        let differing = self.descend().await?;
+    async fn turn(&self) -> Result<Turn, Halt> {
+        Ok(if self.pair.is_far { self.turns.next(&self.owners.peers, self.server).await? } else { Turn::All })
+    }
+
+    /// Tells the lag of a datacenter that the peer has all that this server had when the round `began`.
+    fn note_compared(&self, datacenter: &str, began: Instant) {
+        let peers = &self.owners.peers;
+        let there = peers.others().filter(|&other| !peers.ring.is_far(other, self.server));
+        let all: Vec<_> = there.map(|other| &self.anti_entropy.with(other).shared).collect();
+        if !self.has_left_out.get() {
+            self.owners.lags.compared(datacenter, began, &self.pair.shared, &all);
+        }
+    }
+
+    /// The most equal partitions between two that differ in one run.
+    fn gap_max(&self) -> u16 {
+        let (ring, totals) = (&self.owners.peers.ring, self.owners.replica.totals());
+        let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
+        let gap =
+            u16::try_from(FAR_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1)).unwrap_or(u16::MAX);
+        if self.pair.is_far { gap.clamp(GAP_MAX, FAR_GAP_MAX) } else { GAP_MAX }
+    }
+
+    /// Repairs the differences within some of the shared partitions.
+    async fn exchange_all(&self, within: &PartitionSet) -> Result<(), Halt> {
+        let differing = if within.is_empty() { Vec::new() } else { self.descend(within).await? };
         if differing.is_empty() {
             return Ok(());
         }
-        sleep(CONFIRM_PAUSE / self.owners.peers.turns()).await;
+        sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.turns() }).await;
         let differing = self.differing(LEAF_LEVEL, &differing).await?;
         self.pair.differing.set(differing.len());
+        let gap_max = self.gap_max();
         // The peer supplied this list, so it may be unsorted.
         let is_run = |a: &Node, b: &Node| {
             let gap = b.digits().checked_sub(a.digits());
-            gap.is_some_and(|gap| gap <= GAP_MAX) && self.pair.shares(partition_of(a), partition_of(b))
+            gap.is_some_and(|gap| gap <= gap_max)
+                && (a.digits()..=b.digits()).all(|it| within.contains(Partition::new(it)))
         };
         let runs = differing.chunk_by(is_run).flat_map(|run| run.chunks(RUN_MAX));
         let compared = runs.map(|run| async move {
@@ -260,14 +323,17 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             self.pair.differing.set(self.pair.differing.get().saturating_sub(run.len()));
             Ok(())
         });
-        self.records.finish(stream::iter(compared).buffer_unordered(RUNS_AT_ONCE)).await
+        let at_once = if self.pair.is_far { FAR_AT_ONCE } else { RUNS_AT_ONCE };
+        self.records.finish(stream::iter(compared).buffer_unordered(at_once)).await
     }
 
     /// Walks down the Merkle tree to the leaves that differ.
-    async fn descend(&self) -> Result<Vec<Node>, Halt> {
+    async fn descend(&self, within: &PartitionSet) -> Result<Vec<Node>, Halt> {
         let mut differing = vec![Node::ROOT];
         for level in 1..=LEAF_LEVEL {
-            let children: Vec<Node> = differing.into_iter().flat_map(Node::children).collect();
+            let is_wanted = |node: &Node| level < LEAF_LEVEL || within.contains(partition_of(node));
+            let children: Vec<Node> =
+                differing.into_iter().flat_map(Node::children).filter(is_wanted).collect();
             differing = self.differing(level, &children).await?;
         }
         Ok(differing)
@@ -276,17 +342,17 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     /// Those of `nodes` whose hashes differ at the peer.
     async fn differing(&self, level: u8, nodes: &[Node]) -> Result<Vec<Node>, Halt> {
         let replica = &self.owners.replica;
-        let mut found = Vec::new();
-        for nodes in nodes.chunks(NODES_MAX) {
+        let compare = async |nodes: &[Node]| {
             let ours = nodes.iter().map(|&node| {
                 Some((node.digits(), replica.tree_sum(self.anti_entropy.keyspace, node, &self.pair.shared)?))
             });
             let Some(nodes) = ours.collect::<Option<Vec<_>>>() else { return Err(Halt::NotBuilt) };
             let answer = self.ask(Compare::Hashes { level, nodes }).await?;
             let RepairAnswer::Differing(digits) = answer else { return Err(unexpected(&answer)) };
-            found.extend(digits.into_iter().filter_map(|digits| Node::new(level, digits)));
-        }
-        Ok(found)
+            Ok(Vec::from_iter(digits.into_iter().filter_map(|digits| Node::new(level, digits))))
+        };
+        let at_once = if self.pair.is_far && !self.records.is_narrow.get() { FAR_AT_ONCE } else { 1 };
+        stream::iter(nodes.chunks(NODES_MAX)).map(&compare).buffered(at_once).try_concat().await
     }
 
     /// Finds and repairs the differing keys in a range of partitions.
@@ -315,7 +381,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
                 let (both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
                 self.send_all(yours.difference(&theirs).cloned().collect()).await?;
                 self.bring_all(only_theirs).await?;
-                self.exchange_each(&both).await?;
+                self.exchange_both(both).await?;
             }
             if last.is_empty() {
                 return Ok(());
@@ -331,7 +397,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     /// Asks the peer. Retries for a while if it is overloaded or busy with a third server.
     async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
         let asked = || async {
-            let deadline = Instant::now() + COMPARE_MAX;
+            let deadline = Instant::now() + if self.pair.is_far { self.owners.call_max } else { COMPARE_MAX };
             let ask = match self.registers {
                 Some(_) => Ask::Register(RegisterAsk::Compare(compare.clone())),
                 None => Ask::Repair(compare.clone()),

@@ -1,6 +1,7 @@
 //! Transfers differing records: in batches if only one side has the key, and one by one if both do.
-//! Registers are settled instead.
+//! Between datacenters all go in batches, and spread on the other side. Registers are settled instead.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,11 +16,12 @@ use dkvs_proto::record;
 use dkvs_replica::throttle::rest;
 use dkvs_replica::{RECORDS_MAX, ReplicaError, Terms};
 use dkvs_storage::Store;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Halt, Round};
-use crate::owners::{Copy, Owners};
+use crate::owners::{Copy, Owners, read_record};
 use crate::peers::another_question;
 use crate::register::Registers;
 
@@ -58,8 +60,31 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
 
     /// Pulls the records that this server lacks.
     pub(super) async fn bring_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
+        self.bring_and_note(&keys, |_| {}).await
+    }
+
+    /// Leaves both servers with the merges of their records.
+    pub(super) async fn exchange_both(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
+        if !self.pair.is_far {
+            return self.exchange_each(&keys).await;
+        }
+        let mut theirs = BTreeMap::new();
+        let note = |Entry { key, record }: &Entry| {
+            theirs.extend(read_record(record).map(|record| (key.clone(), EntryHash::of(key, &record))));
+        };
+        self.bring_and_note(&keys, note).await?;
+        let mut newer = Vec::new();
+        for key in keys {
+            if theirs.get(&key) != Some(&self.owners.replica.fetch(&key).await?.fingerprint()) {
+                newer.push(key);
+            }
+        }
+        self.send_all(newer).await
+    }
+
+    async fn bring_and_note(&self, keys: &[Bytes], mut note: impl FnMut(&Entry)) -> Result<(), Halt> {
         let Ok(from) = self.owners.peers.addresses.current(self.server) else { return Ok(()) };
-        let mut rest_of_keys = &keys[..];
+        let mut rest_of_keys = keys;
         while !rest_of_keys.is_empty() {
             let place = self.records.places.acquire_many(MANY).await.map_err(|_| Halt::Over)?;
             let asked = &rest_of_keys[..rest_of_keys.len().min(RECORDS_MAX)];
@@ -69,7 +94,11 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             };
             self.anti_entropy.pace.spend(cost(&entries)).await;
             let moved = entries.len() as u64;
-            let (terms, forever) = (Terms::BACKGROUND, Lease::unlimited());
+            let (terms, forever) = (self.owners.catch_up(), Lease::unlimited());
+            entries.iter().for_each(&mut note);
+            if self.pair.is_far {
+                self.spread(&entries).await;
+            }
             let merged = match self.owners.merge_received(from, entries, terms, &forever).await {
                 Ok(merged) => self.owners.replica.done(merged.commit).await.map_err(ReplicaError::from),
                 Err(error) => Err(error),
@@ -83,6 +112,15 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             rest_of_keys = &rest_of_keys[len.clamp(1, asked.len())..];
         }
         Ok(())
+    }
+
+    /// Passes records from another datacenter on to the near owners. One that misses them finds that in its own rounds.
+    async fn spread(&self, entries: &[Entry]) {
+        let (owners, deadline) = (self.owners, Instant::now() + self.record_max);
+        let shares =
+            owners.near_shares(entries, 0).into_iter().filter(|(owner, _)| owners.peers.is_up(*owner));
+        join_all(shares.map(|(owner, share)| owners.merge_many(owner, share, owners.catch_up(), deadline)))
+            .await;
     }
 
     /// Has registers written to all their owners. Halts if none of them reaches the peer.
@@ -122,7 +160,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     }
 
     async fn exchange_now(&self, key: Bytes) -> Result<(), Halt> {
-        let Owners { peers, replica, clock } = &**self.owners;
+        let Owners { peers, replica, clock, .. } = &**self.owners;
         let _in_use = replica.in_use().begin(&key);
         // A record that is incomplete after corruption is never sent, but it still takes the peer's values.
         let ours = replica.fetch(&key).await?;
@@ -180,7 +218,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     async fn merge_many(&self, entries: &[Entry]) -> Result<(), OwnerAnswer> {
         let _permit = self.records.one_by_one().await?;
         let deadline = Instant::now() + self.record_max;
-        self.owners.merge_many(self.server, entries.to_vec(), Terms::BACKGROUND, deadline).await.map(drop)
+        self.owners.deliver(self.server, entries.to_vec(), self.owners.catch_up(), deadline).await
     }
 
     /// Also returns how many of the keys the reply covers.

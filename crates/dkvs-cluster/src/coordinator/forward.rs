@@ -5,6 +5,7 @@
 
 use dkvs_core::quorum::Answer as Part;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, CallOptions, Lease, Socket};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put};
@@ -26,6 +27,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     pub(super) async fn forward(
         &self,
         put: &Put,
+        scoped: Scoped,
         owners: &[ServerIndex],
         times: Times,
         lease: &Lease,
@@ -35,15 +37,18 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
         let peers = &self.owners.peers;
         let silence = Some(times.impatient - times.start);
-        let mut candidates = peers.by_liveness(owners);
+        let mut owners = owners.to_vec();
+        owners.sort_by_key(|&owner| peers.is_far(owner));
+        let mut candidates = peers.by_liveness(&owners);
         candidates.retain(|&owner| !put.sloppy || peers.is_up(owner));
         let last = candidates.last().copied();
+        let scoped = peers.ring.has_datacenters().then_some(scoped);
         let mut route = Route::new(candidates, true);
         let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
         while let Some(owner) = route.next_server() {
             let left = times.deadline.regular.saturating_duration_since(Instant::now());
             let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-            let request = ClientRequest::Put(Put { timeout_ms, forwarded: true, ..put.clone() });
+            let request = ClientRequest::put(Put { timeout_ms, forwarded: true, ..put.clone() }, scoped);
             let within = Some(lease.clone());
             let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
             let began = peers.begin();

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::read::{Read, ReadStep};
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::{Answer, Progress, Quorum};
-use dkvs_core::ring::placement::copies_asked;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
@@ -43,7 +43,12 @@ enum Event {
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Retries briefly if a corrupt copy breaks the quorum, as corruption repair usually takes milliseconds.
-    pub(crate) async fn get(self: &Rc<Self>, get: Get, lease: &Lease) -> Result<ClientAnswer, Failure> {
+    pub(crate) async fn get(
+        self: &Rc<Self>,
+        get: Get,
+        scoped: Scoped,
+        lease: &Lease,
+    ) -> Result<ClientAnswer, Failure> {
         let times = self.times(get.timeout_ms, lease);
         let needs_repair = |failure: &Failure| match failure {
             Failure::Quorum(missed) => {
@@ -55,7 +60,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         loop {
             let done = tokio::select! {
                 biased;
-                done = self.try_get(&get, times, lease) => done,
+                done = self.try_get(&get, scoped, times, lease) => done,
                 () = peers.over.cancelled() => Err(peers.check().err().map_or_else(stopping, Failure::Refused)),
             };
             match done {
@@ -70,12 +75,13 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     async fn try_get(
         self: &Rc<Self>,
         get: &Get,
+        scoped: Scoped,
         times: Times,
         lease: &Lease,
     ) -> Result<ClientAnswer, Failure> {
-        let quorums = self.quorums(get.n, get.r, 1).map_err(Failure::Refused)?;
+        let quorums = self.quorums([get.n, get.r, 1], scoped).map_err(Failure::Refused)?;
         let slots = self.slots(&get.key, &quorums, get.sloppy);
-        let (owns, needed) = (slots.has(self.owners.peers.me), Needed::of(&quorums, Quorum::r));
+        let (owns, needed) = (slots.has(self.owners.peers.me), Needed::in_counts(&quorums, Quorum::r));
         let me = self.owners.peers.me;
         let _in_use = self.owners.replica.in_use().begin(&get.key);
         let mut read = Read::new(slots, needed, me);
@@ -96,12 +102,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
         let len = known.1.value_len().min(READ_BYTES_MAX);
         let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
-        let terms = Terms { copies: copies_asked(&self.owners.peers.ring, &quorums), ..Terms::BACKGROUND };
+        let terms = Terms { copies: quorums.extra(), ..Terms::BACKGROUND };
         self.agree(&get.key, terms, &mut read, &Rc::new(known), is_slow, (times, lease)).await;
 
         let stand_ins = stand_ins(read.stand_ins());
         let (Progress::Reached, Some(target)) = (read.progress(), read.target()) else {
-            return Err(missed(number(quorums[0].r()), read.answers(), stand_ins, times));
+            return Err(missed(number(quorums.total(Quorum::r)), read.answers(), stand_ins, times));
         };
         if !target.fits() {
             return Err(Failure::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into())));

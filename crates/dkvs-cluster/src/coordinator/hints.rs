@@ -6,13 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
-use dkvs_replica::{Made, ReplicaError, Terms};
+use dkvs_replica::{ReplicaError, Terms};
 use dkvs_storage::{Store, StoreError};
 use futures::future::LocalBoxFuture;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Coordinator;
-use super::put::Coordinated;
 use crate::owners::read_record;
 
 const HINT_RETRY: Duration = Duration::from_secs(1);
@@ -21,20 +20,26 @@ const HINT_RETRY: Duration = Duration::from_secs(1);
 const HINT_NOW_RETRY: Duration = Duration::from_millis(20);
 const HINT_TRIES: u32 = 4;
 
+/// A record that an owner does not have yet.
+#[derive(Clone)]
+pub(crate) struct Missed {
+    pub(crate) key: Bytes,
+    pub(crate) record: Bytes,
+    pub(crate) terms: Terms,
+    /// When it was written.
+    pub(crate) since: Instant,
+}
+
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Stores a hint for `owner`. Retries until the server stops or the store fails permanently.
-    pub(super) fn keep(
-        self: Rc<Self>,
-        put: &Coordinated,
-        made: &Made,
-        owner: ServerIndex,
-    ) -> LocalBoxFuture<'static, ()> {
-        let (key, record, terms) = (put.key.clone(), made.record.clone(), put.terms);
+    pub(crate) fn keep(self: Rc<Self>, missed: Missed, owner: ServerIndex) -> LocalBoxFuture<'static, ()> {
+        let crossing = self.owners.crossing(owner, missed.since);
         Box::pin(async move {
-            while let Err(error) = self.try_keep(&key, &record, terms, owner).await {
+            let _crossing = crossing;
+            while let Err(error) = self.try_keep(&missed, owner).await {
                 let is_over = self.stopping.is_cancelled() || self.owners.replica.poisoned().is_some();
                 if is_over {
-                    return self.not_kept(owner, &error);
+                    return self.not_kept(&missed, owner, &error);
                 }
                 let name = self.owners.peers.name(owner);
                 tracing::debug!(owner = %name, %error, "cannot keep a write for an owner that missed it; trying again");
@@ -48,12 +53,12 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// Stores a hint while the client waits. Retries only I/O errors, and only a few times.
-    pub(super) async fn keep_now(&self, put: &Coordinated, made: &Made, owner: ServerIndex) {
+    pub(super) async fn keep_now(&self, missed: &Missed, owner: ServerIndex) {
         let mut tries = 1;
-        while let Err(error) = self.try_keep(&put.key, &made.record, put.terms, owner).await {
+        while let Err(error) = self.try_keep(missed, owner).await {
             let may_pass = matches!(error, ReplicaError::Storage(StoreError::Io { .. }));
             if !may_pass || tries == HINT_TRIES {
-                return self.not_kept(owner, &error);
+                return self.not_kept(missed, owner, &error);
             }
             tries += 1;
             sleep(HINT_NOW_RETRY).await;
@@ -62,9 +67,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
 
     async fn try_keep(
         &self,
-        key: &Bytes,
-        record: &Bytes,
-        terms: Terms,
+        Missed { key, record, terms, since }: &Missed,
         owner: ServerIndex,
     ) -> Result<(), ReplicaError> {
         let (peers, replica) = (&self.owners.peers, &self.owners.replica);
@@ -75,12 +78,21 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         replica.done(commit).await?;
         peers.work(owner).hinted_handoff.notify_one();
         if has_to_compare {
-            peers.work(owner).compare.request();
+            self.leave_to_anti_entropy(owner, *since);
+        } else if let Some(datacenter) = peers.far_datacenter(owner) {
+            self.owners.lags.hinted(datacenter, target, *since);
         }
         Ok(())
     }
 
-    fn not_kept(&self, owner: ServerIndex, error: &ReplicaError) {
+    fn leave_to_anti_entropy(&self, owner: ServerIndex, since: Instant) {
+        let peers = &self.owners.peers;
+        peers.far_datacenter(owner).inspect(|datacenter| self.owners.lags.dropped(datacenter, since));
+        peers.work(owner).compare.request();
+    }
+
+    fn not_kept(&self, missed: &Missed, owner: ServerIndex, error: &ReplicaError) {
+        self.leave_to_anti_entropy(owner, missed.since);
         let count = self.owners.replica.hint_not_kept();
         let owner = self.owners.peers.name(owner);
         tracing::warn!(

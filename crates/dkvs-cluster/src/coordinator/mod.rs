@@ -11,6 +11,8 @@
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
+//! With datacenters, these deal with the owners in a request's scope. [`crate::datacenters::outbox`] has the others.
+//!
 //! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
 //! new ring, and counts its quorum again.
 //!
@@ -24,14 +26,15 @@ pub(crate) mod get;
 
 pub(crate) mod forward;
 
-mod hints;
+pub(crate) mod hints;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use dkvs_core::quorum::scope::{Numbers, Quorums, Scoped};
 use dkvs_core::quorum::slots::Slots;
-use dkvs_core::quorum::{Answer, Quorum};
+use dkvs_core::quorum::{Answer, Quorum, QuorumError};
 use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -45,6 +48,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::put_batch::Arrived;
+use crate::config::ServerConfig;
+use crate::datacenters::outbox::Outbox;
 use crate::deadline::Deadline;
 use crate::owners::Owners;
 
@@ -57,6 +62,15 @@ const RING_PAUSE: Duration = Duration::from_millis(10);
 /// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers of
 /// the largest value would exhaust memory and all time out.
 const READ_BYTES_MAX: usize = 64 << 20;
+
+/// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
+pub(crate) const CALL_LEN: usize = 1_024;
+
+/// Bytes of a message with records that need a link.
+pub(crate) const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
+
+/// Encoding overhead of an entry.
+pub(crate) const ENTRY_LEN: usize = 6;
 
 /// State shared by all requests on one ring.
 pub(crate) struct Coordinator<S: Socket, T> {
@@ -74,6 +88,7 @@ pub(crate) struct Coordinator<S: Socket, T> {
     pub(crate) stopping: CancellationToken,
     /// The puts of the current tick.
     arrived: RefCell<Vec<Arrived>>,
+    pub(crate) outbox: Outbox,
     /// The coordinator of the next ring, once there is one.
     next: RefCell<Option<Rc<Self>>>,
 }
@@ -87,20 +102,15 @@ struct Times {
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
-    pub(crate) fn new(
-        owners: Rc<Owners<S, T>>,
-        configured: Quorum,
-        value_len_max: usize,
-        timeout_max: Duration,
-        background_bytes_max: usize,
-    ) -> Self {
+    pub(crate) fn new(owners: Rc<Owners<S, T>>, config: &ServerConfig) -> Self {
         Self {
             owners,
-            configured,
-            value_len_max,
-            timeout_max,
+            configured: config.quorum,
+            value_len_max: config.value_len_max,
+            timeout_max: config.timeout_max,
+            outbox: Outbox::new(config.endpoint.calls_max),
             read_bytes: Budget::new(READ_BYTES_MAX),
-            background_bytes: Budget::new(background_bytes_max),
+            background_bytes: Budget::new(config.background_bytes_max),
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             arrived: RefCell::default(),
@@ -119,6 +129,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             background_bytes: self.background_bytes.clone(),
             tasks: self.tasks.clone(),
             stopping: self.stopping.clone(),
+            outbox: self.outbox.follow(),
             arrived: RefCell::default(),
             next: RefCell::new(None),
         }
@@ -136,42 +147,48 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Times { start, impatient: start + (deadline.span() / SILENCE_SHARE).min(SILENCE_MAX), deadline }
     }
 
-    /// The quorums of a request, one per active layout. 0 selects the layout's default.
-    fn quorums(&self, n: u16, r: u16, w: u16) -> Result<Vec<Quorum>, Refusal> {
+    /// The quorums of a request in all active layouts. 0 selects the layout's default.
+    fn quorums(&self, [n, r, w]: [u16; 3], scoped: Scoped) -> Result<Quorums, Refusal> {
         let ring = &self.owners.peers.ring;
-        let number = |number: u16| (number > 0 || !ring.is_changing()).then_some(usize::from(number));
-        let quorums = placement::quorums(ring, number(n), number(r), number(w));
-        Ok(self.at_least_configured(quorums.map_err(|error| Refusal::Invalid(error.to_string()))?, r, w))
+        let has_defaults = ring.is_changing() || ring.has_datacenters();
+        let number = |number: u16| (number > 0 || !has_defaults).then_some(usize::from(number));
+        let quorums = self.quorums_of(Numbers { n: number(n), r: number(r), w: number(w) }, scoped);
+        quorums.map_err(|error| Refusal::Invalid(error.to_string()))
+    }
+
+    fn quorums_of(&self, asked: Numbers, scoped: Scoped) -> Result<Quorums, QuorumError> {
+        let ring = &self.owners.peers.ring;
+        if ring.has_datacenters() {
+            return Quorums::of(ring, scoped, asked, Some(self.configured));
+        }
+        let quorums = placement::quorums(ring, asked.n, asked.r, asked.w)?;
+        Ok(Quorums::of_layouts(ring, &self.at_least_configured(quorums, asked)))
     }
 
     /// An unspecified R or W is a majority, or the configured value if that is larger. The configured values alone
     /// would be safe only if both layouts had the configured N.
-    fn at_least_configured(&self, quorums: Vec<Quorum>, r: u16, w: u16) -> Vec<Quorum> {
+    fn at_least_configured(&self, quorums: Vec<Quorum>, Numbers { r, w, .. }: Numbers) -> Vec<Quorum> {
         let configured = self.configured;
         let raised = |quorum: Quorum| {
-            let r = if r == 0 { quorum.r().max(configured.r()) } else { quorum.r() };
-            let w = if w == 0 { quorum.w().max(configured.w()) } else { quorum.w() };
+            let r = if r.is_none() { quorum.r().max(configured.r()) } else { quorum.r() };
+            let w = if w.is_none() { quorum.w().max(configured.w()) } else { quorum.w() };
             Quorum::new(quorum.n(), r, w).ok().filter(|_| quorum.n() == configured.n()).unwrap_or(quorum)
         };
         quorums.into_iter().map(raised).collect()
     }
 
     /// The quorums of a put that continues on a new ring. Falls back to the defaults if N or W no longer fit.
-    fn quorums_again(&self, (n, w): (u16, u16)) -> Vec<Quorum> {
-        let ring = &self.owners.peers.ring;
+    fn quorums_again(&self, (n, w): (u16, u16), scoped: Scoped) -> Quorums {
         let number = |number: u16| (number > 0).then_some(usize::from(number));
-        let quorums = placement::quorums(ring, number(n), Some(1), number(w));
-        let own = || placement::quorums(ring, None, None, None).expect("a ring allows its own numbers");
-        match quorums {
-            Ok(quorums) => self.at_least_configured(quorums, 1, w),
-            Err(_) => self.at_least_configured(own(), 1, 0),
-        }
+        let own = || self.quorums_of(Numbers::default(), scoped).expect("a ring allows its own numbers");
+        self.quorums_of(Numbers { n: number(n), r: Some(1), w: number(w) }, scoped).unwrap_or_else(|_| own())
     }
 
-    /// The owners of a key, plus the candidate stand-ins if the request is sloppy.
-    fn slots(&self, key: &[u8], quorums: &[Quorum], is_sloppy: bool) -> Slots {
-        let peers = &self.owners.peers;
-        Slots::on(&peers.ring, Partition::of_key(key), quorums, is_sloppy.then_some(peers.me))
+    /// The owners of a key in a request's scope, plus the candidate stand-ins if the request is sloppy.
+    fn slots(&self, key: &[u8], quorums: &Quorums, is_sloppy: bool) -> Slots {
+        let (ring, me) = (&self.owners.peers.ring, self.owners.peers.me);
+        Slots::of(ring, Partition::of_key(key), quorums, is_sloppy.then_some(me))
+            .relayed_from(ring.datacenter_of(me))
     }
 }
 

@@ -24,17 +24,18 @@ use dkvs_core::causal::record::Body;
 use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::quorum::route::End;
+use dkvs_core::quorum::scope::{Quorums, Scoped};
 use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::write::{Write, WriteStep};
 use dkvs_core::quorum::{Answer as Part, Progress, Quorum};
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::placement::copies_asked;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Permit;
 use dkvs_net::{Lease, Socket};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, OwnerAnswer, Put, PutBody, PutDone, Token};
-use dkvs_proto::message::replica::Cause;
+use dkvs_proto::message::replica::{Cause, Entry};
 use dkvs_replica::{ClientWrite, Made, ReplicaError, Target, Terms, UnderWay};
 use dkvs_storage::{Store, StoreError};
 use futures::StreamExt;
@@ -43,16 +44,16 @@ use futures::stream::FuturesUnordered;
 use tokio::time::sleep_until;
 
 use super::forward::InVain;
-use super::{Coordinator, Times, missed, number, on_one_ring, stand_ins};
+use super::hints::Missed;
+use super::{CALL_LEN, Coordinator, Times, missed, number, on_one_ring, stand_ins};
+use crate::datacenters::outbox::Held;
 use crate::metrics::ClientReply;
-use crate::owners::{Owners, read_record, told};
-
-/// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
-const CALL_LEN: usize = 1_024;
+use crate::owners::{Owners, Relayed, read_record, told};
 
 enum Event {
     OwnCopy(Result<(), StoreError>),
     Merged(ServerIndex, Result<Vec<Dot>, OwnerAnswer>),
+    Relayed(ServerIndex, Result<Relayed, OwnerAnswer>),
     StoodIn { owner: ServerIndex, server: ServerIndex, merged: Result<Vec<Dot>, OwnerAnswer> },
 }
 
@@ -70,6 +71,8 @@ pub(super) struct Coordinated {
     write: ClientWrite,
     /// N and W as the client sent them.
     asked: (u16, u16),
+    /// On the client's ring.
+    scoped: Scoped,
     /// The effective W.
     w: u16,
     is_sloppy: bool,
@@ -93,18 +96,38 @@ pub(super) struct Sent {
     client: Client,
     /// Covers the replication still pending when the client got its reply.
     permit: Option<Permit>,
-    _in_use: UnderWay,
+    /// It moves to `_shared` if the outbox needs it too.
+    in_use: Option<UnderWay>,
+    _shared: Option<Rc<Option<UnderWay>>>,
 }
 
 impl Sent {
     pub(super) fn for_client(self, client: Client) -> Self {
         Self { client, ..self }
     }
+
+    fn missed(&self) -> Missed {
+        let Self { put, made, times, .. } = self;
+        Missed { key: put.key.clone(), record: made.record.clone(), terms: put.terms, since: times.start }
+    }
+
+    /// Keeps the key in use beyond the end of this put. Call it once.
+    fn share_in_use(&mut self) -> Rc<Option<UnderWay>> {
+        let shared = Rc::new(self.in_use.take());
+        self._shared = Some(shared.clone());
+        shared
+    }
 }
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Coordinates or forwards a put outside any batch.
-    pub(super) async fn put_alone(self: Rc<Self>, put: Put, lease: Lease, reply: ClientReply, times: Times) {
+    pub(super) async fn put_alone(
+        self: Rc<Self>,
+        put: (Put, Scoped),
+        lease: Lease,
+        reply: ClientReply,
+        times: Times,
+    ) {
         let mut client = Some(reply);
         if let Err(failure) = self.try_put(put, lease, &mut client, times).await {
             answer(&mut client, ClientAnswer::Failed(failure));
@@ -113,18 +136,19 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
 
     async fn try_put(
         self: &Rc<Self>,
-        put: Put,
+        (put, scoped): (Put, Scoped),
         lease: Lease,
         client: &mut Client,
         times: Times,
     ) -> Result<(), Failure> {
-        let quorums = self.quorums(put.n, 1, put.w).map_err(Failure::Refused)?;
+        let quorums = self.quorums([put.n, 1, put.w], scoped).map_err(Failure::Refused)?;
         let me = self.owners.peers.me;
         let mut slots = self.slots(&put.key, &quorums, put.sloppy);
         let (mut hint_for, mut in_vain) = (None, None);
         if !slots.has(me) {
             let owners: Vec<ServerIndex> = slots.owners().collect();
-            let passing = self.stopping.run_until_cancelled(self.forward(&put, &owners, times, &lease));
+            let passing =
+                self.stopping.run_until_cancelled(self.forward(&put, scoped, &owners, times, &lease));
             let unknown = || missed(put.w, std::iter::empty(), Vec::new(), times);
             match passing.await.ok_or_else(unknown)? {
                 Ok(done) => {
@@ -144,8 +168,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let sent = match times.deadline.run(&lease, self.load(&put.key, hint_for)).await {
             Some(loaded) => loaded
                 .map_err(ReplicaError::refusal)
-                .and_then(|()| self.admit(put, lease, (slots, &quorums), hint_for, times, in_use)),
-            None => return Err(self.too_late(number(quorums[0].w()), times)),
+                .and_then(|()| self.admit((put, scoped), lease, (slots, &quorums), hint_for, times, in_use)),
+            None => return Err(self.too_late(number(quorums.total(Quorum::w)), times)),
         };
         // A refusal would promise that nothing was written, but an owner may have run the forwarded put.
         let sent = sent.map_err(|refusal| in_vain.unwrap_or(Failure::Refused(refusal)))?;
@@ -156,9 +180,9 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Validates a put and applies it locally. The key must be cached. A refusal means that nothing was written.
     pub(super) fn admit(
         &self,
-        put: Put,
+        put: (Put, Scoped),
         lease: Lease,
-        (slots, quorums): (Slots, &[Quorum]),
+        (slots, quorums): (Slots, &Quorums),
         hint_for: Option<Target>,
         times: Times,
         in_use: UnderWay,
@@ -171,14 +195,15 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             Some(target) => replica.put_in_hint(target, &put.key, put.write.clone(), put.terms, &put.lease),
         };
         let made = made.map_err(ReplicaError::refusal)?;
-        let write = Write::new(slots, Needed::of(quorums, Quorum::w), peers.me, put.write.context.is_none());
-        Ok(Sent { put, made, write, times, client: None, permit: None, _in_use: in_use })
+        let write =
+            Write::new(slots, Needed::in_counts(quorums, Quorum::w), peers.me, put.write.context.is_none());
+        Ok(Sent { put, made, write, times, client: None, permit: None, in_use: Some(in_use), _shared: None })
     }
 
     fn checked(
         &self,
-        put: Put,
-        quorums: &[Quorum],
+        (put, scoped): (Put, Scoped),
+        quorums: &Quorums,
         lease: Lease,
         hint_for: Option<Target>,
     ) -> Result<Coordinated, Refusal> {
@@ -204,10 +229,10 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let context = seen.map_err(|_| Refusal::BadContext)?;
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
         let peers = &self.owners.peers;
-        let (w, copies) = (number(quorums[0].w()), copies_asked(&peers.ring, quorums));
+        let (w, copies) = (number(quorums.total(Quorum::w)), quorums.extra());
         let terms = Terms { durability: put.durability, cause, copies };
         let (asked, is_sloppy, ring) = ((put.n, put.w), put.sloppy, peers.ring.clone());
-        Ok(Coordinated { key: put.key, write, asked, w, is_sloppy, terms, hint_for, lease, ring })
+        Ok(Coordinated { key: put.key, write, asked, scoped, w, is_sloppy, terms, hint_for, lease, ring })
     }
 
     fn too_late(&self, w: u16, times: Times) -> Failure {
@@ -224,14 +249,15 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             let Some(next) = next else { break };
             coordinator = next;
             let Sent { put, made, write, times, .. } = &mut sent;
-            let quorums = coordinator.quorums_again(put.asked);
-            put.terms.copies = copies_asked(&coordinator.owners.peers.ring, &quorums);
+            let quorums = coordinator
+                .quorums_again(put.asked, put.scoped.moved(&put.ring, &coordinator.owners.peers.ring));
+            put.terms.copies = quorums.extra();
             let (slots, me) =
                 (coordinator.slots(&put.key, &quorums, put.is_sloppy), coordinator.owners.peers.me);
             // The event may be in a hint, and this server may own the key now.
             own_copy =
                 if slots.has(me) { coordinator.merge(put, made, me, *times) } else { Box::pin(pending()) };
-            write.moved(slots, Needed::of(&quorums, Quorum::w), me);
+            write.moved(slots, Needed::in_counts(&quorums, Quorum::w), me);
         }
         if sent.client.is_some() {
             let failure = coordinator.too_late(sent.put.w, sent.times);
@@ -261,6 +287,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             let Sent { put, made, write, .. } = &mut *sent;
             match next {
                 WriteStep::Merge(owner) => under_way.push(self.merge(put, made, owner, times)),
+                WriteStep::Relay(owner) => under_way.push(self.send_to_relay(put, made, owner, times)),
                 WriteStep::StandIn { owner, server } => {
                     under_way.push(self.stand_in(put, made, owner, server, times));
                 }
@@ -283,14 +310,20 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     if !self.try_answer(sent) {
                         // Backpressure: the background budget is spent, so the client waits for the hints.
                         let done = self.done(sent);
+                        let missed = sent.missed();
                         sent.write.time_is_up();
                         while let WriteStep::Hint(owner) = sent.write.next(|_| false) {
-                            self.keep_now(&sent.put, &sent.made, owner).await;
+                            self.keep_now(&missed, owner).await;
+                        }
+                        for owner in
+                            self.receivers_outside(sent).into_iter().filter(|&owner| owner != peers.me)
+                        {
+                            self.keep_now(&missed, owner).await;
                         }
                         answer(&mut sent.client, done);
                     }
                 }
-                WriteStep::Hint(owner) => hints.push(self.clone().keep(put, made, owner)),
+                WriteStep::Hint(owner) => hints.push(self.clone().keep(sent.missed(), owner)),
                 WriteStep::Done => break Spread::Done,
                 WriteStep::Wait => tokio::select! {
                     biased;
@@ -298,7 +331,10 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                     Some(event) = under_way.next() => match event {
                         Event::OwnCopy(done) => write.own_copy(done.map_err(|error| told(error.into()))),
                         Event::Merged(owner, Ok(missed)) => write.acked(owner, &missed),
-                        Event::Merged(owner, Err(reason)) => write.failed(owner, reason),
+                        Event::Relayed(_, Ok(Relayed { holders, missed })) => write.relayed(&holders, &missed),
+                        Event::Merged(owner, Err(reason)) | Event::Relayed(owner, Err(reason)) => {
+                            write.failed(owner, reason);
+                        }
                         Event::StoodIn { owner, server, merged: Ok(missed) } => {
                             write.stood_in(owner, server, &missed);
                         }
@@ -326,15 +362,40 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         spread
     }
 
-    /// Replies to the client, unless the background budget cannot cover the pending replication.
-    pub(super) fn try_answer(&self, sent: &mut Sent) -> bool {
+    /// Replies to the client, unless the background budget cannot cover the pending replication. The owners outside the
+    /// put's scope get the record now, when no second event can follow.
+    pub(super) fn try_answer(self: &Rc<Self>, sent: &mut Sent) -> bool {
         let len = CALL_LEN + sent.put.key.len() + 2 * sent.made.record.len();
         sent.permit = self.background_bytes.try_take(sent.write.awaited().count() * len);
+        let receivers = self.receivers_outside(sent);
+        if sent.permit.is_some() && !receivers.is_empty() {
+            let Some(bytes) = self.background_bytes.try_take(receivers.len() * len) else { return false };
+            self.send_outside(
+                &sent.missed(),
+                &receivers,
+                Held { _in_use: sent.share_in_use(), _bytes: bytes },
+            );
+        }
         if sent.permit.is_some() {
             let done = self.done(sent);
             answer(&mut sent.client, done);
         }
         sent.permit.is_some()
+    }
+
+    /// For each datacenter with owners outside the put's scope, the one of them that gets the record.
+    fn receivers_outside(&self, Sent { put, write, .. }: &Sent) -> Vec<ServerIndex> {
+        let (peers, ring) = (&self.owners.peers, &self.owners.peers.ring);
+        if ring.datacenters().len() < 2 {
+            return Vec::new();
+        }
+        let (partition, n) = (Partition::of_key(&put.key), Some(usize::from(put.asked.0)).filter(|&n| n > 0));
+        let holders = ring.layouts().iter().flat_map(|layout| layout.holders(partition, n));
+        let mut outside: Vec<_> = holders.filter(|&holder| !write.has_owner(holder)).collect();
+        outside.sort_by_key(|&owner| ring.datacenter_of(owner));
+        let by_datacenter =
+            outside.chunk_by(|&one, &other| ring.datacenter_of(one) == ring.datacenter_of(other));
+        by_datacenter.filter_map(|owners| peers.best_relay(owners)).collect()
     }
 
     fn done(&self, Sent { put, made, write, times, .. }: &Sent) -> ClientAnswer {
@@ -410,6 +471,23 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         Box::pin(async move {
             let merge = || owners.merge(owner, key.clone(), record.clone(), terms, deadline);
             Event::Merged(owner, on_one_ring(deadline.at, merge).await)
+        })
+    }
+
+    fn send_to_relay(
+        &self,
+        put: &Coordinated,
+        made: &Made,
+        owner: ServerIndex,
+        times: Times,
+    ) -> LocalBoxFuture<'static, Event> {
+        let (owners, terms) = (self.owners.clone(), put.terms);
+        let entry = Entry { key: put.key.clone(), record: made.record.clone() };
+        let deadline = times.deadline.of_call(&put.lease);
+        Box::pin(async move {
+            let _crossing = owners.crossing(owner, times.start);
+            let relay = || owners.relay(owner, vec![entry.clone()], terms, deadline);
+            Event::Relayed(owner, on_one_ring(deadline.at, relay).await)
         })
     }
 

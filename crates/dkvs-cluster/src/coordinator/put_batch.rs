@@ -17,6 +17,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use dkvs_core::causal::version::Dot;
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Lease, Packed, Packer, Socket};
@@ -30,19 +31,14 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::put::Sent;
-use super::{Coordinator, Times};
+use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, Times};
 use crate::deadline::CallDeadline;
 use crate::metrics::ClientReply;
 use crate::owners::told;
 
-/// Bytes of a message with records that need a link.
-const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
-
-/// Encoding overhead of an entry.
-const ENTRY_LEN: usize = 6;
-
 pub(super) struct Arrived {
     put: Put,
+    scoped: Scoped,
     lease: Lease,
     reply: ClientReply,
     times: Times,
@@ -66,9 +62,9 @@ enum Event {
 
 impl<S: Socket, T: Store> Coordinator<S, T> {
     /// Queues a put. The batch starts once all requests of this tick are dispatched.
-    pub(crate) fn put(self: &Rc<Self>, put: Put, lease: Lease, reply: ClientReply) {
+    pub(crate) fn put(self: &Rc<Self>, put: Put, scoped: Scoped, lease: Lease, reply: ClientReply) {
         let times = self.times(put.timeout_ms, &lease);
-        self.arrive(Arrived { put, lease, reply, times, has_waited: false });
+        self.arrive(Arrived { put, scoped, lease, reply, times, has_waited: false });
     }
 
     fn arrive(self: &Rc<Self>, put: Arrived) {
@@ -108,24 +104,24 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         self.arrive(Arrived { has_waited: true, ..arrived });
     }
 
-    /// Admits a strict put for a cached key that this server owns. Other puts load their key first, or run alone.
+    /// Admits a strict put for a cached key that this server owns, if it waits for no other datacenter. Other puts load their key first, or run alone.
     fn begin(self: &Rc<Self>, arrived: Arrived) -> Option<Box<Sent>> {
         let (replica, me, put) = (&self.owners.replica, self.owners.peers.me, &arrived.put);
-        let quorums = self.quorums(put.n, 1, put.w).ok().filter(|_| !put.sloppy);
+        let quorums = self.quorums([put.n, 1, put.w], arrived.scoped).ok().filter(|_| !put.sloppy);
         let planned = quorums.map(|quorums| (self.slots(&put.key, &quorums, false), quorums));
-        let planned = planned.filter(|(slots, _)| slots.has(me));
+        let planned = planned.filter(|(slots, _)| slots.has(me) && !slots.has_far());
         let is_at_hand = planned.is_some() && replica.load_now([&put.key]);
         if planned.is_some() && !is_at_hand && !arrived.has_waited {
             drop(self.tasks.spawn_local(self.clone().read_first(arrived)));
             return None;
         }
-        let Arrived { put, lease, reply, times, .. } = arrived;
+        let Arrived { put, scoped, lease, reply, times, .. } = arrived;
         let Some((slots, quorums)) = planned.filter(|_| is_at_hand) else {
-            drop(self.tasks.spawn_local(self.clone().put_alone(put, lease, reply, times)));
+            drop(self.tasks.spawn_local(self.clone().put_alone((put, scoped), lease, reply, times)));
             return None;
         };
         let in_use = replica.in_use().begin(&put.key);
-        match self.admit(put, lease, (slots, &quorums), None, times, in_use) {
+        match self.admit((put, scoped), lease, (slots, &quorums), None, times, in_use) {
             Ok(sent) => Some(Box::new(sent.for_client(Some(reply)))),
             Err(refusal) => {
                 reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
@@ -243,6 +239,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 WriteStep::Done => batch[place] = None,
                 step @ (WriteStep::Answer
                 | WriteStep::StandIn { .. }
+                | WriteStep::Relay(_)
                 | WriteStep::SecondEvent(_)
                 | WriteStep::Hint(_)) => self.leave(&mut batch[place], Some(step)),
             }

@@ -82,8 +82,8 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         // These are answered even while the disk hangs.
         Request::Replica(request) if request.ask.is_for_any_ring() => return None,
         Request::Replica(request) => request.ring,
-        Request::Client(ClientRequest::Put(put)) => put.ring,
-        Request::Client(ClientRequest::Get(get)) => get.ring,
+        Request::Client(ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _)) => put.ring,
+        Request::Client(ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _)) => get.ring,
         Request::Client(ClientRequest::Read(read)) => read.ring,
         Request::Client(ClientRequest::ReadMany(read)) => read.ring,
         Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,

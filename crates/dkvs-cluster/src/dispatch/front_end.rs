@@ -17,7 +17,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             return reply.send(ClientAnswer::FrontEnd(FrontEndAnswer::Absent));
         };
         // A late message could overtake a later one of its publisher, and none may arrive twice.
-        if matches!(ask, FrontEndAsk::Publish(_)) && (!lease.holds() || reply.may_be_repeated()) {
+        if ask.is_publish() && (!lease.holds() || reply.may_be_repeated()) {
             return reply.send(NOT_DONE);
         }
         let answer = front_end(ask);

@@ -39,6 +39,26 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         });
     }
 
+    pub(super) fn relay(
+        &self,
+        from: SocketAddr,
+        entries: Vec<Entry>,
+        terms: Terms,
+        lease: Lease,
+        reply: Responder,
+    ) {
+        if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
+            return answer(reply, Err(refusal));
+        }
+        if terms.cause == Cause::Put {
+            self.owners.replica.pieces.client_asked();
+        }
+        let relay =
+            self.coordinator.clone().relay(from, entries, terms, lease, |relayed| answer(reply, relayed));
+        // Not cancelled at shutdown, because it must store hints first.
+        drop(self.coordinator.tasks.spawn_local(relay));
+    }
+
     /// Replies once the commit is done.
     pub(super) fn merged(&self, merged: Merging, reply: Responder) {
         match merged {

@@ -30,12 +30,12 @@ use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder, Socket};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
-use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -48,6 +48,7 @@ use crate::coordinator::Coordinator;
 use crate::membership::Membership;
 use crate::metrics::{ClientReply, Metrics};
 use crate::owners::{Merging, Owners};
+use crate::peers::far::fetches_records;
 use crate::register::Registers;
 use crate::status::Status;
 use crate::tombstone_gc::take_step;
@@ -91,16 +92,18 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
     let needed = match request {
         Request::Client(
             ClientRequest::Get(_)
+            | ClientRequest::ScopedGet(..)
             | ClientRequest::Read(_)
             | ClientRequest::List(_)
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::ListRegisters { .. },
         )
-        | Request::Admin(AdminRequest::Ring | AdminRequest::Scan { .. }) => Role::Read,
-        Request::Client(ClientRequest::Put(_) | ClientRequest::FrontEnd(FrontEndAsk::Publish(_))) => {
-            Role::Write
-        }
+        | Request::Admin(
+            AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring) | AdminRequest::Scan { .. },
+        ) => Role::Read,
+        Request::Client(ClientRequest::Put(_) | ClientRequest::ScopedPut(..)) => Role::Write,
+        Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         Request::Client(ClientRequest::Propose(propose)) => {
             let needed = |order: &Order| match order.action {
@@ -115,6 +118,8 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
         }
         Request::Admin(
             AdminRequest::Status
+            | AdminRequest::Aware(_)
+            | AdminRequest::Lag
             | AdminRequest::Explain { .. }
             | AdminRequest::Cluster
             | AdminRequest::Change(_)
@@ -154,8 +159,10 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
     fn client(self: &Rc<Self>, mut request: ClientRequest, lease: Lease, reply: Responder) {
         // A client that knows only `servers.txt` sends the ring id of epoch 0. Accept it for requests that this server
         // coordinates: the whole quorum is then counted on the current ring.
-        if let ClientRequest::Put(Put { ring, forwarded: false, .. }) | ClientRequest::Get(Get { ring, .. }) =
-            &mut request
+        if let ClientRequest::Put(Put { ring, forwarded: false, .. })
+        | ClientRequest::Get(Get { ring, .. })
+        | ClientRequest::ScopedPut(Put { ring, forwarded: false, .. }, _)
+        | ClientRequest::ScopedGet(Get { ring, .. }, _) = &mut request
             && Some(*ring) == self.owners.peers.first_id
         {
             *ring = self.owners.peers.ring.id();
@@ -169,8 +176,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
         };
         let checked = match &request {
-            ClientRequest::Put(put) => self.check(put.ring, &put.key),
-            ClientRequest::Get(get) => self.check(get.ring, &get.key),
+            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => self.check(put.ring, &put.key),
+            ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _) => self.check(get.ring, &get.key),
             ClientRequest::Read(read) => self.check(read.ring, &read.key),
             ClientRequest::List(list) => self.check_ring(list.ring),
             ClientRequest::ListRegisters { list, .. } => {
@@ -181,18 +188,14 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),
             ClientRequest::FrontEnd(_) => Ok(()),
         };
-        if let Err(refusal) = checked {
+        if let Err(refusal) = self.for_datacenters(&request, checked) {
             return refuse(reply, refusal);
         }
         match request {
-            ClientRequest::Put(put) => self.coordinator.put(put, lease, reply),
-            ClientRequest::Get(get) => {
-                let coordinator = self.coordinator.clone();
-                self.spawn(async move {
-                    let answer = coordinator.get(get, &lease).await.unwrap_or_else(ClientAnswer::Failed);
-                    reply.send(answer);
-                });
-            }
+            ClientRequest::Put(put) => self.coordinator.put(put, Scoped::default(), lease, reply),
+            ClientRequest::ScopedPut(put, scoped) => self.coordinator.put(put, scoped, lease, reply),
+            ClientRequest::Get(get) => self.get(get, Scoped::default(), lease, reply),
+            ClientRequest::ScopedGet(get, scoped) => self.get(get, scoped, lease, reply),
             ClientRequest::Read(Read { owner, .. })
             | ClientRequest::List(List { owner, .. })
             | ClientRequest::ReadMany(ReadMany { owner, .. })
@@ -225,6 +228,27 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         }
     }
 
+    fn get(&self, get: Get, scoped: Scoped, lease: Lease, reply: ClientReply) {
+        let coordinator = self.coordinator.clone();
+        self.spawn(async move {
+            reply.send(coordinator.get(get, scoped, &lease).await.unwrap_or_else(ClientAnswer::Failed));
+        });
+    }
+
+    /// Tells a client that may be too old for datacenters why it is refused. A newer one fetches the ring then.
+    fn for_datacenters(&self, request: &ClientRequest, checked: Result<(), Refusal>) -> Result<(), Refusal> {
+        let is_plain = matches!(request, ClientRequest::Put(_) | ClientRequest::Get(_));
+        let is_read = matches!(request, ClientRequest::Read(_) | ClientRequest::ReadMany(_));
+        let may_be_old = match &checked {
+            Ok(()) => is_plain,
+            Err(refusal) => matches!(refusal, Refusal::WrongRing { .. }) && (is_plain || is_read),
+        };
+        if may_be_old && self.owners.peers.ring.has_datacenters() {
+            return Err(Refusal::Invalid(NEEDS_DATACENTERS.into()));
+        }
+        checked
+    }
+
     // ---------------------------------------------------------------------------------------------- servers
 
     fn replica(
@@ -241,6 +265,9 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             }
             if let Some(source) = reply.datagram_source() {
                 self.owners.peers.has_called(from, source);
+            }
+            if fetches_records(&ask) && self.owners.peers.is_barred(from) {
+                return answer(reply, Err(Refusal::Overloaded));
             }
         }
         let replica = &self.owners.replica;
@@ -280,8 +307,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             }
             Ask::FetchHints { key } => self.later(reply, async move |dispatcher| {
                 check_key(&key)?;
-                let record =
-                    dispatcher.owners.replica.fetch_hints(&key).await.map_err(ReplicaError::refusal)?;
+                let record = dispatcher.owners.stand_in_record(&key).await.map_err(ReplicaError::refusal)?;
                 dispatcher.owners.peers.check()?;
                 let is_empty = record.vv().is_empty();
                 Ok(ReplicaAnswer::Record(if is_empty {
@@ -301,6 +327,13 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             Ask::MergeExtra { entries, durability, cause, copies } => {
                 self.merge_all(address, entries, Terms { durability, cause, copies }, lease, reply);
             }
+            Ask::Relay { entries, durability, cause, copies } => {
+                self.relay(address, entries, Terms { durability, cause, copies }, lease, reply);
+            }
+            Ask::Quiet => {
+                let quiet_ms = u32::try_from(self.owners.peers.far.quiet_for().as_millis());
+                answer(reply, Ok(ReplicaAnswer::Quiet(quiet_ms.unwrap_or(u32::MAX))));
+            }
             Ask::FetchMany(keys) => self.later(reply, async move |dispatcher| {
                 keys.iter().try_for_each(|key| check_key(key))?;
                 let read = dispatcher.owners.replica.fetch_many(&keys).await;
@@ -316,7 +349,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             Ask::Vote { ballot, view } => self.later(reply, async move |dispatcher| {
                 dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
             }),
-            Ask::Count if self.membership.is_count_frozen.get() => answer(reply, Err(Refusal::Overloaded)),
+            Ask::Count if self.membership.is_count_frozen() => answer(reply, Err(Refusal::Overloaded)),
             Ask::Count => self.later(reply, async move |dispatcher| {
                 let (disk, count) =
                     dispatcher.membership.views.count().await.map_err(ReplicaError::refusal)?;

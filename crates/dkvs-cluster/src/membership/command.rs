@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
 use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
@@ -138,6 +139,9 @@ impl<S: Socket, T: Store> Membership<S, T> {
         if (&next.new, &next.lost, &next.disks) == (&view.new, &view.lost, &view.disks) {
             return Ok(view.clone());
         }
+        if next.has_datacenters() && !next.features().speaks(DATACENTERS_PROTOCOL) {
+            return Err("datacenters need the same release on all servers: finish the upgrade first".into());
+        }
         check_space(view, &next, &standings)?;
         self.check_voters(&next, &standings).await?;
         Ok(next)
@@ -162,7 +166,7 @@ fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), St
     let new = ring.layouts().last().expect("a ring has a layout");
     let stored = view.old.servers.iter().filter_map(|entry| standings.get(&entry.name));
     let stored: u64 = stored.map(|standing| standing.bytes).sum();
-    let all = stored / view.old.copies as u64;
+    let all = stored / view.old.all_copies() as u64;
     let has_nothing =
         |name: &ServerName| view.old.servers.position(name).is_none() || next.lost.contains(name);
     for entry in next.goal().servers.iter().filter(|entry| has_nothing(&entry.name)) {

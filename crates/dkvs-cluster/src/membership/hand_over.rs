@@ -62,7 +62,7 @@ pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &View
         }
     };
     let spread = async |(key, copies): (Bytes, u16)| {
-        for &server in ring.owners_of_key(&key, copies.into()) {
+        for server in ring.holders(&key, copies.into()) {
             until_done(|| send(&key, server, copies)).await;
         }
     };

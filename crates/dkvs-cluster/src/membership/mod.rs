@@ -157,6 +157,12 @@ impl<S: Socket, T: Store> Membership<S, T> {
         );
     }
 
+    /// Whether this disk's GC count must stand still, because a witness has yet to compare it.
+    pub(crate) fn is_count_frozen(&self) -> bool {
+        let peers = &self.owners.peers;
+        self.is_count_frozen.get() || peers.others().any(|server| peers.is_barred(server))
+    }
+
     /// Completes Paxos rounds that others started. The only server that knew the outcome may be lost.
     async fn take_up_votes(&self) {
         loop {

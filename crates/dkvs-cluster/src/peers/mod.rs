@@ -4,6 +4,7 @@
 
 mod addresses;
 mod failure_detector;
+pub(crate) mod far;
 mod neighbors;
 mod pings;
 
@@ -25,10 +26,11 @@ use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::Target;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use self::failure_detector::outcome;
+use self::far::Far;
 pub(crate) use self::neighbors::TURN_PINGS;
 use self::pings::PingState;
 use crate::deadline::CallDeadline;
@@ -44,6 +46,8 @@ pub(crate) struct Work {
     /// The same for registers.
     pub(crate) compare_registers: ExtraRound,
     pings: PingState,
+    /// When it last failed to relay records.
+    pub(crate) failed_as_relay: Cell<Option<Instant>>,
 }
 
 /// A round of anti-entropy that does not wait for its turn. One is due at the start, and it stays due on the next ring.
@@ -75,6 +79,7 @@ pub(crate) struct Peers<S: Socket> {
     partners: BTreeSet<ServerIndex>,
     visits: Semaphore,
     pacer: Rc<Pacer>,
+    pub(crate) far: Far,
     /// Peers found to be on another ring.
     elsewhere: RefCell<BTreeSet<ServerIndex>>,
     /// The ring that the last of them has named.
@@ -107,6 +112,7 @@ impl<S: Socket> Peers<S> {
             partners: placement::partners_in_change(&ring, me),
             visits: Semaphore::new(neighbors::VISITS_MAX),
             pacer: Rc::default(),
+            far: Far::new(CancellationToken::new()),
             ring,
             me,
             endpoint,
@@ -142,6 +148,7 @@ impl<S: Socket> Peers<S> {
             exclusion: Cell::new(self.exclusion.get().filter(|why| *why == Exclusion::OlderCopy)),
             start: self.start,
             pacer: self.pacer.clone(),
+            far: Far::new(self.far.confirmed.clone()),
             ..next
         }
     }
@@ -214,12 +221,16 @@ impl<S: Socket> Peers<S> {
         deadline: impl Into<CallDeadline>,
     ) -> Result<ReplicaAnswer, OwnerAnswer> {
         let CallDeadline { at: deadline, extension } = deadline.into();
+        if self.is_barred(to) && far::sends_records(&ask) {
+            timeout_at(deadline, self.far.confirmed.cancelled()).await.map_err(|_| OwnerAnswer::TimedOut)?;
+        }
         let began = self.now();
         let (is_ping, is_for_any_ring) = (ask == Ask::Ping, ask.is_for_any_ring());
         if !is_for_any_ring {
             self.expect_answer(to, began);
         }
-        let is_quick = is_quick(&ask);
+        // The time of a far server's answer shows its distance, not its load.
+        let (is_quick, is_relay) = (is_quick(&ask) && !self.is_far(to), matches!(ask, Ask::Relay { .. }));
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let address = self.addresses.current(to).ok();
         let answer = match address {
@@ -227,6 +238,7 @@ impl<S: Socket> Peers<S> {
                 .endpoint
                 .ask_owned(address, request, CallOptions::until(deadline))
                 .with_extension(extension)
+                .over_link(is_relay)
                 .await
                 .map(|answered| answered.answer),
             // A server without an address counts as a silent one.

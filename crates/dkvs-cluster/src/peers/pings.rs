@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Peers, TURN_PINGS};
 
-/// An answer is overdue after this part of a ping interval.
+/// An answer is overdue after this part of a ping interval, unless the peer's round trips are longer.
 const OVERDUE_PART: u32 = 4;
 
 /// The reasons to ping one peer.
@@ -142,9 +142,10 @@ impl<S: Socket> Peers<S> {
 
     /// Returns, not before `earliest`, once a server is not up or owes an answer.
     async fn until_doubted(&self, server: ServerIndex, earliest: Instant) {
-        let (pings, overdue) = (self.pings(server), self.ping_interval / OVERDUE_PART);
+        let pings = self.pings(server);
         sleep_until(earliest).await;
         while self.is_up(server) {
+            let overdue = self.overdue_after(server);
             match pings.unheard_since.get() {
                 None => pings.called.notified().await,
                 Some(since) if self.now() < since + overdue => {
@@ -157,10 +158,17 @@ impl<S: Socket> Peers<S> {
 
     /// A neighbor has waited for a whole interval, so a short silence counts as a timeout.
     async fn check_report(&self, server: ServerIndex) {
-        let answer = self.ask(server, Ask::Ping, Instant::now() + self.ping_interval / OVERDUE_PART).await;
+        let answer = self.ask(server, Ask::Ping, Instant::now() + self.overdue_after(server)).await;
         if answer == Err(OwnerAnswer::TimedOut) {
             self.note(server, self.now().saturating_sub(self.ping_interval), CallEnd::Unanswered);
         }
+    }
+
+    /// How long an answer may take before it raises a doubt. A far server that was not called lately gets the most.
+    fn overdue_after(&self, server: ServerIndex) -> Duration {
+        let usual = self.addresses.current(server).ok().and_then(|to| self.endpoint.usual_wait(to));
+        let unknown = if self.is_far(server) { self.ping_interval } else { Duration::ZERO };
+        usual.map_or(unknown, |usual| usual * 2).clamp(self.ping_interval / OVERDUE_PART, self.ping_interval)
     }
 
     async fn ping(&self, server: ServerIndex) {

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use self::parts::{Background, Parts};
 use crate::config::ServerConfig;
+use crate::datacenters::lag::Lags;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
 use crate::metrics::Metrics;
@@ -75,7 +76,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         let store = Arc::new(store);
         let kept = store.read(Notes::read).await?;
         let listed = config.ring.servers();
-        let copies = config.quorum.n().min(listed.len());
+        let copies = config.quorum.n().min(Layout::new(listed.clone()).copies_max());
         let name = listed[config.me].name.clone();
         let first = || {
             let view = View::first(Layout { copies, servers: listed.clone() });
@@ -85,6 +86,9 @@ impl<S: Socket, T: Store> Server<S, T> {
             View { protocol: features.0, ..view }
         };
         let view = kept.view.clone().unwrap_or_else(first);
+        view.goal()
+            .check_datacenters()
+            .map_err(|fault| ReplicaError::Refused(Refusal::Invalid(fault.to_string())))?;
         let servers =
             view.servers().map_err(|error| ReplicaError::Refused(Refusal::Invalid(error.to_string())))?;
         let others = listed.iter().chain(&servers).filter(|entry| entry.name != name);
@@ -139,6 +143,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         } else {
             Ring::of(&view).expect("the servers were counted")
         };
+        let lags = Rc::new(Lags::new((start != Start::New).then_some(&kept.reached), clock.now()));
         let views = Rc::new(Views::new(replica.clone(), name.clone(), view, kept, views_random));
         // Assign the disk id early, so that every backup contains it. A full disk gets its id later.
         if let Err(error) = views.disk().await {
@@ -149,6 +154,7 @@ impl<S: Socket, T: Store> Server<S, T> {
             replica,
             clock,
             views,
+            lags,
             metrics: OnceCell::new(),
             scrubs: Rc::new(Cell::new(0)),
             given,
@@ -169,6 +175,10 @@ impl<S: Socket, T: Store> Server<S, T> {
                 Seat::OtherDisk | Seat::Outside => (parts.config.ring.clone(), parts.config.me),
             };
             let peers = Peers::new(ring, me, endpoint, addresses, ping_interval);
+            if start == Start::New {
+                // Nobody has a count for a new disk.
+                peers.far.confirmed.cancel();
+            }
             let dispatcher = parts.dispatcher(peers, None);
             if !is_member {
                 dispatcher.membership.leave(place, next);
@@ -260,6 +270,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         levels.push(self.parts.replica.in_use().gauge().level("gc_watched_keys"));
         levels.push(coordinator.read_bytes.level("read_bytes"));
         levels.push(coordinator.background_bytes.level("background_bytes"));
+        levels.push(coordinator.outbox.calls.level("relay_calls"));
         levels.push(self.parts.clock.level());
         levels.extend(self.metrics().registers.levels());
         levels

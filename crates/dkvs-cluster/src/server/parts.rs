@@ -3,6 +3,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dkvs_core::tombstone_gc::message_life;
 use dkvs_net::Socket;
@@ -14,11 +15,13 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster_clock::ClusterClock;
 use crate::config::ServerConfig;
 use crate::coordinator::Coordinator;
+use crate::datacenters::lag::Lags;
+use crate::datacenters::witness;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::exclusion::Exclusion;
@@ -32,6 +35,13 @@ use crate::{
     anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
 };
 
+/// Bounds of the timeout of a background call with records. No message may outlive `timeout_max` or a second.
+const CALL_MIN: Duration = Duration::from_secs(1);
+const CALL_MAX: Duration = Duration::from_secs(5);
+
+/// The time between two notes of the lag of other datacenters.
+const LAG_NOTE_PAUSE: Duration = Duration::from_secs(30);
+
 /// The background tasks of the current ring. Dropping the set aborts them.
 pub(super) type Background = RefCell<JoinSet<()>>;
 
@@ -41,6 +51,7 @@ pub(super) struct Parts<T: Store> {
     pub(super) replica: Rc<Replica<T>>,
     pub(super) clock: Rc<Clock>,
     pub(super) views: Rc<Views<T>>,
+    pub(super) lags: Rc<Lags>,
     pub(super) metrics: OnceCell<Arc<Metrics>>,
     pub(super) scrubs: Rc<Cell<u64>>,
     /// The number of initial keys.
@@ -66,7 +77,11 @@ impl<T: Store> Parts<T> {
             Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock))
         });
         let peers = Rc::new(peers);
-        let owners = Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone() });
+        let far = peers.others().filter_map(|server| peers.far_datacenter(server)).collect();
+        self.lags.enter(&far, peers.ring.is_changing());
+        let (lags, call_max) = (self.lags.clone(), config.timeout_max.clamp(CALL_MIN, CALL_MAX));
+        let owners =
+            Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone(), lags, call_max });
         let membership = Rc::new(Membership {
             owners: owners.clone(),
             anti_entropy: anti_entropy.clone(),
@@ -81,10 +96,9 @@ impl<T: Store> Parts<T> {
             entered: views.view(),
             greeted: Notify::new(),
         });
-        let coordinator = before.map(|before| before.follow(owners.clone())).unwrap_or_else(|| {
-            let (value_len_max, background) = (config.value_len_max, config.background_bytes_max);
-            Coordinator::new(owners.clone(), config.quorum, value_len_max, config.timeout_max, background)
-        });
+        let coordinator = before
+            .map(|before| before.follow(owners.clone()))
+            .unwrap_or_else(|| Coordinator::new(owners.clone(), config));
         let tasks = (coordinator.tasks.clone(), coordinator.stopping.clone());
         let registers = Rc::new(Registers::new(
             owners.clone(),
@@ -166,10 +180,14 @@ impl<T: Store> Parts<T> {
             background.spawn_local(hinted_handoff::run(owners.clone(), server));
         }
         background.spawn_local(owners.peers.clone().watch_successor());
+        if ring.datacenters().len() > 1 {
+            background.spawn_local(note_lags(owners.clone(), views.clone()));
+        }
         for compared in compared {
-            // Anti-entropy exchanges with one peer at a time.
-            let outgoing = Rc::new(Mutex::new(()));
+            // Anti-entropy exchanges with one near and one far peer at a time.
+            let [near, far] = [(); 2].map(|()| Rc::new(Mutex::new(())));
             for server in owners.peers.others() {
+                let outgoing = if owners.peers.is_far(server) { &far } else { &near };
                 let (compared, outgoing) = (compared.clone(), outgoing.clone());
                 background.spawn_local(anti_entropy::run(
                     owners.clone(),
@@ -219,8 +237,21 @@ impl<T: Store> Parts<T> {
         }
         current.open();
         loop {
-            self.views.news.notified().await;
-            self.enter(&current, &background, true);
+            let dispatcher = current.dispatcher();
+            let peers = &dispatcher.owners.peers;
+            let is_due = peers.check().is_ok() && !peers.far.confirmed.is_cancelled();
+            tokio::select! {
+                biased;
+                () = self.views.news.notified() => self.enter(&current, &background, true),
+                is_latest = witness::is_latest(&dispatcher.membership), if is_due => {
+                    if is_latest {
+                        peers.far.confirmed.cancel();
+                    } else {
+                        drop(background.take());
+                        dispatcher.membership.exclude(Exclusion::OlderCopy);
+                    }
+                }
+            }
         }
     }
 
@@ -258,5 +289,17 @@ impl<T: Store> Parts<T> {
         } else {
             tracing::info!(epoch, servers, is_changing = view.new.is_some(), "the servers have changed");
         }
+    }
+}
+
+/// Stores the lags now and then, until dropped.
+async fn note_lags<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, views: Rc<Views<T>>) {
+    loop {
+        if let Err(error) =
+            views.note_reached(&Lags::reached(&owners.lag(), owners.clock.now(), owners.call_max)).await
+        {
+            tracing::debug!(%error, "cannot store the lag of other datacenters now");
+        }
+        sleep(LAG_NOTE_PAUSE).await;
     }
 }

@@ -25,6 +25,9 @@ pub const THIRD_PROTOCOL: u16 = 3;
 /// The protocol in which servers tell their neighbors of failures, and front ends tell each other their subscriptions.
 pub const NEIGHBORS_PROTOCOL: u16 = 4;
 
+/// The protocol with datacenters.
+pub const DATACENTERS_PROTOCOL: u16 = 5;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

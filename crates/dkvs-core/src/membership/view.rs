@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::membership::features::{ClusterSettings, Db0, FIRST_PROTOCOL, Features, Wish};
 use crate::quorum::N_DEFAULT;
-use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError};
+use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError, ServersFault};
 
 /// The random id of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -69,7 +69,8 @@ impl fmt::Debug for DiskId {
 /// A list of servers, and the replication factor N.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// Copies of a key, unless a request asks for another number.
+    /// Copies of a key, unless a request asks for another number. With datacenters, the copies in each one that has no
+    /// [number of its own](ServerList::own_copies).
     pub copies: usize,
     /// The servers.
     pub servers: ServerList,
@@ -79,7 +80,8 @@ impl Layout {
     /// These servers, with the default number of copies.
     #[must_use]
     pub fn new(servers: ServerList) -> Self {
-        Self { copies: N_DEFAULT.min(servers.len()), servers }
+        let layout = Self { copies: N_DEFAULT, servers };
+        Self { copies: N_DEFAULT.min(layout.copies_max()), ..layout }
     }
 
     /// Whether it has a server with this name.
@@ -152,6 +154,12 @@ pub enum ChangeError {
     /// The change cannot be aborted, because it has declared a disk lost.
     #[error("the disk of {0} is lost, so the old servers cannot go on as before: let the change end")]
     Replaced(ServerName),
+    /// A datacenter would have fewer servers than copies.
+    #[error(transparent)]
+    Datacenter(ServersFault),
+    /// A server would change its datacenter, and so take its clients away from their latest writes.
+    #[error("{0} cannot move to another datacenter: remove it, and then add it there")]
+    Moved(ServerName),
 }
 
 impl View {
@@ -185,9 +193,15 @@ impl View {
     /// # Errors
     /// When together they exceed the limits of a list.
     pub fn servers(&self) -> Result<ServerList, ServersError> {
-        let goal = &self.goal().servers;
-        let leaving = self.old.servers.iter().filter(|entry| goal.position(&entry.name).is_none());
-        ServerList::new(goal.iter().chain(leaving).cloned().collect())
+        self.goal().servers.union(&self.old.servers)
+    }
+
+    /// Whether the servers of one of the layouts are in datacenters.
+    #[must_use]
+    pub fn has_datacenters(&self) -> bool {
+        [&self.old, self.goal()]
+            .iter()
+            .any(|layout| layout.servers.iter().any(|entry| entry.datacenter().is_some()))
     }
 
     /// Whether a server with this name is in one of the layouts.
@@ -266,8 +280,12 @@ impl View {
         if copies == 0 {
             return Err(ChangeError::NoCopies);
         }
-        if servers < copies {
+        goal.check_datacenters().map_err(ChangeError::Datacenter)?;
+        if servers < copies && goal.datacenters().is_empty() {
             return Err(ChangeError::TooFew { servers, copies });
+        }
+        if let Some(moved) = self.moved_in(&goal) {
+            return Err(ChangeError::Moved(moved.clone()));
         }
         if let Some(unknown) = lost.iter().find(|name| !self.lists(name)) {
             return Err(ChangeError::Unknown(unknown.clone()));
@@ -287,6 +305,15 @@ impl View {
         let next = Self { epoch, old, new: Some(goal), disks, lost, protocol };
         next.servers()?;
         Ok(next)
+    }
+
+    /// A server that `goal` has in another datacenter. A cluster with at most one may name its datacenters freely.
+    fn moved_in<'a>(&self, goal: &'a Layout) -> Option<&'a ServerName> {
+        let old = Some(&self.old.servers).filter(|old| old.datacenters().len() > 1)?;
+        let moves = |entry: &&ServerEntry| {
+            old.position(&entry.name).is_some_and(|before| old[before].datacenter() != entry.datacenter())
+        };
+        goal.servers.iter().find(moves).map(|entry| &entry.name)
     }
 
     /// The view in which a minority continues alone, because too few servers are left to vote. `lost` names the other
@@ -319,8 +346,13 @@ impl View {
             return Err(ChangeError::Enough { left: left.len(), servers });
         }
         let goal = Some(without(self.goal())).filter(|goal| !goal.is_empty()).unwrap_or(left);
-        let copies = self.goal().copies.min(goal.len());
-        let goal = Layout { copies, servers: ServerList::new(goal)? };
+        let servers = ServerList::new(goal)?;
+        let mut own = self.goal().servers.own_copies().clone();
+        own.retain(|name, copies| {
+            servers.check_datacenter(name).map(|left| *copies = left.min(*copies)).is_ok()
+        });
+        let servers = servers.with_own_copies(own).map_err(ChangeError::Datacenter)?;
+        let goal = Layout { copies: self.goal().copies, servers }.capped();
         Ok(Self { epoch: self.epoch + RECOVERY_EPOCHS, ..self.changed(goal, &lost, disks)? })
     }
 

@@ -8,10 +8,11 @@
 //!                            read from       B  C
 //! ```
 //! [`route`] picks the coordinator, [`slots`] tracks owners and stand-ins, and [`mod@write`] and [`read`] are the
-//! coordinator's state machines.
+//! coordinator's state machines. With datacenters, a request's [`scope`] says where its numbers count.
 
 pub mod read;
 pub mod route;
+pub mod scope;
 pub mod slots;
 pub mod write;
 
@@ -51,6 +52,19 @@ pub enum QuorumError {
         /// The requested number of copies.
         n: usize,
         /// Servers on the ring.
+        servers: usize,
+    },
+    /// A request in the scope `global` has its own N.
+    #[error(
+        "n is a number for each datacenter, so the scope global has none: leave it out, or use local or each"
+    )]
+    GlobalCopies,
+    /// More copies than a datacenter has servers.
+    #[error("n is {n}; it must be at most {servers}, the number of servers in the datacenter")]
+    MoreThanDatacenter {
+        /// The requested number of copies.
+        n: usize,
+        /// Servers in the largest datacenter of the request's scope.
         servers: usize,
     },
 }

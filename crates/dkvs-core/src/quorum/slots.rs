@@ -12,29 +12,35 @@
 //! If a stand-in fails, the next server is asked. If no owner answers, a non-owner may coordinate a put. It then stands
 //! in for the first owner ([`Slots::take_over`]).
 //!
+//! With datacenters, only the owners in the request's [scope](super::scope) have slots. A stand-in comes from the owner's
+//! datacenter if it can, and else from another one, where it may own the key.
+//!
 //! # Invariants
 //! - A slot counts once, and a server fills at most one slot.
-//! - Only a slot's owner, or the stand-in that was asked, can fill it. An owner is never a stand-in.
+//! - Only a slot's owner, or the stand-in that was asked, can fill it. A server with a slot is never a stand-in.
 //!
 //! The caller supplies liveness. Two coordinators may choose different stand-ins, so a sloppy read can miss a write.
 
 use smallvec::SmallVec;
 
+use crate::quorum::scope::Quorums;
 use crate::quorum::{Answer, Progress, Quorum};
 use crate::ring::Ring;
 use crate::ring::position::Partition;
-use crate::ring::servers::ServerIndex;
+use crate::ring::servers::{DATACENTERS_MAX, ServerIndex};
 
-/// The number of layouts that can be in force.
-const LAYOUTS: usize = 2;
+/// The most counts of a request: one for each datacenter of two layouts.
+const COUNTS_MAX: usize = 2 * DATACENTERS_MAX;
 
-/// The number of slots to fill in each layout. A plain number converts to the case of one layout.
+const _: () = assert!(COUNTS_MAX <= u16::BITS as usize, "a slot has a bit for each count");
+
+/// The number of slots to fill in each [count](super::scope::Count). A plain number converts to the case of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Needed([usize; LAYOUTS]);
+pub struct Needed([u16; COUNTS_MAX]);
 
 impl From<usize> for Needed {
     fn from(number: usize) -> Self {
-        Self([number, 0])
+        Self::of_numbers([number])
     }
 }
 
@@ -42,9 +48,27 @@ impl Needed {
     /// Takes R or W, as `number` selects, from the quorum of each layout.
     #[must_use]
     pub fn of(quorums: &[Quorum], number: impl Fn(Quorum) -> usize) -> Self {
-        let mut needed = [0; LAYOUTS];
-        needed.iter_mut().zip(quorums).for_each(|(needed, quorum)| *needed = number(*quorum));
-        Self(needed)
+        Self::of_numbers(quorums.iter().copied().map(number))
+    }
+
+    /// Takes R or W from each count.
+    #[must_use]
+    pub fn in_counts(quorums: &Quorums, number: impl Fn(Quorum) -> usize) -> Self {
+        Self::of_numbers(quorums.counts().iter().map(|count| number(count.quorum)))
+    }
+
+    fn of_numbers(numbers: impl IntoIterator<Item = usize>) -> Self {
+        let mut all = [0; COUNTS_MAX];
+        all.iter_mut()
+            .zip(numbers)
+            .for_each(|(needed, number)| *needed = u16::try_from(number).unwrap_or(u16::MAX));
+        Self(all)
+    }
+
+    /// The bit of each count, and its number.
+    fn counts(self) -> impl Iterator<Item = (u16, usize)> {
+        let counts = self.0.into_iter().enumerate().take_while(|(_, needed)| *needed > 0);
+        counts.map(|(index, needed)| (1 << index, needed.into()))
     }
 }
 
@@ -55,14 +79,20 @@ pub struct Slots {
     /// In order of preference.
     slots: SmallVec<[Slot; 3]>,
     /// The servers that may still stand in, in the order in which they are asked.
-    spare: Vec<ServerIndex>,
+    spare: Vec<Located>,
+    /// The coordinator's datacenter, if owners in others are reached through a relay.
+    near: Option<u8>,
 }
+
+/// A server, and the number of its datacenter.
+type Located = (ServerIndex, Option<u8>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Slot {
     owner: ServerIndex,
-    /// The layouts in which the slot counts.
-    layouts: [bool; LAYOUTS],
+    datacenter: Option<u8>,
+    /// A bit for each count that the slot is in.
+    counts: u16,
     stand_in: StandIn,
 }
 
@@ -96,32 +126,65 @@ impl Slots {
     }
 
     fn new(owners: &[ServerIndex], stand_in: StandIn, spare: Vec<ServerIndex>) -> Self {
-        let slot = |&owner| Slot { owner, layouts: [true, false], stand_in };
-        Self { slots: owners.iter().map(slot).collect(), spare }
+        let slot = |&owner| Slot { owner, datacenter: None, counts: 1, stand_in };
+        let spare = spare.into_iter().map(|server| (server, None)).collect();
+        Self { slots: owners.iter().map(slot).collect(), spare, near: None }
     }
 
     /// The slots of a request with one quorum per layout. `sloppy` is the coordinator, or `None` for a strict request.
     #[must_use]
     pub fn on(ring: &Ring, partition: Partition, quorums: &[Quorum], sloppy: Option<ServerIndex>) -> Self {
+        Self::of(ring, partition, &Quorums::of_layouts(ring, quorums), sloppy)
+    }
+
+    /// As [`Slots::on`], in any scope.
+    #[must_use]
+    pub fn of(ring: &Ring, partition: Partition, quorums: &Quorums, sloppy: Option<ServerIndex>) -> Self {
         let stand_in = if sloppy.is_some() { StandIn::Possible } else { StandIn::Nobody };
-        let mut slots: SmallVec<[Slot; 3]> = SmallVec::new();
-        for (place, (layout, quorum)) in ring.layouts().iter().zip(quorums).enumerate() {
-            for owner in layout.owners(partition, quorum.n()) {
+        let (mut slots, mut in_layouts) = (SmallVec::<[Slot; 3]>::new(), [0; 2]);
+        for (index, count) in quorums.counts().iter().enumerate() {
+            in_layouts[count.layout] |= 1 << index;
+            for owner in count.owners(ring, partition) {
                 let found = slots.iter().position(|slot| slot.owner == owner).unwrap_or_else(|| {
-                    slots.push(Slot { owner, layouts: [false; LAYOUTS], stand_in });
+                    slots.push(Slot { owner, datacenter: ring.datacenter_of(owner), counts: 0, stand_in });
                     slots.len() - 1
                 });
-                slots[found].layouts[place] = true;
+                slots[found].counts |= 1 << index;
             }
         }
         // Owners that count in both layouts are asked first.
-        slots.sort_by_key(|slot| slot.layouts != [true; LAYOUTS]);
+        slots.sort_by_key(|slot| in_layouts.iter().any(|counts| slot.counts & counts == 0));
         let candidates = if sloppy.is_some() { ring.preference_list(partition) } else { &[] };
         let is_spare =
             |&server: &ServerIndex| ring.stays(server) && slots.iter().all(|slot| slot.owner != server);
-        let mut spare: Vec<ServerIndex> = candidates.iter().copied().filter(is_spare).collect();
-        spare.sort_by_key(|&server| Some(server) != sloppy);
-        Self { slots, spare }
+        let spare = candidates.iter().copied().filter(is_spare);
+        let mut spare: Vec<Located> = spare.map(|server| (server, ring.datacenter_of(server))).collect();
+        spare.sort_by_key(|&(server, _)| Some(server) != sloppy);
+        Self { slots, spare, near: None }
+    }
+
+    /// Has a write reach the owners outside the coordinator's datacenter through one relay in each of theirs.
+    #[must_use]
+    pub fn relayed_from(self, near: Option<u8>) -> Self {
+        Self { near, ..self }
+    }
+
+    /// Whether some owner is reached through a relay.
+    #[must_use]
+    pub fn has_far(&self) -> bool {
+        self.slots.iter().any(|slot| self.is_far(slot))
+    }
+
+    /// The owners that share a relay with this one, itself included, in order of preference. Empty for a near owner.
+    pub(crate) fn relayed_with(&self, owner: ServerIndex) -> SmallVec<[ServerIndex; 4]> {
+        let Some(own) = self.slots.iter().find(|slot| slot.owner == owner && self.is_far(slot)) else {
+            return SmallVec::new();
+        };
+        self.slots.iter().filter(|slot| slot.datacenter == own.datacenter).map(|slot| slot.owner).collect()
+    }
+
+    fn is_far(&self, slot: &Slot) -> bool {
+        self.near.zip(slot.datacenter).is_some_and(|(near, own)| near != own)
     }
 
     /// Whether `server` is one of the owners.
@@ -138,15 +201,15 @@ impl Slots {
     /// Makes the coordinator of a sloppy put stand in for the first owner, because no owner took the put. Returns that
     /// owner, in whose hint the event is made. `None` if the request is strict or the coordinator is an owner.
     pub fn take_over(&mut self, coordinator: ServerIndex) -> Option<ServerIndex> {
-        let place = self.spare.iter().position(|&server| server == coordinator)?;
+        let place = self.spare.iter().position(|&(server, _)| server == coordinator)?;
         let first = self.slots.first_mut()?;
-        first.stand_in = StandIn::Asked(self.spare.remove(place));
+        first.stand_in = StandIn::Asked(self.spare.remove(place).0);
         Some(first.owner)
     }
 
     /// Excludes `server` from the stand-ins.
     pub(crate) fn leave_out(&mut self, server: ServerIndex) {
-        self.spare.retain(|&spare| spare != server);
+        self.spare.retain(|&(spare, _)| spare != server);
     }
 
     /// The owner for which `server` was asked to stand in.
@@ -167,11 +230,13 @@ impl Slots {
     ) -> Option<(ServerIndex, ServerIndex)> {
         let open = self.slots.iter_mut().filter(|slot| slot.stand_in == StandIn::Possible);
         for slot in open.filter(|slot| is_away(slot.owner)) {
-            let Some(place) = self.spare.iter().position(|&server| is_up(server)) else {
+            let up = self.spare.iter().enumerate().filter(|(_, (server, _))| is_up(*server));
+            let Some((place, _)) = up.min_by_key(|(_, (_, datacenter))| *datacenter != slot.datacenter)
+            else {
                 slot.stand_in = StandIn::Nobody;
                 continue;
             };
-            let server = self.spare.remove(place);
+            let (server, _) = self.spare.remove(place);
             slot.stand_in = StandIn::Asked(server);
             return Some((slot.owner, server));
         }
@@ -209,23 +274,38 @@ impl Slots {
         needed: impl Into<Needed>,
         answer: impl Fn(ServerIndex) -> Answer<E>,
     ) -> Progress {
-        let Needed(needed) = needed.into();
-        let (mut filled, mut may_come) = ([0; LAYOUTS], [0; LAYOUTS]);
-        for slot in &self.slots {
-            let count = match (answer(slot.owner), slot.stand_in) {
-                (Answer::Ok, _) | (_, StandIn::Done(_)) => &mut filled,
-                (Answer::Waiting, _) | (_, StandIn::Possible | StandIn::Asked(_)) => &mut may_come,
-                (Answer::Failed(_), StandIn::Nobody) => continue,
-            };
-            count.iter_mut().zip(slot.layouts).for_each(|(count, counts)| *count += usize::from(counts));
+        let mut progress = Progress::Reached;
+        for (count, needed) in needed.into().counts() {
+            match self.tally(count, &answer) {
+                (filled, _) if filled >= needed => {}
+                (filled, may_come) if filled + may_come >= needed => progress = Progress::Pending,
+                _ => return Progress::Unreachable,
+            }
         }
-        let layouts = || (0..LAYOUTS).map(|place| (needed[place], filled[place], may_come[place]));
-        if layouts().all(|(needed, filled, _)| filled >= needed) {
-            Progress::Reached
-        } else if layouts().all(|(needed, filled, may_come)| filled + may_come >= needed) {
-            Progress::Pending
-        } else {
-            Progress::Unreachable
+        progress
+    }
+
+    /// Whether an owner is in a count that still lacks answers.
+    pub(crate) fn is_wanted<E>(
+        &self,
+        owner: ServerIndex,
+        needed: Needed,
+        answer: impl Fn(ServerIndex) -> Answer<E>,
+    ) -> bool {
+        let counts = self.slots.iter().find(|slot| slot.owner == owner).map_or(0, |slot| slot.counts);
+        needed.counts().any(|(count, needed)| counts & count != 0 && self.tally(count, &answer).0 < needed)
+    }
+
+    /// The slots of a count that are filled, and those that may still be.
+    fn tally<E>(&self, count: u16, answer: impl Fn(ServerIndex) -> Answer<E>) -> (usize, usize) {
+        let (mut filled, mut may_come) = (0, 0);
+        for slot in self.slots.iter().filter(|slot| slot.counts & count != 0) {
+            match (answer(slot.owner), slot.stand_in) {
+                (Answer::Ok, _) | (_, StandIn::Done(_)) => filled += 1,
+                (Answer::Waiting, _) | (_, StandIn::Possible | StandIn::Asked(_)) => may_come += 1,
+                (Answer::Failed(_), StandIn::Nobody) => {}
+            }
         }
+        (filled, may_come)
     }
 }

@@ -18,11 +18,16 @@
 //! Once W owners hold the record, the coordinator makes a second event, which replaces the first one and all reported
 //! values. A second round replicates the new record, and only then is the client answered.
 //!
+//! # Other datacenters
+//! The record crosses once to each other datacenter of the put's scope. One owner there, the *relay*, spreads it, names
+//! those that have it, and keeps hints for the rest. A hint for the relay stands for all of them. They are asked directly
+//! only if the quorum still needs them when the relay has answered, has failed, or is late.
+//!
 //! # Invariants
 //! - The client is answered once, and [`Write::progress`] keeps that answer.
 //! - The coordinator's own copy counts like any other, once its commit is done.
 //! - Every owner acknowledges the record or gets a hint. The exception is the slot that the coordinator fills: the
-//!   record is its own copy, or is in a hint from the start.
+//!   record is its own copy, or is in a hint from the start. An owner behind a relay is left to that.
 //! - There is at most one second event, and none after the client was answered.
 //!
 //! Values reported in the second round are concurrent with the put, so they remain as siblings.
@@ -54,6 +59,8 @@ pub enum WriteStep {
     Wait,
     /// The client was answered, and every owner has acknowledged the record or has a hint.
     Done,
+    /// Have this owner in another datacenter merge the record, and spread it there.
+    Relay(ServerIndex),
 }
 
 /// A put under way. `E` is the reason of a failure, kept for the report to the client.
@@ -84,6 +91,8 @@ struct Owner<E> {
     answer: Answer<E>,
     is_asked: bool,
     has_hint: bool,
+    /// The other owner through which it gets the record.
+    behind: Option<ServerIndex>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,8 +129,12 @@ impl<E> Write<E> {
 
     /// The owners at the start of a round. The coordinator has the record already, so it counts as asked.
     fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> Vec<(ServerIndex, Owner<E>)> {
-        let owner =
-            |owner| Owner { answer: Answer::Waiting, is_asked: owner == coordinator, has_hint: false };
+        let owner = |owner| Owner {
+            answer: Answer::Waiting,
+            is_asked: owner == coordinator,
+            has_hint: false,
+            behind: None,
+        };
         let mut owners: Vec<_> = slots.owners().map(|server| (server, owner(server))).collect();
         owners.sort_unstable_by_key(|(server, _)| *server);
         owners
@@ -155,6 +168,11 @@ impl<E> Write<E> {
             owner.answer = Answer::Ok;
             missed.iter().for_each(|&dot| self.missed.add(dot));
         }
+    }
+
+    /// A relay reports the owners that hold the record, and the values that they hold beside it.
+    pub fn relayed(&mut self, holders: &[ServerIndex], missed: &[Dot]) {
+        holders.iter().for_each(|&holder| self.acked(holder, missed));
     }
 
     /// `owner` did not acknowledge the record.
@@ -210,7 +228,7 @@ impl<E> Write<E> {
         self.own_failure = Some(reason);
     }
 
-    /// Lets stand-ins replace the owners that have not answered yet. No effect on a strict request.
+    /// Lets stand-ins replace the owners that have not answered yet, if the put is sloppy. Passes over silent relays.
     pub fn impatient(&mut self) {
         self.is_impatient = true;
     }
@@ -224,10 +242,13 @@ impl<E> Write<E> {
 
     /// The next step. `is_up` says which servers seem to answer.
     pub fn next(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> WriteStep {
-        if let Some(owner) = self.next_to_ask() {
-            return WriteStep::Merge(owner);
+        if let Some(step) = self.next_to_ask(&is_up) {
+            return step;
         }
         if self.told.is_none() {
+            if let Some(owner) = self.next_past_relay() {
+                return WriteStep::Merge(owner);
+            }
             if let Some((owner, server)) = self.next_stand_in(is_up) {
                 return WriteStep::StandIn { owner, server };
             }
@@ -251,10 +272,31 @@ impl<E> Write<E> {
         }
     }
 
-    fn next_to_ask(&mut self) -> Option<ServerIndex> {
+    fn next_to_ask(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> Option<WriteStep> {
         let mut not_asked = self.owners.iter_mut().filter(|(_, owner)| !owner.is_asked && !self.is_time_up);
         let (server, owner) = not_asked.next()?;
         owner.is_asked = true;
+        let far = self.slots.relayed_with(*server);
+        let Some(relay) = far.iter().copied().min_by_key(|&owner| !is_up(owner)) else {
+            return Some(WriteStep::Merge(*server));
+        };
+        for (server, owner) in self.owners.iter_mut().filter(|(server, _)| far.contains(server)) {
+            (owner.is_asked, owner.behind) = (true, Some(relay).filter(|relay| relay != server));
+        }
+        Some(WriteStep::Relay(relay))
+    }
+
+    /// The next owner that the quorum needs, and of which its relay will tell no more, or not soon.
+    fn next_past_relay(&mut self) -> Option<ServerIndex> {
+        let answer = |server| answer_of(&self.owners, server);
+        let is_due = |(server, owner): &(ServerIndex, Owner<E>)| {
+            owner.behind.is_some_and(|relay| self.is_impatient || !matches!(answer(relay), Answer::Waiting))
+                && matches!(owner.answer, Answer::Waiting)
+                && self.slots.is_wanted(*server, self.needed, answer)
+        };
+        let index = self.owners.iter().position(is_due).filter(|_| !self.is_time_up)?;
+        let (server, owner) = &mut self.owners[index];
+        owner.behind = None;
         Some(*server)
     }
 
@@ -275,7 +317,7 @@ impl<E> Write<E> {
         let own_slot = self.own_slot();
         let will_not_ack = |owner: &Owner<E>| match owner.answer {
             Answer::Ok => false,
-            Answer::Waiting => self.is_time_up,
+            Answer::Waiting => self.is_time_up && owner.behind.is_none(),
             Answer::Failed(_) => true,
         };
         let mut others = self.owners.iter_mut().filter(|(server, _)| *server != own_slot);
@@ -288,7 +330,7 @@ impl<E> Write<E> {
         let own_slot = self.own_slot();
         let has_copy = |(server, owner): &(ServerIndex, Owner<E>)| {
             let is_own = *server == own_slot && (self.is_own_copy_over || self.is_time_up);
-            is_own || owner.has_hint || matches!(owner.answer, Answer::Ok)
+            is_own || owner.has_hint || owner.behind.is_some() || matches!(owner.answer, Answer::Ok)
         };
         self.told.is_some() && self.owners.iter().all(has_copy)
     }
@@ -306,10 +348,14 @@ impl<E> Write<E> {
         self.slots.has(server)
     }
 
-    /// The remote owners that were asked, and have neither answered nor got a hint.
+    /// The remote owners that were asked directly, and have neither answered nor got a hint.
     pub fn awaited(&self) -> impl Iterator<Item = ServerIndex> {
-        let is_awaited =
-            |owner: &Owner<E>| owner.is_asked && !owner.has_hint && matches!(owner.answer, Answer::Waiting);
+        let is_awaited = |owner: &Owner<E>| {
+            owner.is_asked
+                && !owner.has_hint
+                && owner.behind.is_none()
+                && matches!(owner.answer, Answer::Waiting)
+        };
         let awaited = self.owners.iter().filter(move |(_, owner)| is_awaited(owner));
         awaited.map(|(server, _)| *server).filter(|&server| server != self.coordinator)
     }

@@ -24,6 +24,8 @@
 //!   preference list    A  C  E  B  D
 //! ```
 //!
+//! A zone may be in a [datacenter](datacenters), which has copies of its own.
+//!
 //! # Two layouts
 //! During a membership change two layouts are in force ([`crate::membership::view`]), each with its own preference
 //! lists. A [`ServerIndex`] refers to the union of their servers. Methods that use one layout use the new one, except
@@ -57,6 +59,7 @@
 //!   only limits granularity: beyond some tens of thousands of nodes, more do not improve the balance.
 //! - *Integrity.* SHA-1 places nodes and keys, no more (see [`crate::ring::position`]). The [`RingId`] is SHA-256.
 
+pub mod datacenters;
 pub mod groups;
 pub mod placement;
 pub mod position;
@@ -66,6 +69,7 @@ mod shares;
 mod table;
 mod tokens;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
@@ -73,6 +77,7 @@ use std::sync::OnceLock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use self::datacenters::Datacenter;
 use self::groups::Groups;
 use self::table::Table;
 use self::tokens::nodes_of;
@@ -180,6 +185,9 @@ pub struct Ring {
     servers: ServerList,
     /// One layout, or the old and the new one.
     layouts: Vec<Placed>,
+    datacenters: Vec<String>,
+    /// The number of each server's datacenter. Empty without datacenters.
+    datacenter_of: Vec<Option<u8>>,
     features: Features,
     /// Computed at the first use.
     groups: OnceLock<Groups>,
@@ -189,6 +197,9 @@ pub struct Ring {
 #[derive(Clone)]
 pub struct Placed {
     copies: usize,
+    datacenters: Vec<Datacenter>,
+    /// Its servers, if they are in datacenters. Another number of copies then needs another table.
+    listed: Option<ServerList>,
     table: Table,
     /// Servers that lost their disks. They stay in the lists, but count in no quorum.
     lost: Vec<ServerIndex>,
@@ -197,7 +208,16 @@ pub struct Placed {
 }
 
 impl Placed {
-    /// Copies of a key, unless a request asks for another number.
+    /// `nodes` are in ring order. Their indices refer to `all`.
+    fn new(layout: &Layout, nodes: Vec<Node>, all: &ServerList, lost: Vec<ServerIndex>) -> Self {
+        let is_member = |server| layout.has(&all[server].name) && !lost.contains(&server);
+        let (members, datacenters) = (all.indices().map(is_member).collect(), layout.datacenters());
+        let table = Table::new(nodes, &layout.servers, all, &datacenters);
+        let listed = (!datacenters.is_empty()).then(|| layout.servers.clone());
+        Self { copies: layout.all_copies(), datacenters, listed, table, lost, members }
+    }
+
+    /// Copies of a key in all datacenters together, unless a request asks for another number.
     #[must_use]
     pub fn copies(&self) -> usize {
         self.copies
@@ -271,16 +291,14 @@ impl Ring {
         for layout in std::iter::once(&view.old).chain(&view.new) {
             let old = layouts.first().map(|old| (&*old.table.nodes, &servers));
             let known = old.or(known.map(|ring| (ring.nodes(), &ring.servers)));
-            let table = Table::new(nodes_of(&layout.servers, &servers, known), &layout.servers, &servers);
+            let nodes = nodes_of(&layout.servers, &servers, known);
             let is_old = layouts.is_empty();
             let lost: Vec<_> =
                 view.lost.iter().filter(|_| is_old).filter_map(|name| servers.position(name)).collect();
-            let is_member = |server| layout.has(&servers[server].name) && !lost.contains(&server);
-            let members = servers.indices().map(is_member).collect();
-            layouts.push(Placed { copies: layout.copies, table, lost, members });
+            layouts.push(Placed::new(layout, nodes, &servers, lost));
         }
-        let (id, features, groups) = (RingId::of_view(view), view.features(), OnceLock::new());
-        Ok(Self { id, epoch: view.epoch, servers, layouts, features, groups })
+        let ring = Self::of_layouts(RingId::of_view(view), servers, layouts);
+        Ok(Self { epoch: view.epoch, features: view.features(), ..ring })
     }
 
     /// A ring with explicit tokens, in any order: for examples, tests and other placement rules. Its id covers them.
@@ -303,17 +321,32 @@ impl Ring {
         Self::of_sorted(RingId::of(&servers, &nodes), Layout::new(servers), nodes)
     }
 
-    fn of_sorted(id: RingId, Layout { copies, servers }: Layout, nodes: Vec<Node>) -> Self {
-        let (table, members) = (Table::new(nodes, &servers, &servers), vec![true; servers.len()]);
-        let placed = Placed { copies, table, lost: Vec::new(), members };
-        let (features, groups) = (Features(FIRST_PROTOCOL), OnceLock::new());
-        Self { id, epoch: 0, layouts: vec![placed], servers, features, groups }
+    fn of_sorted(id: RingId, layout: Layout, nodes: Vec<Node>) -> Self {
+        let placed = Placed::new(&layout, nodes, &layout.servers, Vec::new());
+        Self::of_layouts(id, layout.servers, vec![placed])
     }
 
-    /// The same ring, with another number of copies.
+    /// A ring of epoch 0.
+    fn of_layouts(id: RingId, servers: ServerList, layouts: Vec<Placed>) -> Self {
+        let all = layouts.iter().flat_map(|layout| &layout.datacenters);
+        let datacenters = Vec::from_iter(all.map(|it| it.name.clone()).collect::<BTreeSet<_>>());
+        let (features, groups, datacenter_of) = (Features(FIRST_PROTOCOL), OnceLock::new(), Vec::new());
+        let ring = Self { id, epoch: 0, servers, layouts, datacenters, datacenter_of, features, groups };
+        let servers = ring.servers.iter().filter(|_| ring.has_datacenters());
+        let datacenter_of = servers.map(|entry| ring.datacenter_named(entry.datacenter()?)).collect();
+        Self { datacenter_of, ..ring }
+    }
+
+    /// The same ring, with another number of copies. Datacenters that have their own keep it.
     #[must_use]
     pub fn with_copies(mut self, copies: usize) -> Self {
-        self.layouts.iter_mut().for_each(|layout| layout.copies = copies);
+        for placed in &mut self.layouts {
+            placed.copies = copies;
+            if let Some(servers) = placed.listed.take() {
+                let (nodes, lost) = (placed.table.nodes.to_vec(), placed.lost.clone());
+                *placed = Placed::new(&Layout { copies, servers }, nodes, &self.servers, lost);
+            }
+        }
         Self { groups: OnceLock::new(), ..self }
     }
 
@@ -358,7 +391,7 @@ impl Ring {
         self.layouts.last().expect("a ring has a layout")
     }
 
-    /// Copies of a key, unless a request asks for another number.
+    /// Copies of a key in all datacenters together, unless a request asks for another number.
     #[must_use]
     pub fn copies(&self) -> usize {
         self.goal().copies

@@ -61,7 +61,8 @@ pub fn copies_implied(ring: &Ring, me: ServerIndex, key: &[u8]) -> u16 {
     }
     let partition = Partition::of_key(key);
     let fewest = |layout: &Placed| {
-        (1..=layout.servers()).find(|&copies| layout.owners(partition, copies).last() == Some(me))
+        (1..=layout.servers())
+            .find(|&copies| layout.holders(partition, Some(copies)).any(|holder| holder == me))
     };
     ring.layouts()
         .iter()
@@ -80,6 +81,31 @@ pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
         }
     }
     shared
+}
+
+/// The partitions of which `me` and a `far` server are the first owners in their datacenters. Anti-entropy between two
+/// datacenters begins with such pairs, so that a record crosses once. A new datacenter is filled from the substitute.
+#[must_use]
+pub fn led_partitions(ring: &Ring, me: ServerIndex, far: ServerIndex) -> PartitionSet {
+    let (old, mut led) = (&ring.layouts()[0], PartitionSet::empty());
+    let source = |server: ServerIndex| old.serving(ring.servers()[server].datacenter());
+    if (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) && source(me) != source(far) {
+        return led;
+    }
+    for (partitions, owners) in ring.runs_of(me) {
+        let is_first = |server| owners.iter().find(|&&owner| !ring.is_far(owner, server)) == Some(&server);
+        if is_first(me) && is_first(far) {
+            led.add_run(&partitions);
+        }
+    }
+    led
+}
+
+/// Whether a membership change adds a server's datacenter.
+#[must_use]
+pub fn is_in_new_datacenter(ring: &Ring, server: ServerIndex) -> bool {
+    let name = ring.servers()[server].datacenter();
+    name.is_some_and(|name| ring.layouts()[0].datacenters().iter().all(|datacenter| datacenter.name != name))
 }
 
 /// The servers with which `me` shares a partition whose owners change, or change their order. A partition that has lost

@@ -1,10 +1,12 @@
 //! The precomputed preference lists of all partitions.
 
+use std::cmp::Reverse;
 use std::sync::OnceLock;
 
 use super::Node;
+use super::datacenters::Datacenter;
 use crate::ring::position::{PARTITIONS, Partition};
-use crate::ring::servers::{ServerIndex, ServerList};
+use crate::ring::servers::{DATACENTERS_MAX, ServerIndex, ServerList};
 
 /// So many servers of each list are computed with the ring. Few requests need more.
 pub(super) const HEAD_LEN: usize = 8;
@@ -19,6 +21,7 @@ pub(super) struct Table {
     rows: Box<[u16]>,
     /// The first servers of each row.
     heads: Box<[ServerIndex]>,
+    head_len: usize,
     /// All servers of each row, computed at the first use.
     lists: OnceLock<Box<[ServerIndex]>>,
     pub(super) servers: usize,
@@ -26,7 +29,12 @@ pub(super) struct Table {
 
 impl Table {
     /// `nodes` in ring order, with at least one of each of the `members`. Their indices refer to `all`.
-    pub(super) fn new(nodes: Vec<Node>, members: &ServerList, all: &ServerList) -> Self {
+    pub(super) fn new(
+        nodes: Vec<Node>,
+        members: &ServerList,
+        all: &ServerList,
+        datacenters: &[Datacenter],
+    ) -> Self {
         let mut rows = vec![0; PARTITIONS];
         // Row 0 is the walk from node 0. It also serves the partitions after the last token.
         let starts = nodes.windows(2).rev().filter(|pair| starts_row(pair));
@@ -34,13 +42,15 @@ impl Table {
             let [before, here] = [&pair[0], &pair[1]].map(|node| node.token.partition().number());
             rows[usize::from(before) + 1..=usize::from(here)].fill(row);
         }
-        let zones = Zones::of(members, all);
-        let heads = lists(&nodes, &zones, HEAD_LEN.min(members.len()));
+        let zones = Zones::of(members, all, datacenters);
+        let head_len = HEAD_LEN.max(zones.copies.iter().sum::<usize>() + 1).min(members.len());
+        let heads = lists(&nodes, &zones, head_len);
         Self {
             nodes: nodes.into(),
             zones,
             rows: rows.into(),
             heads,
+            head_len,
             lists: OnceLock::new(),
             servers: members.len(),
         }
@@ -49,13 +59,18 @@ impl Table {
     /// The first `n` servers of a partition's list, or all if it is shorter.
     pub(super) fn first(&self, partition: Partition, n: usize) -> &[ServerIndex] {
         let n = n.min(self.servers);
-        let (rows, row_len) = if n <= HEAD_LEN {
-            (&self.heads, HEAD_LEN.min(self.servers))
+        let (rows, row_len) = if n <= self.head_len {
+            (&self.heads, self.head_len)
         } else {
             (self.lists.get_or_init(|| lists(&self.nodes, &self.zones, self.servers)), self.servers)
         };
         let row = usize::from(self.rows[usize::from(partition.number())]);
         &rows[row * row_len..][..n]
+    }
+
+    /// The position of a member's datacenter among those of the layout.
+    pub(super) fn datacenter_of(&self, server: ServerIndex) -> usize {
+        self.zones.datacenters[server.as_usize()]
     }
 
     /// The partitions that hold tokens, in order. The row changes after each of them.
@@ -73,11 +88,11 @@ fn starts_row(pair: &[Node]) -> bool {
 fn lists(nodes: &[Node], zones: &Zones, len: usize) -> Box<[ServerIndex]> {
     let mut lists = Vec::with_capacity(nodes.len().min(PARTITIONS) * len);
     let mut list = walk(nodes, zones.firsts.len());
-    zones.spread(&list, len, &mut lists);
+    zones.arrange(&list, len, &mut lists);
     for pair in nodes.windows(2).rev() {
         move_to_front(&mut list, pair[1].server);
         if starts_row(pair) {
-            zones.spread(&list, len, &mut lists);
+            zones.arrange(&list, len, &mut lists);
         }
     }
     lists.into()
@@ -102,22 +117,50 @@ struct Zones {
     firsts: Vec<usize>,
     /// Where each round of the walk begins in a preference list. That is the same in all lists.
     round_starts: Vec<usize>,
+    /// For each server of the ring, the position of its datacenter.
+    datacenters: Vec<usize>,
+    /// The copies of each datacenter.
+    copies: Vec<usize>,
 }
 
 impl Zones {
-    fn of(members: &ServerList, all: &ServerList) -> Self {
+    fn of(members: &ServerList, all: &ServerList, named: &[Datacenter]) -> Self {
         let mut firsts = vec![0; all.len()];
+        let mut datacenters = vec![0; all.len()];
         let mut sizes = vec![0; members.len()];
         for (place, entry) in members.iter().enumerate() {
-            let first = members.iter().position(|other| entry.zone.is_some() && other.zone == entry.zone);
-            let first = first.unwrap_or(place);
-            firsts[all.position(&entry.name).expect("the list has all servers").as_usize()] = first;
+            let is_shared = entry.zone.as_ref().is_some_and(|zone| !zone.local_name().is_empty());
+            let first =
+                members.iter().position(|other| is_shared && other.zone == entry.zone).unwrap_or(place);
+            let server = all.position(&entry.name).expect("the list has all servers").as_usize();
+            firsts[server] = first;
+            datacenters[server] =
+                named.iter().position(|it| entry.datacenter() == Some(&it.name)).unwrap_or(0);
             sizes[first] += 1;
         }
         let rounds = 0..sizes.iter().copied().max().unwrap_or(0);
         let round_starts =
             rounds.map(|round: usize| sizes.iter().map(|&size| round.min(size)).sum()).collect();
-        Self { firsts, round_starts }
+        Self { firsts, round_starts, datacenters, copies: named.iter().map(|it| it.copies).collect() }
+    }
+
+    /// Appends the first `len` servers of a walk's preference list to `lists`.
+    fn arrange(&self, walk: &[ServerIndex], len: usize, lists: &mut Vec<ServerIndex>) {
+        if self.copies.len() < 2 {
+            return self.spread(walk, len, lists);
+        }
+        let mut spread = Vec::with_capacity(walk.len());
+        self.spread(walk, walk.len(), &mut spread);
+        let (start, mut met) = (lists.len(), [0; DATACENTERS_MAX]);
+        spread.retain(|&server| {
+            let datacenter = self.datacenters[server.as_usize()];
+            met[datacenter] += 1;
+            let is_owner = met[datacenter] <= self.copies[datacenter];
+            lists.extend(is_owner.then_some(server));
+            !is_owner
+        });
+        lists[start..].sort_by_key(|server| Reverse(self.copies[self.datacenters[server.as_usize()]]));
+        lists.extend_from_slice(&spread[..len - (lists.len() - start)]);
     }
 
     /// Appends `len` servers of a walk to `lists`: the first of each zone, then the second of each, and so on.

@@ -101,6 +101,7 @@ impl Put {
     fn go_on(&mut self) {
         loop {
             match self.write.next(|_| true) {
+                WriteStep::Relay(_) => panic!("there are no datacenters"),
                 WriteStep::Merge(owner) => {
                     assert!(self.asked.insert(owner) && !self.is_time_up, "{self:?}");
                     self.calls.insert(Call::Merge(owner));

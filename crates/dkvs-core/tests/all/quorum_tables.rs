@@ -199,7 +199,7 @@ impl Table for WriteTable {
 fn decision(mut put: Write<char>) -> Option<WriteStep> {
     loop {
         match put.next(|_| true) {
-            WriteStep::Merge(_) | WriteStep::StandIn { .. } => {}
+            WriteStep::Merge(_) | WriteStep::Relay(_) | WriteStep::StandIn { .. } => {}
             step @ (WriteStep::SecondEvent(_) | WriteStep::Answer) => return Some(step),
             WriteStep::Hint(_) | WriteStep::Wait | WriteStep::Done => return None,
         }

@@ -428,7 +428,10 @@ impl World {
                 WriteStep::SecondEvent(missed) => self.put_again(task, at, missed)?,
                 WriteStep::Answer => self.put_done(task),
                 WriteStep::Wait => break,
-                step @ (WriteStep::StandIn { .. } | WriteStep::Hint(_) | WriteStep::Done) => {
+                step @ (WriteStep::StandIn { .. }
+                | WriteStep::Relay(_)
+                | WriteStep::Hint(_)
+                | WriteStep::Done) => {
                     return Err(format!("{step:?} in a strict put of which no owner fails"));
                 }
             }

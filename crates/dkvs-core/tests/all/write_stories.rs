@@ -430,6 +430,7 @@ impl Put {
                     format!("second event over {}", values.collect::<Vec<_>>().join(" "))
                 }
                 WriteStep::Answer => self.report(),
+                WriteStep::Relay(owner) => format!("relay {}", name(owner)),
                 WriteStep::Hint(owner) => format!("hint {}", name(owner)),
                 WriteStep::Wait => return steps,
                 WriteStep::Done => "done".into(),

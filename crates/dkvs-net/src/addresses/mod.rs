@@ -45,7 +45,7 @@ pub struct Addresses {
     places: Arc<[AddressSlot]>,
     /// For servers that join later.
     names: Arc<Names>,
-    /// Servers of this process, whose host names need no lookup.
+    /// Servers of this process, which are not reached where their names say.
     own: Arc<[(ServerName, SocketAddr)]>,
 }
 
@@ -94,11 +94,17 @@ impl Addresses {
         Self { places, ..none }
     }
 
+    /// Addresses at which some servers of this process are reached instead of their own.
+    #[must_use]
+    pub fn with_detours(servers: &ServerList, detours: &[(ServerName, SocketAddr)]) -> Self {
+        Self { own: detours.into(), ..Self::none(Arc::new(system_resolver)) }.shared(servers, &[])
+    }
+
     /// The addresses for a client in this server's process. It shares what the server learns about host names, and
     /// finds the `own` servers of the process where they listen.
     #[must_use]
     pub fn shared(&self, servers: &ServerList, own: &[(ServerName, SocketAddr)]) -> Self {
-        let own = own.iter().filter(|(name, _)| name.ip().is_none()).cloned().collect();
+        let own = own.iter().filter(|(name, _)| name.ip().is_none()).chain(&*self.own).cloned().collect();
         let shared = Self { own, ..self.clone() };
         Self { places: servers.iter().map(|entry| shared.resolving(&entry.name)).collect(), ..shared }
     }
@@ -167,7 +173,7 @@ impl Addresses {
     }
 
     fn slot(&self, name: &ServerName) -> AddressSlot {
-        let fixed = name.ip().map(|ip| SocketAddr::new(ip, name.port())).or_else(|| self.own(name));
+        let fixed = self.own(name).or_else(|| Some(SocketAddr::new(name.ip()?, name.port())));
         fixed.map_or_else(|| AddressSlot::Named(self.names.get(name)), AddressSlot::Fixed)
     }
 

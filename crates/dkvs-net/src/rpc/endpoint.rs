@@ -132,6 +132,12 @@ impl<S: Socket> Endpoint<S> {
         lock(&self.shared.datagrams).peers.overdue(silence)
     }
 
+    /// How long a server's answers take at most, by the round trips of recent calls. `None` if there were none.
+    #[must_use]
+    pub fn usual_wait(&self, to: SocketAddr) -> Option<Duration> {
+        lock(&self.shared.datagrams).peers.timeout_of(to)
+    }
+
     /// Opens a TCP connection to `to`, and closes it. A pooled connection would not reveal a new firewall rule.
     ///
     /// # Errors

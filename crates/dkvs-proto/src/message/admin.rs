@@ -6,6 +6,7 @@ use dkvs_core::causal::record::{Body, OpId, Sibling};
 use dkvs_core::causal::version::Dot;
 pub use dkvs_core::membership::failure_detector::Liveness;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
@@ -69,9 +70,68 @@ pub enum AdminRequest {
     },
     /// The server's registers by database. Needs protocol 3.
     RegisterCounts,
+    /// A request about the view, from a client that knows datacenters. Needs protocol 5.
+    Aware(AboutView),
+    /// How far the other datacenters may be behind this server. Needs protocol 5.
+    Lag,
+}
+
+/// The requests that a cluster with datacenters refuses with [`NEEDS_DATACENTERS`] in their plain form. An older client
+/// would drop the zones that it cannot read, and submit a layout without datacenters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AboutView {
+    /// [`AdminRequest::Ring`], answered with [`AdminAnswer::ScopedRing`].
+    Ring,
+    /// [`AdminRequest::Cluster`].
+    Cluster,
+    /// [`AdminRequest::Change`].
+    Change(Change),
+    /// [`AdminRequest::Recover`].
+    Recover {
+        /// The epoch that the operator has seen.
+        epoch: u64,
+        /// The servers that will not return.
+        #[serde(with = "wire::list")]
+        lost: Vec<NameReport>,
+    },
+}
+
+/// The text of the [`Refusal::Invalid`] for a client that may not know datacenters. One that does asks again.
+pub const NEEDS_DATACENTERS: &str =
+    "the cluster has datacenters, which this client does not know: install a client of the servers' release";
+
+impl From<AboutView> for AdminRequest {
+    fn from(request: AboutView) -> Self {
+        match request {
+            AboutView::Ring => Self::Ring,
+            AboutView::Cluster => Self::Cluster,
+            AboutView::Change(change) => Self::Change(change),
+            AboutView::Recover { epoch, lost } => Self::Recover { epoch, lost },
+        }
+    }
 }
 
 impl AdminRequest {
+    /// The same request from a client that knows datacenters.
+    #[must_use]
+    pub fn aware(self) -> Self {
+        match self {
+            Self::Ring => Self::Aware(AboutView::Ring),
+            Self::Cluster => Self::Aware(AboutView::Cluster),
+            Self::Change(change) => Self::Aware(AboutView::Change(change)),
+            Self::Recover { epoch, lost } => Self::Aware(AboutView::Recover { epoch, lost }),
+            Self::Status
+            | Self::Scan { .. }
+            | Self::Explain { .. }
+            | Self::Registers
+            | Self::ExplainRegister { .. }
+            | Self::RecoverRegisters { .. }
+            | Self::RegisterCounts
+            | Self::Aware(_)
+            | Self::Lag => self,
+        }
+    }
+
     /// The request for a server's health, which it answers on any ring.
     ///
     /// It reuses `Explain` because older releases silently drop an unknown variant, and the caller would time out. They
@@ -117,6 +177,29 @@ pub enum AdminAnswer {
     Register(RegisterReport),
     /// Its registers by database.
     RegisterCounts(RegisterCounts),
+    /// The ring, and the defaults for datacenters.
+    ScopedRing(RingReport, ScopedDefaults),
+    /// For each other datacenter, how far it may be behind.
+    Lag(#[serde(with = "wire::list")] Vec<LagReport>),
+}
+
+/// What a server's settings say about requests that choose nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScopedDefaults {
+    /// Their scope.
+    pub scope: Scope,
+    /// N, R and W. R and W apply in the datacenters that keep this N.
+    pub quorum: [u16; 3],
+}
+
+/// How far another datacenter may be behind a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LagReport {
+    /// Its name.
+    #[serde(with = "wire::text")]
+    pub datacenter: String,
+    /// The age of the server's oldest write that it may lack, in milliseconds.
+    pub lag_ms: u64,
 }
 
 /// The servers, and the cluster's defaults.

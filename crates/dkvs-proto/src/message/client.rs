@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -40,6 +41,30 @@ pub enum ClientRequest {
     },
     /// For the server's Redis front end.
     FrontEnd(FrontEndAsk),
+    /// A put on a ring with datacenters. Its N and W are 0 unless the caller has chosen them.
+    ScopedPut(Put, Scoped),
+    /// The same for a get.
+    ScopedGet(Get, Scoped),
+}
+
+impl ClientRequest {
+    /// A put, in its scope if it has one.
+    #[must_use]
+    pub fn put(put: Put, scoped: Option<Scoped>) -> Self {
+        match scoped {
+            Some(scoped) => Self::ScopedPut(put, scoped),
+            None => Self::Put(put),
+        }
+    }
+
+    /// A get, in its scope if it has one.
+    #[must_use]
+    pub fn get(get: Get, scoped: Option<Scoped>) -> Self {
+        match scoped {
+            Some(scoped) => Self::ScopedGet(get, scoped),
+            None => Self::Get(get),
+        }
+    }
 }
 
 /// Lists one owner's keys in a range of partitions, ordered by partition and then by key.

@@ -23,6 +23,16 @@ pub enum FrontEndAsk {
     Interest(#[serde(with = "wire::text")] String),
     /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
     Subscribed(#[serde(with = "wire::text")] String),
+    /// [`FrontEndAsk::Publish`] for all front ends of the receiver's datacenter.
+    Spread(#[serde(with = "wire::list")] Vec<Published>),
+}
+
+impl FrontEndAsk {
+    /// Whether it carries messages.
+    #[must_use]
+    pub fn is_publish(&self) -> bool {
+        matches!(self, Self::Publish(_) | Self::Spread(_))
+    }
 }
 
 /// A front end's answer.

@@ -141,6 +141,20 @@ pub enum Ask {
     /// The servers that the sender does not see as up. The receiver pings those of which it thinks otherwise. It needs
     /// protocol 4.
     Suspects(#[serde(with = "wire::list")] Vec<ServerIndex>),
+    /// Merge these records, and spread them to the other owners in the receiver's datacenter.
+    Relay {
+        /// The records.
+        #[serde(with = "wire::list")]
+        entries: Vec<Entry>,
+        /// The minimum durability before the acknowledgement.
+        durability: Durability,
+        /// Decides whether a nearly full disk refuses it.
+        cause: Cause,
+        /// As in [`Ask::MergeExtra`]; 0 without extra copies.
+        copies: u16,
+    },
+    /// Asks how long ago the receiver was last catching up. Anti-entropy between datacenters waits for that to end.
+    Quiet,
 }
 
 impl Ask {
@@ -172,6 +186,8 @@ pub enum Cause {
     Put,
     /// A delete, or replica synchronisation. These may use the disk's reserved space.
     Background,
+    /// `Background`, for hints and anti-entropy on a ring with datacenters.
+    CatchUp,
 }
 
 #[doc(hidden)]
@@ -232,4 +248,15 @@ pub enum ReplicaAnswer {
         #[serde(with = "wire::list")]
         votes: Vec<Voted>,
     },
+    /// The relay has the records, and sees to it that the other owners in its datacenter get them.
+    Relayed {
+        /// The servers that have acknowledged all their records so far, the relay included.
+        #[serde(with = "wire::list")]
+        holders: Vec<ServerIndex>,
+        /// As in [`ReplicaAnswer::Merged`], of all holders.
+        #[serde(with = "wire::list")]
+        missed: Vec<Dot>,
+    },
+    /// To [`Ask::Quiet`], in milliseconds.
+    Quiet(u32),
 }

@@ -2,7 +2,7 @@
 
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::{DiskId, Layout, View};
-use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, Zone};
+use dkvs_core::ring::servers::{OwnCopies, ServerEntry, ServerList, ServerName, Zone};
 use serde::{Deserialize, Serialize};
 
 use crate::wire;
@@ -46,7 +46,7 @@ pub struct RingServer {
     pub port: u16,
     /// Its number of virtual nodes.
     pub nodes: u32,
-    /// Its zone; empty if it has none.
+    /// Its zone; empty if it has none. A datacenter with its own number of copies has that in the name: `us=2/rack-1`.
     #[serde(with = "wire::text")]
     pub zone: String,
 }
@@ -114,11 +114,16 @@ impl From<&View> for ViewReport {
 
 impl From<&Layout> for LayoutReport {
     fn from(Layout { copies, servers }: &Layout) -> Self {
+        let zone =
+            |zone: &Zone| match zone.datacenter().and_then(|name| servers.own_copies().get_key_value(name)) {
+                Some((datacenter, copies)) => format!("{datacenter}={copies}/{}", zone.local_name()),
+                None => zone.to_string(),
+            };
         let server = |entry: &ServerEntry| RingServer {
             host: entry.name.host().to_string(),
             port: entry.name.port(),
             nodes: entry.nodes,
-            zone: entry.zone.as_ref().map(Zone::to_string).unwrap_or_default(),
+            zone: entry.zone.as_ref().map(zone).unwrap_or_default(),
         };
         let copies = u16::try_from(*copies).unwrap_or(u16::MAX);
         Self { copies, servers: servers.iter().map(server).collect() }
@@ -146,13 +151,24 @@ impl TryFrom<&LayoutReport> for Layout {
     type Error = String;
 
     fn try_from(LayoutReport { copies, servers }: &LayoutReport) -> Result<Self, String> {
+        let mut own = OwnCopies::new();
         let entry = |server: &RingServer| {
             let name = ServerName::new(&server.host, server.port).map_err(|error| error.to_string())?;
+            let with_copies = server.zone.split_once('=').and_then(|(datacenter, rest)| {
+                let (copies, zone) = rest.split_once('/')?;
+                own.insert(datacenter.into(), copies.parse().ok()?);
+                Zone::new(&format!("{datacenter}/{zone}"))
+            });
             // An empty name stands for no zone.
-            Ok(ServerEntry { name, nodes: server.nodes, zone: Zone::new(&server.zone) })
+            Ok(ServerEntry {
+                name,
+                nodes: server.nodes,
+                zone: with_copies.or_else(|| Zone::new(&server.zone)),
+            })
         };
         let entries = servers.iter().map(entry).collect::<Result<Vec<_>, String>>()?;
         let servers = ServerList::new(entries).map_err(|error| error.to_string())?;
+        let servers = servers.with_own_copies(own).map_err(|fault| fault.to_string())?;
         Ok(Self { copies: (*copies).into(), servers })
     }
 }

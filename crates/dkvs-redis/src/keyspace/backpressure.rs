@@ -148,6 +148,11 @@ impl Backpressure {
         self.batched_len.saw(total_len / count.max(1));
     }
 
+    /// Whether clients in other datacenters may have written what no read here finds yet.
+    pub(crate) fn has_far_writers(&self) -> bool {
+        self.cluster.ring().datacenters().len() > 1
+    }
+
     pub(crate) fn put(self: &Arc<Self>, change: Change, choice: QuorumChoice) -> Call<'static, Written> {
         let len = change.value.as_ref().map_or(0, Bytes::len);
         if !Self::is_long(len) {

@@ -7,7 +7,7 @@
 //! this: a client that knows no other server comes back, and keeps whatever still works.
 //!
 //! A server cannot tell whether it is cut off, or most other machines are down. It assumes the first, unless their
-//! ports refuse connections.
+//! ports refuse connections. Only its own datacenter counts: one that is cut off as a whole keeps its clients.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -81,11 +81,12 @@ pub(crate) fn is_unfit(health: HealthState) -> bool {
 impl Reason {
     /// Judges a front end by its server's `health`, the other servers, and the number of servers in its own process.
     pub(crate) fn of(health: HealthState, peers: &[Peer], local: usize) -> Option<Self> {
-        let silent = peers.iter().filter(|peer| peer.reach == Reach::Silent).count();
+        let near = || peers.iter().filter(|peer| !peer.is_far);
+        let silent = near().filter(|peer| peer.reach == Reach::Silent).count();
         // On an empty disk, the front end still follows the cluster and gets its messages.
         if health.is_excluded() && health != HealthState::EmptyDisk {
             Some(Self::Outside(health))
-        } else if 2 * silent > peers.len() + local {
+        } else if 2 * silent > near().count() + local {
             Some(Self::CutOff)
         } else {
             (is_unfit(health) && peers.iter().any(Peer::takes_clients)).then_some(Self::Unfit(health))
@@ -157,7 +158,7 @@ mod tests {
 
     fn peers(reaches: &[Reach]) -> Vec<Peer> {
         let address = Some(Address { host: "other".into(), port: 1 });
-        reaches.iter().map(|&reach| Peer { reach, address: address.clone() }).collect()
+        reaches.iter().map(|&reach| Peer { reach, address: address.clone(), is_far: false }).collect()
     }
 
     #[test]
@@ -178,6 +179,16 @@ mod tests {
         for (health, reaches, reason) in table {
             assert_eq!(Reason::of(health, &peers(reaches), 1), reason, "{health:?} with {reaches:?}");
         }
+    }
+
+    #[test]
+    fn only_the_own_datacenter_counts_for_being_cut_off() {
+        let reason = |near, far| {
+            let far = peers(&[far; 6]).into_iter().map(|peer| Peer { is_far: true, ..peer });
+            Reason::of(HealthState::Ok, &Vec::from_iter(peers(&[near; 2]).into_iter().chain(far)), 1)
+        };
+        assert_eq!(reason(Reach::Fit, Reach::Silent), None);
+        assert_eq!(reason(Reach::Silent, Reach::Fit), Some(Reason::CutOff));
     }
 
     #[test]

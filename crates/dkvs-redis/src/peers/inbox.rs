@@ -5,12 +5,12 @@ use std::sync::{Arc, OnceLock};
 use dkvs::HealthState;
 use dkvs_metrics::Source;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
-use crate::peers::Peers;
 use crate::peers::drain::is_unfit;
+use crate::peers::{Peers, carrier};
 
 /// Most requests that wait. Each other front end has one with messages under way.
 const WAITING_MAX: usize = 1_024;
@@ -61,14 +61,24 @@ impl Inbox {
         }
         while let Some((ask, caller)) = requests.recv().await {
             // The server may have stopped.
-            let _ = caller.send(self.answer(&peers, &address, ask));
+            match self.answer(&peers, &address, ask) {
+                Either::Left(answer) => drop(caller.send(answer)),
+                Either::Right(counts) => {
+                    drop(tokio::spawn(async { caller.send(FrontEndAnswer::Counts(counts.await)) }))
+                }
+            }
         }
     }
 
-    fn answer(&self, peers: &Arc<Peers>, address: &Address, ask: FrontEndAsk) -> FrontEndAnswer {
+    fn answer(
+        &self,
+        peers: &Arc<Peers>,
+        address: &Address,
+        ask: FrontEndAsk,
+    ) -> Either<FrontEndAnswer, impl Future<Output = Vec<u32>> + use<>> {
         let subscriptions = &peers.subscriptions;
-        let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        match ask {
+        Either::Left(match ask {
+            FrontEndAsk::Spread(messages) => return Either::Right(carrier::spread(peers, messages)),
             FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
             FrontEndAsk::Address => {
                 FrontEndAnswer::Address { host: address.host.clone(), port: address.port }
@@ -91,6 +101,10 @@ impl Inbox {
                 }
                 FrontEndAnswer::Counts(Vec::new())
             }
-        }
+        })
     }
+}
+
+pub(super) fn number(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -8,6 +8,8 @@ pub(crate) mod probes;
 
 mod interest;
 
+mod carrier;
+
 pub(crate) mod inbox;
 
 pub(crate) mod drain;
@@ -28,8 +30,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::inbox::Inbox;
-use self::outbox::Outbox;
 pub(crate) use self::outbox::Peer;
+use self::outbox::{Outbox, Way};
 use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
@@ -62,6 +64,14 @@ struct Outboxes {
     by_name: BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>,
     /// From the server after this one.
     in_order: Arc<[Arc<Outbox>]>,
+    by_distance: Arc<ByDistance>,
+}
+
+#[derive(Default)]
+struct ByDistance {
+    near: Vec<Arc<Outbox>>,
+    /// By the number of their datacenter.
+    far: BTreeMap<u8, Vec<Arc<Outbox>>>,
 }
 
 /// Why a front end takes no part in [`interest`].
@@ -123,6 +133,7 @@ impl Peers {
         if self.own_name.get().is_none() {
             in_order.iter().for_each(|outbox| outbox.tell_anew());
         }
+        outboxes.by_distance = Arc::new(self.sort_by_distance(&ring, &in_order));
         (outboxes.ring, outboxes.in_order) = (Some(ring), in_order.clone());
         drop(outboxes);
         if is_first {
@@ -134,6 +145,32 @@ impl Peers {
             peer.address.iter().filter(|_| peer.takes_clients()).for_each(|address| self.went_down(address));
         }
         in_order
+    }
+
+    fn sort_by_distance(&self, ring: &Ring, outboxes: &[Arc<Outbox>]) -> ByDistance {
+        let home = self.cluster.datacenter().and_then(|name| ring.datacenter_named(&name));
+        let mut sorted = ByDistance::default();
+        for outbox in outboxes {
+            let datacenter =
+                ring.servers().position(&outbox.server).and_then(|server| ring.datacenter_of(server));
+            let far = datacenter.filter(|_| home.is_some() && datacenter != home);
+            outbox.set_far(far.is_some());
+            far.map_or(&mut sorted.near, |far| sorted.far.entry(far).or_default()).push(outbox.clone());
+        }
+        sorted
+    }
+
+    fn by_distance(self: &Arc<Self>) -> Arc<ByDistance> {
+        self.follow_ring();
+        lock(&self.outboxes).by_distance.clone()
+    }
+
+    /// Has all front ends in a carrier's datacenter asked for their topics.
+    fn doubt_interest(self: &Arc<Self>, carrier: &ServerName) {
+        let by_distance = self.by_distance();
+        let there =
+            by_distance.far.values().find(|there| there.iter().any(|outbox| outbox.server == *carrier));
+        there.into_iter().flatten().for_each(|outbox| outbox.doubt_interest());
     }
 
     fn open(self: &Arc<Self>, server: &ServerName) -> (Arc<Outbox>, DropGuard) {
@@ -201,14 +238,14 @@ impl Peers {
         self: &Arc<Self>,
         message: &Published,
     ) -> Result<impl Future<Output = usize> + use<>, Failure> {
-        let (all, now) = (self.follow_ring(), Instant::now());
-        let outboxes: Vec<_> =
-            all.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now)).collect();
-        if outboxes.iter().any(|outbox| outbox.is_full() && outbox.peer().is_up()) {
+        let (all, now) = (self.by_distance(), Instant::now());
+        let near = all.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
+        let far = all.far.values().flat_map(|there| carrier::ways(there, &message.topic, now));
+        let ways: Vec<_> = near.map(|outbox| (outbox, Way::Direct)).chain(far).collect();
+        if ways.iter().any(|(outbox, _)| outbox.is_full() && outbox.peer().is_up()) {
             return Err(Failure::fixed("TRYAGAIN messages come faster than another server takes them"));
         }
-        let counts = join_all(outboxes.iter().filter_map(|outbox| outbox.push(message.clone())));
-        Ok(async { counts.await.into_iter().map(|count| count.unwrap_or(0) as usize).sum() })
+        Ok(count(&mut ways.into_iter(), message))
     }
 
     /// The answers of the servers that are up.
@@ -235,4 +272,13 @@ impl Peers {
             self.subscriptions.tell_failover(address);
         }
     }
+}
+
+/// Queues a message in these outboxes. The result is the number of its receivers.
+fn count(
+    ways: &mut dyn Iterator<Item = (&Arc<Outbox>, Way)>,
+    message: &Published,
+) -> impl Future<Output = usize> + use<> {
+    let counts = join_all(ways.filter_map(|(outbox, way)| outbox.push(message.clone(), way)));
+    async { counts.await.into_iter().map(|count| count.unwrap_or(0) as usize).sum() }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use dkvs::ServerName;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
-use futures::future::{join, join3};
+use futures::future::{join, join4};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -49,6 +49,16 @@ pub(crate) struct Outbox {
     has_news: Notify,
     /// An attempt at that has ended.
     has_told: Notify,
+    /// A message has reached nobody in its datacenter.
+    may_lack_interest: Notify,
+}
+
+/// Whom a server's messages are for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    Direct,
+    /// Its [whole datacenter](super::carrier).
+    Carrier,
 }
 
 /// What is known about another server.
@@ -57,6 +67,8 @@ pub(crate) struct Peer {
     pub(crate) reach: Reach,
     /// Where clients reach its front end, if it has ever had one.
     pub(crate) address: Option<Address>,
+    /// Whether it is in another datacenter.
+    pub(crate) is_far: bool,
 }
 
 /// How the last request to a server has ended.
@@ -84,8 +96,9 @@ impl Peer {
 
 struct OutboxState {
     peer: Peer,
-    waiting: VecDeque<QueuedMessage>,
+    waiting: VecDeque<(Way, QueuedMessage)>,
     waiting_len: usize,
+    sending: Option<Way>,
     is_probe_due: bool,
     probe_requested: Option<Instant>,
 }
@@ -96,7 +109,8 @@ type QueuedMessage = (Published, Option<oneshot::Sender<u32>>);
 impl Outbox {
     pub(super) fn new(server: ServerName, pacer: Arc<Pacer>) -> Self {
         let state = OutboxState {
-            peer: Peer { reach: Reach::Fit, address: None },
+            peer: Peer { reach: Reach::Fit, address: None, is_far: false },
+            sending: None,
             waiting: VecDeque::new(),
             waiting_len: 0,
             is_probe_due: false,
@@ -113,11 +127,26 @@ impl Outbox {
             told: Mutex::new(Told::unknown(Instant::now())),
             has_news: Notify::new(),
             has_told: Notify::new(),
+            may_lack_interest: Notify::new(),
         }
     }
 
     pub(super) fn is_neighbor(&self) -> bool {
         self.is_neighbor.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_far(&self, is_far: bool) {
+        lock(&self.state).peer.is_far = is_far;
+    }
+
+    /// The way of the last message that is still under way, unless the server is down.
+    pub(super) fn way_in_use(&self) -> Option<Way> {
+        let state = lock(&self.state);
+        state.waiting.back().map(|(way, _)| *way).or(state.sending).filter(|_| state.peer.is_up())
+    }
+
+    pub(super) fn doubt_interest(&self) {
+        self.may_lack_interest.notify_one();
     }
 
     pub(super) fn request_probe(&self) {
@@ -178,19 +207,31 @@ impl Outbox {
     }
 
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
-    pub(super) fn push(&self, message: Published) -> Option<oneshot::Receiver<u32>> {
+    pub(super) fn push(&self, message: Published, way: Way) -> Option<oneshot::Receiver<u32>> {
         let mut state = Some(lock(&self.state)).filter(|state| state.waiting_len < WAITING_LEN_MAX)?;
         let (publisher, count) = state.peer.is_up().then(oneshot::channel).unzip();
         state.waiting_len += message_len(&message);
-        state.waiting.push_back((message, publisher));
+        state.waiting.push_back((way, (message, publisher)));
         self.has_work.notify_one();
         count
     }
 
     /// Does all calls to the server, while the front end lives.
     pub(super) async fn run(self: Arc<Self>, cluster: Arc<dyn Cluster>, peers: Weak<Peers>) {
-        join3(self.send_and_probe(&*cluster, &peers), self.tell_news(&*cluster, &peers), self.pace_probes())
-            .await;
+        let (cluster, peers) = (&*cluster, &peers);
+        let follow_doubts = async {
+            loop {
+                self.may_lack_interest.notified().await;
+                self.ask_interest(cluster, peers).await;
+            }
+        };
+        join4(
+            self.send_and_probe(cluster, peers),
+            self.tell_news(cluster, peers),
+            self.pace_probes(),
+            follow_doubts,
+        )
+        .await;
     }
 
     async fn pace_probes(&self) {
@@ -237,8 +278,8 @@ impl Outbox {
                 let mut state = lock(&self.state);
                 state.is_probe_due &= state.waiting.is_empty();
                 reach
-            } else if let Some(batch) = self.take() {
-                match (self.send(cluster, peers, batch).await, before.reach) {
+            } else if let Some((way, batch)) = self.take() {
+                match (self.send(cluster, peers, way, batch).await, before.reach) {
                     (true, Reach::Silent | Reach::Stopped) => Reach::Fit,
                     (false, Reach::Fit | Reach::Unfit) => Reach::Silent,
                     (_, same) => same,
@@ -272,10 +313,12 @@ impl Outbox {
         let has_stopped = async { !was_up && cluster.has_stopped(&self.server).await };
         let ask = async {
             let began = Instant::now();
-            cluster
-                .ask_front_end(&self.server, FrontEndAsk::Address)
-                .await
-                .inspect(|_| self.pacer.sample(began.elapsed()))
+            let answer = cluster.ask_front_end(&self.server, FrontEndAsk::Address).await;
+            // The time of a far server's answer shows its distance, not its load.
+            if answer.is_some() && !self.peer().is_far {
+                self.pacer.sample(began.elapsed());
+            }
+            answer
         };
         let (host, port) = match join(ask, has_stopped).await {
             (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
@@ -290,9 +333,18 @@ impl Outbox {
         Reach::Fit
     }
 
-    async fn send(&self, cluster: &dyn Cluster, peers: &Weak<Peers>, batch: Vec<QueuedMessage>) -> bool {
+    async fn send(
+        &self,
+        cluster: &dyn Cluster,
+        peers: &Weak<Peers>,
+        way: Way,
+        batch: Vec<QueuedMessage>,
+    ) -> bool {
         let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let answer = cluster.ask_front_end(&self.server, FrontEndAsk::Publish(messages)).await;
+        let ask =
+            if way == Way::Direct { FrontEndAsk::Publish(messages) } else { FrontEndAsk::Spread(messages) };
+        let answer = cluster.ask_front_end(&self.server, ask).await;
+        lock(&self.state).sending = None;
         if let Some(FrontEndAnswer::Counts(counts)) = &answer {
             for (publisher, count) in publishers.into_iter().zip(counts) {
                 // The publisher may have left.
@@ -300,14 +352,20 @@ impl Outbox {
             }
         }
         let was_wanted = matches!(&answer, Some(FrontEndAnswer::Counts(counts)) if !counts.contains(&0));
-        if answer.is_some()
-            && !was_wanted
-            && self.interest().begin_asking(Instant::now())
+        match way {
+            _ if answer.is_none() || was_wanted => {}
+            Way::Direct => self.ask_interest(cluster, peers).await,
+            Way::Carrier => peers.upgrade().iter().for_each(|peers| peers.doubt_interest(&self.server)),
+        }
+        answer.is_some()
+    }
+
+    async fn ask_interest(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) {
+        if self.interest().begin_asking(Instant::now())
             && let Some(topics) = self.topics(cluster, peers).await
         {
             self.interest().learn(topics);
         }
-        answer.is_some()
     }
 
     async fn topics(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
@@ -319,18 +377,21 @@ impl Outbox {
         }
     }
 
-    fn take(&self) -> Option<Vec<QueuedMessage>> {
+    fn take(&self) -> Option<(Way, Vec<QueuedMessage>)> {
         let mut state = lock(&self.state);
+        let (way, _) = *state.waiting.front()?;
         let mut batch = Vec::new();
         let mut len = 0;
         while len < REQUEST_LEN
-            && let Some(waiting) = state.waiting.pop_front()
+            && state.waiting.front().is_some_and(|(next, _)| *next == way)
+            && let Some((_, waiting)) = state.waiting.pop_front()
         {
             len += message_len(&waiting.0);
             batch.push(waiting);
         }
         state.waiting_len -= len;
-        Some(batch).filter(|batch| !batch.is_empty())
+        state.sending = Some(way);
+        Some((way, batch))
     }
 
     /// Records how a request has ended.

@@ -146,7 +146,7 @@ impl<T: Store> Replica<T> {
         }
         let needed = match cause {
             Cause::Put => needed,
-            Cause::Background => self.config.disk_free_bytes_min / BACKGROUND_SHARE,
+            Cause::Background | Cause::CatchUp => self.config.disk_free_bytes_min / BACKGROUND_SHARE,
         };
         if free >= needed {
             return Ok(());

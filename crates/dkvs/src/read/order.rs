@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
+use dkvs_core::quorum::scope::Quorums;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use smallvec::SmallVec;
 
-use crate::error::Error;
-use crate::snapshot::{Chosen, Snapshot};
+use crate::snapshot::Snapshot;
 
 pub(super) type Owners = SmallVec<[ServerIndex; 8]>;
 
@@ -27,15 +28,15 @@ impl OwnerOrder {
         &self,
         snapshot: &Snapshot,
         key: &[u8],
-        chosen: Chosen,
+        quorums: &Quorums,
         is_batch: bool,
-    ) -> Result<Option<(Owners, usize)>, Error> {
-        if snapshot.ring.is_changing() {
-            return Ok(snapshot.readers(key, chosen, &self.overdue)?.map(|all| (all[..].into(), all.len())));
-        }
-        let quorum = snapshot.quorum(chosen)?;
-        let mut owners = Owners::from_slice(snapshot.ring.owners_of_key(key, quorum.n()));
-        snapshot.distances.nearest_first(&mut owners);
+    ) -> Option<(Owners, usize)> {
+        let [count] = quorums.counts() else {
+            return snapshot.readers(key, quorums, &self.overdue).map(|all| (all[..].into(), all.len()));
+        };
+        let (quorum, mut owners) =
+            (count.quorum, Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key))));
+        snapshot.nearest_first(&mut owners);
         // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
         let kept = usize::from(quorum.r() == 1 || !is_batch && self.local.is_empty());
         let servers = snapshot.ring.servers().len();
@@ -47,13 +48,13 @@ impl OwnerOrder {
         } else if !rest.is_empty() {
             rest.rotate_left(self.turn % rest.len());
         }
-        snapshot.distances.nearest_first(&mut owners);
+        snapshot.nearest_first(&mut owners);
         if (quorum.r() > 1 || self.puts_locally)
             && let Some(at) = owners.iter().position(|owner| self.local.contains(owner))
         {
             owners[..=at].rotate_right(1);
         }
         snapshot.slow_last(&mut owners, &self.overdue);
-        Ok(Some((owners, quorum.r())))
+        Some((owners, quorum.r()))
     }
 }

@@ -7,7 +7,8 @@
 //! ```
 //! Equal digests mean equal records, so R owners hold the values that the get returns. The client merges and writes
 //! nothing. The nearest owners take turns, and one in the client's own process always comes first. An owner that fails
-//! is replaced by the next one. During a membership change, R owners of each layout must agree.
+//! is replaced by the next one. During a membership change, R owners of each layout must agree, and in the
+//! scope `each` R owners of each datacenter.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +16,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::route::RouteReply;
+use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{CallError, Socket};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnCopy, Read, ReadMany};
@@ -33,6 +35,7 @@ use crate::snapshot::Snapshot;
 struct QuorumRules<'a> {
     snapshot: &'a Snapshot,
     options: ReadOptions,
+    quorums: Result<Quorums, Error>,
     order: &'a OwnerOrder,
     is_batch: bool,
     names: Names,
@@ -95,6 +98,7 @@ impl<S: Socket> Client<S> {
         let rules = QuorumRules {
             snapshot,
             options,
+            quorums: snapshot.read_quorums(options.chosen),
             order: &order,
             is_batch: keys.len() > 1,
             names: Names::default(),
@@ -116,10 +120,11 @@ impl Rules for QuorumRules<'_> {
     }
 
     fn begin(&self, key: &Bytes, mut ask: impl FnMut(Question)) -> Result<KeyRead, ReadOutcome> {
-        let readers = self.order.readers(self.snapshot, key, self.options.chosen, self.is_batch);
-        let (mut spare, r) = readers.map_err(ReadOutcome::Failed)?.ok_or(ReadOutcome::Coordinate)?;
-        // During a change, a coordinator may find other owners.
-        let has_failover = self.snapshot.ring.is_changing() || spare.len() > r;
+        let quorums = self.quorums.as_ref().map_err(|error| ReadOutcome::Failed(error.clone()))?;
+        let readers = self.order.readers(self.snapshot, key, quorums, self.is_batch);
+        let (mut spare, r) = readers.ok_or(ReadOutcome::Coordinate)?;
+        // With several counts, a coordinator may find other owners.
+        let has_failover = quorums.counts().len() > 1 || spare.len() > r;
         for (rank, owner) in spare.drain(..r).enumerate() {
             ask(Question { owner, with_values: rank == 0, has_failover });
         }

@@ -115,7 +115,7 @@ impl<S: Socket> Client<S> {
         let turn = self.reads().fetch_add(1, Ordering::Relaxed) % servers.len();
         servers.rotate_left(turn);
         servers.sort_by_key(|server| !local.contains(server));
-        snapshot.distances.nearest_first(&mut servers);
+        snapshot.nearest_first(&mut servers);
         snapshot.slow_last(&mut servers, &self.overdue(snapshot, QuorumKind::Read));
         let read = DirectRead {
             snapshot,

@@ -19,6 +19,9 @@
 //! has brackets before `:PORT`, and only there. Anything else is an error that gives the line, the text found and the
 //! allowed values. There are no warnings, because one misread line would send keys to the wrong servers.
 //!
+//! If one zone names a datacenter, all must. A line such as `copies eu=3 us=2` gives datacenters numbers of copies of
+//! their own.
+//!
 //! # Invariants
 //! A list has 1..=[`SERVERS_MAX`] servers, no two with one name, each with 1..=[`NODES_PER_SERVER_MAX`] nodes and
 //! all together at most [`NODES_MAX`]. It is sorted by name. Its text ([`Display`](fmt::Display)) is canonical:
@@ -26,6 +29,7 @@
 //!
 //! A list is immutable: a membership change makes a new one. [`RingId`](crate::ring::RingId)s reveal differing lists.
 
+mod datacenters;
 mod name;
 #[cfg(test)]
 mod tests;
@@ -38,6 +42,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use self::datacenters::COPIES_WORD;
+pub use self::datacenters::{DATACENTERS_MAX, OwnCopies, parse_copies};
 use self::name::excerpt;
 pub use self::name::{Host, NameError, ServerName};
 pub use self::zone::{Zone, ZoneClash};
@@ -52,6 +58,9 @@ pub const NODES_PER_SERVER_MAX: u32 = 65_536;
 /// Most virtual nodes of all servers together. Building a ring hashes and sorts all of them; this many take a
 /// fraction of a second and 24 MiB. It leaves 2,048 for each of [`SERVERS_MAX`] servers.
 pub const NODES_MAX: u32 = 1 << 20;
+
+/// What errors call a list that is not from a file.
+const LIST: &str = "server list";
 
 const _: () = assert!(SERVERS_MAX < u16::MAX as usize, "every server must have a ServerIndex");
 const _: () = assert!(NODES_PER_SERVER_MAX <= NODES_MAX, "one server must be able to use its own limit");
@@ -115,7 +124,10 @@ impl fmt::Display for ServerEntry {
 
 /// The servers of a cluster: never empty, without duplicates, within the limits, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerList(Box<[ServerEntry]>);
+pub struct ServerList {
+    entries: Box<[ServerEntry]>,
+    copies: OwnCopies,
+}
 
 impl ServerList {
     /// The list of these servers, in any order.
@@ -124,12 +136,20 @@ impl ServerList {
     /// The same as [`parse`] for a file with these lines. The error calls the file `server list`, and its
     /// line numbers are places in the vector, from 1.
     pub fn new(entries: Vec<ServerEntry>) -> Result<Self, ServersError> {
-        Draft::read((1..).zip(entries.into_iter().map(Ok)), "server list")
+        Draft::default().read((1..).zip(entries.into_iter().map(Ok)), LIST)
+    }
+
+    /// These servers, and those that only the `old` list has. One of the two may be without datacenters.
+    pub(crate) fn union(&self, old: &Self) -> Result<Self, ServersError> {
+        let leaving = old.iter().filter(|entry| self.position(&entry.name).is_none());
+        let entries = (1..).zip(self.iter().chain(leaving).cloned().map(Ok));
+        let all = Draft { is_union: true, ..Draft::default() }.read(entries, LIST)?;
+        Ok(Self { copies: self.copies.clone(), ..all })
     }
 
     /// The servers by index, that is by name.
     pub fn iter(&self) -> std::slice::Iter<'_, ServerEntry> {
-        self.0.iter()
+        self.entries.iter()
     }
 
     /// The index of every server, from 0.
@@ -141,20 +161,20 @@ impl ServerList {
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a list is never empty")]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.entries.len()
     }
 
     /// The index of the server with this name, if it is listed.
     #[must_use]
     pub fn position(&self, name: &ServerName) -> Option<ServerIndex> {
-        let place = self.0.binary_search_by(|entry| entry.name.cmp(name)).ok()?;
+        let place = self.entries.binary_search_by(|entry| entry.name.cmp(name)).ok()?;
         u16::try_from(place).ok().map(ServerIndex)
     }
 
     /// The server with this index, or `None` if it is out of range. Use it for an index from the network.
     #[must_use]
     pub fn get(&self, index: ServerIndex) -> Option<&ServerEntry> {
-        self.0.get(index.as_usize())
+        self.entries.get(index.as_usize())
     }
 
     /// The pairs of zones whose names differ only by case. A list may have them, because making them one zone would
@@ -175,7 +195,7 @@ impl Index<ServerIndex> for ServerList {
     type Output = ServerEntry;
 
     fn index(&self, index: ServerIndex) -> &ServerEntry {
-        &self.0[index.as_usize()]
+        &self.entries[index.as_usize()]
     }
 }
 
@@ -191,7 +211,9 @@ impl<'a> IntoIterator for &'a ServerList {
 /// A `servers.txt` in canonical form: one server a line, sorted by name.
 impl fmt::Display for ServerList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.iter().try_for_each(|entry| writeln!(f, "{entry}"))
+        self.iter().try_for_each(|entry| writeln!(f, "{entry}"))?;
+        let copies: Vec<_> = self.copies.iter().map(|(name, copies)| format!("{name}={copies}")).collect();
+        if copies.is_empty() { Ok(()) } else { writeln!(f, "{COPIES_WORD} {}", copies.join(" ")) }
     }
 }
 
@@ -202,7 +224,16 @@ impl fmt::Display for ServerList {
 pub fn parse(text: &str, file: &str) -> Result<ServerList, ServersError> {
     let content = text::lines(text).map(|line| line.split('#').next().unwrap_or(line).trim());
     let numbered = (1..).zip(content).filter(|(_, content)| !content.is_empty());
-    Draft::read(numbered.map(|(line, content)| (line, parse_entry(content))), file)
+    // A host may be called `copies` too.
+    let (settings, servers): (Vec<_>, Vec<_>) = numbered.partition(|(_, content)| {
+        content.split_whitespace().next() == Some(COPIES_WORD) && content.contains('=')
+    });
+    let list = Draft::default()
+        .read(servers.into_iter().map(|(line, content)| (line, parse_entry(content))), file)?;
+    let words = settings.iter().flat_map(|(_, content)| content.split_whitespace().skip(1));
+    let line = settings.last().map(|(line, _)| *line);
+    let list = parse_copies(words).and_then(|copies| list.with_own_copies(copies));
+    list.map_err(|fault| ServersError { file: file.to_owned(), line, fault })
 }
 
 /// Where and why a list of servers was refused.
@@ -244,7 +275,10 @@ pub enum ServersFault {
         content: String,
     },
     /// ZONE has letters that are not allowed, or too many.
-    #[error("ZONE is {value:?}; allowed are 1 to 32 letters, digits, dots, hyphens and underscores")]
+    #[error(
+        "ZONE is {value:?}; allowed are 1 to 32 letters, digits, dots, hyphens and underscores, also after a \
+         datacenter and a slash"
+    )]
     Zone {
         /// The text found, shortened if it is long.
         value: String,
@@ -277,6 +311,47 @@ pub enum ServersFault {
     /// Nothing but comments and empty lines.
     #[error("lists no server; expected at least one line IP PORT COUNT")]
     Empty,
+    /// Only some servers are in a datacenter.
+    #[error(
+        "{name} is in no datacenter, and another server is in {datacenter}; give each a zone such as {datacenter}/ or \
+         {datacenter}/rack-1"
+    )]
+    NoDatacenter {
+        /// A server without one.
+        name: ServerName,
+        /// That of another server.
+        datacenter: String,
+    },
+    /// One datacenter too many.
+    #[error("too many datacenters; allowed are {DATACENTERS_MAX}")]
+    TooManyDatacenters,
+    /// No server is in this datacenter.
+    #[error("there is no datacenter {name:?}; {}", datacenters::advice(known))]
+    UnknownDatacenter {
+        /// The name, shortened if it is long.
+        name: String,
+        /// The datacenters of the list.
+        known: Vec<String>,
+    },
+    /// A datacenter has fewer servers than copies, or no copy.
+    #[error(
+        "{datacenter} cannot keep {copies} copies of each key; allowed are 1 to {servers}, the number of its servers: \
+         add servers there, or set its copies, as in `copies {datacenter}={servers}`"
+    )]
+    Copies {
+        /// Its name.
+        datacenter: String,
+        /// The copies asked for.
+        copies: usize,
+        /// Its servers.
+        servers: usize,
+    },
+    /// A word of the line of copies has another form, or repeats a name.
+    #[error("found {value:?}; expected DATACENTER=COPIES, once for each datacenter")]
+    CopiesWord {
+        /// The text found, shortened if it is long.
+        value: String,
+    },
 }
 
 fn parse_entry(content: &str) -> Result<ServerEntry, ServersFault> {
@@ -314,6 +389,10 @@ fn digits<T: FromStr>(text: &str) -> Option<T> {
 struct Draft {
     servers: BTreeMap<ServerName, Listed>,
     nodes_total: u32,
+    first: Option<ServerEntry>,
+    datacenters: BTreeSet<String>,
+    /// Whether it joins two lists, each of which has passed the checks of datacenters.
+    is_union: bool,
 }
 
 struct Listed {
@@ -324,18 +403,22 @@ struct Listed {
 
 impl Draft {
     fn read(
+        mut self,
         entries: impl Iterator<Item = (usize, Result<ServerEntry, ServersFault>)>,
         file: &str,
     ) -> Result<ServerList, ServersError> {
         let error = |line, fault| ServersError { file: file.to_owned(), line, fault };
-        let mut draft = Self::default();
         for (line, entry) in entries {
-            entry.and_then(|entry| draft.add(line, entry)).map_err(|fault| error(Some(line), fault))?;
+            entry.and_then(|entry| self.add(line, entry)).map_err(|fault| error(Some(line), fault))?;
         }
-        draft.finish().ok_or_else(|| error(None, ServersFault::Empty))
+        self.finish().ok_or_else(|| error(None, ServersFault::Empty))
     }
 
     fn add(&mut self, line: usize, entry: ServerEntry) -> Result<(), ServersFault> {
+        if !self.is_union {
+            let first = self.first.get_or_insert_with(|| entry.clone());
+            datacenters::check_next(&entry, first, &mut self.datacenters)?;
+        }
         let ServerEntry { name, nodes, zone } = entry;
         if !(1..=NODES_PER_SERVER_MAX).contains(&nodes) {
             return Err(ServersFault::Count { value: nodes.to_string() });
@@ -359,6 +442,7 @@ impl Draft {
     fn finish(self) -> Option<ServerList> {
         let entry = |(name, Listed { nodes, zone, .. })| ServerEntry { name, nodes, zone };
         let entries = self.servers.into_iter().map(entry);
-        Some(ServerList(entries.collect())).filter(|list| !list.0.is_empty())
+        Some(ServerList { entries: entries.collect(), copies: OwnCopies::new() })
+            .filter(|list| list.len() > 0)
     }
 }

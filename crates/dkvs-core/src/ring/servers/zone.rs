@@ -1,14 +1,17 @@
-//! Zones: groups of servers that may fail together, such as a rack or a data centre.
+//! Zones: groups of servers that may fail together, such as a rack.
+//!
+//! The zone `eu/rack-1` is in the datacenter `eu`. So is `eu/`, whose servers are each a zone of their own.
 
 use std::fmt;
 
 use super::Host;
 use crate::ring::position::Position;
 
-/// Longest name of a zone, in bytes.
+/// Longest name of a zone, and of a datacenter, in bytes.
 const LEN_MAX: usize = 32;
 
-/// The name of a zone: letters, digits, dots, hyphens and underscores. Upper and lower case differ.
+/// The name of a zone: letters, digits, dots, hyphens and underscores. Upper and lower case differ. The name of a
+/// datacenter and a slash may come first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Zone(Box<str>);
 
@@ -21,9 +24,29 @@ impl Zone {
     /// The zone with this name; `None` if the name is not allowed.
     #[must_use]
     pub fn new(name: &str) -> Option<Self> {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        let has_len = (1..=LEN_MAX).contains(&name.len());
-        (has_len && name.bytes().all(is_allowed)).then(|| Self(name.into()))
+        let is_allowed = match name.split_once('/') {
+            Some((datacenter, zone)) => is_name(datacenter) && (zone.is_empty() || is_name(zone)),
+            None => is_name(name),
+        };
+        is_allowed.then(|| Self(name.into()))
+    }
+
+    /// A zone, or none, moved to a datacenter. `None` if the datacenter's name is not allowed.
+    #[must_use]
+    pub fn in_datacenter(datacenter: &str, zone: Option<&Self>) -> Option<Self> {
+        Self::new(&format!("{datacenter}/{}", zone.map_or("", Self::local_name)))
+    }
+
+    /// The part before the slash.
+    #[must_use]
+    pub fn datacenter(&self) -> Option<&str> {
+        self.0.split_once('/').map(|(datacenter, _)| datacenter)
+    }
+
+    /// The name without its datacenter. If that is empty, each of its servers fails alone.
+    #[must_use]
+    pub fn local_name(&self) -> &str {
+        self.0.split_once('/').map_or(&self.0, |(_, zone)| zone)
     }
 
     /// The zone of a machine's servers, if the operator names none: the host, or its start and a hash.
@@ -41,6 +64,11 @@ impl Zone {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+fn is_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    (1..=LEN_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 impl fmt::Display for Zone {

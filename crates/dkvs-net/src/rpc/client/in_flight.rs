@@ -134,12 +134,13 @@ impl Peers {
         let silent_at = silence.map_or(deadline, |silence| deadline.min(now + silence));
         let (peer, way) = (self.peers.entry(to).or_default(), channels.info(to, now));
         let timeout = peer.timeout(&self.round_trips, now).clamp(self.pause_min, self.pause_max);
+        let timeout = if question.wants_link { self.pause_max } else { timeout };
         let pause = timeout.min((silent_at - now) / SILENCE_PART).max(self.pause_min);
         // ±25%, so that callers that started together drift apart.
         let repeat_at = now + pause / 256 * self.jitter.random_range(192..320);
         let is_short = question.body.len() + EXPIRY_LEN <= outbox.answer_len_max(to);
         let lane = match question.wants_stream {
-            false if peer.link.carries(&question.body, is_short, way) => Lane::Link,
+            false if peer.link.carries(&question.body, is_short && !question.wants_link, way) => Lane::Link,
             false if is_short => Lane::Datagram,
             _ => Lane::Announced,
         };
@@ -358,6 +359,11 @@ impl Peers {
         }
         let overdue = self.peers.iter().filter(|(_, peer)| peer.silence >= silence && !peer.calls.is_empty());
         overdue.map(|(&address, _)| address).collect()
+    }
+
+    /// The retransmission timeout that recent calls to a server suggest.
+    pub(crate) fn timeout_of(&self, to: SocketAddr) -> Option<Duration> {
+        self.peers.get(&to)?.round_trips.timeout(Instant::now())
     }
 
     pub(crate) fn has_calls(&self) -> bool {

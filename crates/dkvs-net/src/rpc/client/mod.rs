@@ -184,6 +184,7 @@ impl<S: Socket> Endpoint<S> {
             body,
             options,
             wants_stream: false,
+            wants_link: false,
             is_idempotent: false,
             failover_after: None,
             extension: None,
@@ -205,6 +206,7 @@ impl<S: Socket> Endpoint<S> {
             body,
             options,
             wants_stream: false,
+            wants_link: false,
             is_idempotent,
             failover_after: None,
             extension: None,
@@ -239,6 +241,8 @@ struct Question {
     options: CallOptions,
     /// Whether the request takes a connection of its own, whatever its length.
     wants_stream: bool,
+    /// Whether even a short request takes the link.
+    wants_link: bool,
     /// Whether the request is known to be harmless if executed twice, or late.
     is_idempotent: bool,
     /// The silence that ends the call even after a sign of life.
@@ -311,6 +315,13 @@ impl<S: Socket> Calling<S> {
         self
     }
 
+    /// Sends even a short request on the link, and opens one if there is none. TCP has congestion control, which a
+    /// stream of requests over a wide-area network needs. The server is probed rarely meanwhile.
+    pub fn over_link(mut self, wants_link: bool) -> Self {
+        self.question.wants_link = wants_link;
+        self
+    }
+
     /// Whether the answer is later than usual for this server, so that a hedged request may pay. The task is woken when
     /// that happens. Only an idempotent request [with a failover](Self::with_failover) can be late.
     #[must_use]
@@ -340,6 +351,9 @@ impl<S: Socket> Future for Calling<S> {
                 return Poll::Ready(Err(CallError::TooLong { len: question.body.len() }));
             }
             let has_begun = call.begin(question, Some(cx.waker()));
+            if question.wants_link {
+                call.shared.want_link(call.to);
+            }
             return if has_begun { Poll::Pending } else { Poll::Ready(Err(CallError::Full)) };
         }
         let ended = ready!(Pin::new(&mut *call).poll(cx));

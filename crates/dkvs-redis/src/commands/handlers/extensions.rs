@@ -2,14 +2,14 @@
 //! every database.
 
 use bytes::Bytes;
-use dkvs::{Context, KeyReport, Partition, ServerName};
+use dkvs::{Context, KeyReport, Partition, Scope, ServerName};
 use dkvs_commands::{CommandError, ParseError, integer};
 use dkvs_resp::Reply;
 use futures::FutureExt;
 use futures::future::join_all;
 
 use super::quorum_values;
-use crate::cluster::{Change, QuorumChoice};
+use crate::cluster::Change;
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
@@ -54,25 +54,42 @@ fn replace(caller: &Caller, change: Change, context: &[u8]) -> Result<Running, F
     })
 }
 
-/// `DKVS.QUORUM [n r w]`: sets N, R and W for this connection, where 0 means the cluster's default. Returns the quorum
-/// in force.
+/// `DKVS.QUORUM [n r w] [local | each | global]`: sets N, R and W for this connection, where 0 means the cluster's
+/// default, and its scope. Returns the quorum in force.
 pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    match &arguments[1..] {
-        [] => {}
-        [n, r, w] => {
-            let number = |text: &Bytes| {
-                let number = integer(text).and_then(|number| usize::try_from(number).ok());
-                number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
-            };
-            let choice = QuorumChoice { n: number(n)?, r: number(r)?, w: number(w)? };
-            session.front_end().cluster.quorum(choice)?;
-            session.caller.quorum_choice = choice;
+    let mut choice = session.caller.quorum_choice;
+    let (numbers, scope) = match &arguments[1..] {
+        numbers @ ([] | [_, _, _]) => (numbers, None),
+        [numbers @ .., scope] if matches!(numbers.len(), 0 | 3) && integer(scope).is_none() => {
+            (numbers, Some(scope))
         }
         _ => return Err(Failure::arity("dkvs.quorum")),
+    };
+    if let [n, r, w] = numbers {
+        let number = |text: &Bytes| {
+            let number = integer(text).and_then(|number| usize::try_from(number).ok());
+            number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
+        };
+        (choice.n, choice.r, choice.w) = (number(n)?, number(r)?, number(w)?);
     }
-    let quorum = session.front_end().cluster.quorum(session.caller.quorum_choice)?;
-    let pairs = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())];
-    Ok(Reply::Map(pairs.map(|(name, number)| (Reply::text(name), Reply::count(number))).to_vec()))
+    if let Some(scope) = scope {
+        choice.scope = Some(
+            String::from_utf8_lossy(scope)
+                .parse::<Scope>()
+                .map_err(|error| Failure::other(format_args!("{error}")))?,
+        );
+    }
+    let cluster = &session.caller.front_end.cluster;
+    let quorum = cluster.quorum(choice)?;
+    let mut fields = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())]
+        .map(|(name, number)| (name, Reply::count(number)))
+        .to_vec();
+    if let Some(datacenter) = cluster.datacenter() {
+        let scope = choice.scope.unwrap_or_else(|| cluster.scope());
+        fields.extend([("scope", Reply::text(scope.name())), ("datacenter", Reply::text(datacenter))]);
+    }
+    session.caller.quorum_choice = choice;
+    Ok(pairs(fields))
 }
 
 /// `DKVS.EXPLAIN key`: the key's partition, and the copy of each owner.
@@ -81,10 +98,11 @@ pub(crate) fn explain(caller: &Caller, arguments: &[Bytes]) -> Result<Running, F
     let key = arguments[1].clone();
     start(async move {
         dkvs::check_key(&key)?;
-        let n = caller.front_end.cluster.quorum(caller.quorum_choice)?.n();
+        caller.front_end.cluster.quorum(caller.quorum_choice)?;
+        let n = caller.quorum_choice.n;
         let partition = Partition::of_key(&key);
         let ring = caller.front_end.cluster.ring();
-        let owners = ring.owners_of_key(&key, n).iter().map(|&owner| &ring.servers()[owner].name);
+        let owners = ring.holders_in(partition, n).map(|owner| &ring.servers()[owner].name);
         let asked = owners
             .map(|name| caller.front_end.cluster.explain(name, key.clone()).map(|report| copy(name, report)));
         let copies = join_all(asked).await;

@@ -47,7 +47,7 @@ pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
 }
 
 /// `DEL key [key …]` and `UNLINK key [key …]`: reads first, because the reply counts the keys that existed. A missing
-/// key gets no tombstone.
+/// key gets a tombstone only if it may be on its way from another datacenter.
 pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let caller = caller.clone();
     let names: BTreeSet<Bytes> = arguments[1..].iter().cloned().collect();
@@ -55,7 +55,7 @@ pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     start(async move {
         let delete = |name: Bytes| {
             let updated = caller.update(name, |_| Edit::Delete);
-            async move { Ok(updated.await?.acked.is_some()) }
+            async move { Ok(updated.await?.found.is_some()) }
         };
         let deleted = all_written(each(names, delete).await)?;
         Ok(Reply::count(deleted.into_iter().filter(|existed| *existed).count()))

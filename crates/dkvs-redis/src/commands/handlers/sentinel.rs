@@ -33,11 +33,13 @@ pub(crate) fn masters(session: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(vec![describe_master(session)]))
 }
 
-/// `SENTINEL SENTINELS name`: the other front ends that have ever answered.
+/// `SENTINEL SENTINELS name`: the other front ends that have ever answered, those of this datacenter first.
 pub(crate) fn sentinels(session: &mut Session, arguments: &[Bytes]) -> Answer {
     check_name(session, arguments)?;
     session.front_end().peers.discover();
-    let described = session.front_end().peers.all().into_iter().filter_map(|peer| {
+    let mut peers = session.front_end().peers.all();
+    peers.sort_by_key(|peer| peer.is_far);
+    let described = peers.into_iter().filter_map(|peer| {
         let flags = if peer.takes_clients() { "sentinel" } else { "s_down,sentinel,disconnected" };
         peer.address.map(|address| describe(&id(&address), &address, flags, &[]))
     });

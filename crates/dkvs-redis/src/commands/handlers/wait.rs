@@ -41,7 +41,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;
         let RecentWrites { keys: written, fewest_before, has_registers } =
             std::mem::take(&mut *caller.recent_writes());
-        let majority = caller.front_end.cluster.quorum(QuorumChoice::default())?.n() / 2 + 1;
+        let majority = caller.front_end.cluster.ring().copies() / 2 + 1;
         let fewest_before = fewest_before.into_iter().chain(has_registers.then_some(majority)).min();
         let confirmed = each(written, |(key, acked)| {
             let caller = &caller;

@@ -49,8 +49,8 @@ pub(super) const STRING: &[Spec] = &[
     row("dkvs.get", "key", READ, FIRST, Keys(Read, Own(extensions::get)), "Gets a context and all siblings of a key"),
     row("dkvs.put", "key context value [EX seconds|PX milliseconds|EXAT time|PXAT time]", WRITE_NEW, FIRST,
         Keys(Change, Own(extensions::put)), "Replaces the siblings that the context covers"),
-    row("dkvs.quorum", "[n r w]", TALK, NONE, Session(extensions::quorum),
-        "Shows or sets the numbers of copies for this connection"),
+    row("dkvs.quorum", "[n r w] [local|each|global]", TALK, NONE, Session(extensions::quorum),
+        "Shows or sets the numbers of copies and the scope for this connection"),
 ];
 
 #[rustfmt::skip]

@@ -46,6 +46,8 @@ pub(super) struct Update {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Missing,
+    /// Missing here, but it may have been written in another datacenter. A deletion has to hide that write.
+    Unseen,
     Ends(Option<i64>),
 }
 
@@ -61,14 +63,19 @@ pub(super) async fn run_some(
         Ok(got) => got,
         Err(failure) => return tell(updates.drain(..).map(|update| update.updater), Err(failure)),
     };
-    let read = if shown(&got).is_some() { Presence::Ends(expires(&got)) } else { Presence::Missing };
+    let read = match shown(&got) {
+        Some(_) => Presence::Ends(expires(&got)),
+        None if backpressure.has_far_writers() => Presence::Unseen,
+        None => Presence::Missing,
+    };
     let (steps, edit) = fold(read, updates);
     let acked = match change(key, &got, edit) {
         Some(change) => backpressure.put(change, choice).await.map(|written| Some(written.acked().len())),
         None => Ok(None),
     };
     let acked = acked.map_err(Failure::from);
-    let updated = |state, acked| Updated { found: (state != Presence::Missing).then(|| got.clone()), acked };
+    let updated =
+        |state, acked| Updated { found: matches!(state, Presence::Ends(_)).then(|| got.clone()), acked };
     for (update, (state, edit)) in updates.drain(..steps.len()).zip(steps) {
         let has_edited = edit != Edit::Keep;
         let may_have_edited =
@@ -108,11 +115,11 @@ fn fold(mut state: Presence, updates: &VecDeque<Update>) -> (Vec<(Presence, Edit
 /// The write for an edit. A value is rewritten with the read's context and its original timestamp, so it cannot hide a
 /// concurrent write.
 fn change(key: &Bytes, got: &Got, edit: Edit) -> Option<Change> {
-    let (value, version) = shown(got)?;
     let context = Some(got.context().clone());
     match edit {
         Edit::Keep => None,
         Edit::Expire(expires) => {
+            let (value, version) = shown(got)?;
             let written = Some(version.written);
             Some(Change { expires, context, written, ..Change::set(key.clone(), value.clone()) })
         }
@@ -124,7 +131,8 @@ fn change(key: &Bytes, got: &Got, edit: Edit) -> Option<Change> {
 impl Presence {
     fn edit(self, update: &Update) -> Edit {
         match self {
-            Self::Missing => Edit::Keep,
+            Self::Unseen if (update.edit)(None) == Edit::Delete => Edit::Delete,
+            Self::Missing | Self::Unseen => Edit::Keep,
             Self::Ends(end) => (update.edit)(end),
         }
     }

@@ -71,6 +71,13 @@ impl InUse {
         UnderWay { in_use: self.clone(), key: key.clone(), number }
     }
 
+    /// Registers an operation that passes on a record from a message. The record may be older than all that this
+    /// server holds, so the key's watches end.
+    pub fn begin_passing_on(&self, key: &Bytes) -> UnderWay {
+        self.watches.borrow_mut().changed(std::iter::once(&key[..]));
+        self.begin(key)
+    }
+
     /// Reports a write to the key's record or hints.
     pub(crate) fn changed(&self, key: &[u8]) {
         self.gc_pace.changed();

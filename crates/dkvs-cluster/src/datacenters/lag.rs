@@ -1,0 +1,193 @@
+//! Replication lag: the age of this server's oldest write that another datacenter may lack. That much would be lost
+//! with this datacenter.
+//!
+//! ```text
+//!   a write is in flight     until a relay acknowledges it
+//!   it is in a hint          until a pass over the hints has delivered it
+//!   nobody knows             after a start or a dropped hint, until anti-entropy has compared all partitions
+//! ```
+//! A server stores its result now and then. After a restart it counts from there, and so includes the writes that a
+//! crash has kept from becoming hints.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::merkle::PartitionSet;
+use dkvs_proto::message::admin::LagReport;
+use dkvs_replica::Target;
+use tokio::time::Instant;
+
+/// Milliseconds since the server's start. A write of an earlier run has a negative time.
+type Ms = i64;
+
+/// The lags of all other datacenters. They outlive a ring.
+pub(crate) struct Lags {
+    start: Instant,
+    /// What an earlier run has stored. `None` on a new disk, which has no earlier writes.
+    stored: Option<BTreeMap<String, Ms>>,
+    by_name: RefCell<BTreeMap<String, Rc<RefCell<Lag>>>>,
+    crossings: Cell<u64>,
+}
+
+#[derive(Default)]
+struct Lag {
+    in_flight: BTreeSet<(Ms, u64)>,
+    hinted: BTreeMap<Target, Hinted>,
+    unsure: Option<Unsure>,
+}
+
+struct Hinted {
+    oldest: Ms,
+    /// Of the hints that were stored since the last pass began.
+    oldest_new: Option<Ms>,
+}
+
+struct Unsure {
+    oldest: Ms,
+    /// Rounds that began earlier prove nothing.
+    noted: Ms,
+    compared: PartitionSet,
+}
+
+/// A write in flight, until dropped.
+pub(crate) struct Crossing {
+    lag: Rc<RefCell<Lag>>,
+    entry: (Ms, u64),
+}
+
+impl Drop for Crossing {
+    fn drop(&mut self) {
+        self.lag.borrow_mut().in_flight.remove(&self.entry);
+    }
+}
+
+impl Lags {
+    /// `stored` is the last result of [`Lags::reached`], unless the disk is new.
+    pub(crate) fn new(stored: Option<&[(String, WallMs)]>, now: WallMs) -> Self {
+        let before_start = |(name, time): &(String, WallMs)| {
+            (name.clone(), -Ms::try_from(now.saturating_sub(*time)).unwrap_or(Ms::MAX))
+        };
+        let stored = stored.map(|stored| stored.iter().map(before_start).collect());
+        Self { start: Instant::now(), stored, by_name: RefCell::default(), crossings: Cell::new(0) }
+    }
+
+    /// Follows the other datacenters of a ring.
+    pub(crate) fn enter(&self, datacenters: &BTreeSet<&str>, is_changing: bool) {
+        let (by_name, now) = (&mut *self.by_name.borrow_mut(), self.ms(Instant::now()));
+        by_name.retain(|name, _| datacenters.contains(name.as_str()));
+        for &name in datacenters {
+            by_name.entry(name.into()).or_insert_with(|| {
+                let oldest = self.stored.as_ref().and_then(|stored| stored.get(name)).copied().unwrap_or(now);
+                let unsure = Unsure { oldest, noted: now, compared: PartitionSet::empty() };
+                let unsure = (self.stored.is_some() || is_changing).then_some(unsure);
+                Rc::new(RefCell::new(Lag { unsure, ..Lag::default() }))
+            });
+        }
+    }
+
+    /// Notes a write, made at `since`, that is on its way to a datacenter.
+    pub(crate) fn begin(&self, datacenter: &str, since: Instant) -> Option<Crossing> {
+        let lag = self.by_name.borrow().get(datacenter)?.clone();
+        let entry = (self.ms(since), self.crossings.replace(self.crossings.get() + 1));
+        lag.borrow_mut().in_flight.insert(entry);
+        Some(Crossing { lag, entry })
+    }
+
+    /// Notes that a write is in a committed hint.
+    pub(crate) fn hinted(&self, datacenter: &str, target: Target, since: Instant) {
+        let since = self.ms(since);
+        self.with(datacenter, |lag| {
+            let hinted = lag.hinted.entry(target).or_insert(Hinted { oldest: since, oldest_new: None });
+            hinted.oldest = hinted.oldest.min(since);
+            hinted.oldest_new = Some(hinted.oldest_new.map_or(since, |oldest| oldest.min(since)));
+        });
+    }
+
+    pub(crate) fn begin_pass(&self, target: Target) {
+        for lag in self.by_name.borrow().values() {
+            lag.borrow_mut().hinted.entry(target).and_modify(|hinted| hinted.oldest_new = None);
+        }
+    }
+
+    /// A pass has delivered all hints that were there when it began.
+    pub(crate) fn end_pass(&self, target: Target) {
+        for lag in self.by_name.borrow().values() {
+            let hinted = &mut lag.borrow_mut().hinted;
+            if let Some(oldest) = hinted.remove(&target).and_then(|hinted| hinted.oldest_new) {
+                hinted.insert(target, Hinted { oldest, oldest_new: Some(oldest) });
+            }
+        }
+    }
+
+    /// Notes a write that only anti-entropy can bring to a datacenter.
+    pub(crate) fn dropped(&self, datacenter: &str, since: Instant) {
+        let (since, noted) = (self.ms(since), self.ms(Instant::now()));
+        self.with(datacenter, |lag| match &mut lag.unsure {
+            Some(unsure) if unsure.compared.is_empty() => {
+                (unsure.oldest, unsure.noted) = (unsure.oldest.min(since), noted)
+            }
+            unsure => {
+                let oldest = unsure.as_ref().map_or(since, |unsure| unsure.oldest.min(since));
+                *unsure = Some(Unsure { oldest, noted, compared: PartitionSet::empty() });
+            }
+        });
+    }
+
+    /// Whether a complete round of anti-entropy is wanted.
+    pub(crate) fn is_unsure(&self, datacenter: &str) -> bool {
+        self.with(datacenter, |lag| lag.unsure.is_some()).unwrap_or(false)
+    }
+
+    /// Notes a complete round over the `shared` partitions. `all` are those that each server of the datacenter shares.
+    pub(crate) fn compared(
+        &self,
+        datacenter: &str,
+        began: Instant,
+        shared: &PartitionSet,
+        all: &[&PartitionSet],
+    ) {
+        let began = self.ms(began);
+        self.with(datacenter, |lag| {
+            let Some(unsure) = lag.unsure.as_mut().filter(|unsure| unsure.noted <= began) else { return };
+            unsure.compared = PartitionSet::of(|it| unsure.compared.contains(it) || shared.contains(it));
+            let open = PartitionSet::of(|it| !unsure.compared.contains(it));
+            if !all.iter().any(|shared| shared.overlaps(&open)) {
+                lag.unsure = None;
+            }
+        });
+    }
+
+    /// The present lags. `has_hints` tells which targets still have some.
+    pub(crate) fn report(&self, has_hints: impl Fn(Target) -> bool) -> Vec<LagReport> {
+        let now = self.ms(Instant::now());
+        let report = |(name, lag): (&String, &Rc<RefCell<Lag>>)| {
+            let Lag { in_flight, hinted, unsure } = &mut *lag.borrow_mut();
+            hinted.retain(|target, _| has_hints(*target));
+            let times = in_flight.first().map(|(since, _)| *since).into_iter();
+            let times =
+                times.chain(hinted.values().map(|it| it.oldest)).chain(unsure.as_ref().map(|it| it.oldest));
+            LagReport {
+                datacenter: name.clone(),
+                lag_ms: times.min().map_or(0, |oldest| now.abs_diff(oldest)),
+            }
+        };
+        self.by_name.borrow().iter().map(report).collect()
+    }
+
+    /// For each datacenter, the time before which it has all writes. A put under way is not in its lag yet.
+    pub(crate) fn reached(lags: &[LagReport], now: WallMs, put_max: Duration) -> Vec<(String, WallMs)> {
+        let now = now.saturating_sub(u64::try_from(put_max.as_millis()).unwrap_or(u64::MAX));
+        lags.iter().map(|lag| (lag.datacenter.clone(), now.saturating_sub(lag.lag_ms))).collect()
+    }
+
+    fn with<A>(&self, datacenter: &str, act: impl FnOnce(&mut Lag) -> A) -> Option<A> {
+        self.by_name.borrow().get(datacenter).map(|lag| act(&mut lag.borrow_mut()))
+    }
+
+    fn ms(&self, time: Instant) -> Ms {
+        Ms::try_from(time.saturating_duration_since(self.start).as_millis()).unwrap_or(Ms::MAX)
+    }
+}

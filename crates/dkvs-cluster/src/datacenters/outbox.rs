@@ -1,0 +1,110 @@
+//! Sends the record of an answered put to the owners outside its scope, once to each datacenter.
+//!
+//! The records of a tick share messages. One that cannot go now, or is not acknowledged, becomes a single hint for its
+//! whole datacenter.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::{Budget, Permit};
+use dkvs_net::{Capacity, Lease, Packed, Packer, Socket};
+use dkvs_proto::message::replica::Entry;
+use dkvs_replica::{Terms, UnderWay};
+use dkvs_storage::Store;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::lag::Crossing;
+use crate::coordinator::hints::Missed;
+use crate::coordinator::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX};
+
+/// The time until an unacknowledged record becomes a hint.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// Relays get this part of the port's calls, so that a silent datacenter leaves the rest to local requests.
+const CALLS_SHARE: usize = 4;
+
+pub(crate) struct Outbox {
+    /// The records of the current tick.
+    waiting: RefCell<Vec<Leaving>>,
+    pub(crate) calls: Budget,
+}
+
+/// What a put holds until all its records have crossed or are in hints.
+pub(crate) struct Held {
+    pub(crate) _in_use: Rc<Option<UnderWay>>,
+    pub(crate) _bytes: Permit,
+}
+
+struct Leaving {
+    missed: Missed,
+    receiver: ServerIndex,
+    _held: Rc<Held>,
+    _crossing: Option<Crossing>,
+}
+
+impl Outbox {
+    pub(crate) fn new(calls_max: usize) -> Self {
+        Self { waiting: RefCell::default(), calls: Budget::new(calls_max.div_ceil(CALLS_SHARE)) }
+    }
+
+    /// The outbox of the next ring.
+    pub(crate) fn follow(&self) -> Self {
+        Self { waiting: RefCell::default(), calls: self.calls.clone() }
+    }
+}
+
+impl<S: Socket, T: Store> Coordinator<S, T> {
+    /// Queues a record for one owner in each datacenter.
+    pub(crate) fn send_outside(self: &Rc<Self>, missed: &Missed, receivers: &[ServerIndex], held: Held) {
+        let (waiting, held) = (&mut *self.outbox.waiting.borrow_mut(), Rc::new(held));
+        if waiting.is_empty() {
+            // Not cancelled at shutdown, because it must store hints first.
+            drop(self.tasks.spawn_local(self.clone().empty_outbox()));
+        }
+        waiting.extend(receivers.iter().map(|&receiver| Leaving {
+            missed: missed.clone(),
+            receiver,
+            _held: held.clone(),
+            _crossing: self.owners.crossing(receiver, missed.since),
+        }));
+    }
+
+    async fn empty_outbox(self: Rc<Self>) {
+        let capacity = self.owners.peers.endpoint.batch_capacity();
+        let mut packer = Packer::default();
+        for leaving in self.outbox.waiting.take() {
+            let Missed { key, record, terms, .. } = &leaving.missed;
+            let (message, len) = ((leaving.receiver, *terms), ENTRY_LEN + key.len() + record.len());
+            packer.add(message, leaving, len, Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..capacity });
+        }
+        join_all(packer.into_iter().map(|message| self.send_or_keep(message))).await;
+    }
+
+    async fn send_or_keep(self: &Rc<Self>, message: Packed<(ServerIndex, Terms), Leaving>) {
+        let (Packed { key: (receiver, terms), items, .. }, peers) = (message, &self.owners.peers);
+        let entry = |Leaving { missed, .. }: &Leaving| Entry {
+            key: missed.key.clone(),
+            record: missed.record.clone(),
+        };
+        let entries = || items.iter().map(entry).collect();
+        if receiver == peers.me {
+            // This server has stood in for another datacenter. If its own merge fails, anti-entropy makes up for it.
+            return self
+                .clone()
+                .relay(peers.endpoint.local_addr(), entries(), terms, Lease::unlimited(), drop)
+                .await;
+        }
+        if let Some(_call) = peers.is_up(receiver).then(|| self.outbox.calls.try_take(1)).flatten() {
+            let deadline = Instant::now() + ANSWER_MAX.min(self.owners.call_max);
+            let relayed =
+                self.stopping.run_until_cancelled(self.owners.relay(receiver, entries(), terms, deadline));
+            if let Some(Ok(_)) = relayed.await {
+                return;
+            }
+        }
+        join_all(items.iter().map(|leaving| self.clone().keep(leaving.missed.clone(), receiver))).await;
+    }
+}

@@ -1,0 +1,94 @@
+//! The relay: an owner that takes records from another datacenter, and spreads them to the other owners in its own.
+//!
+//! It answers when they have acknowledged, or after a short wait. From then on it is like a coordinator that has
+//! answered its client: each owner gets the records or a hint, unless the relay crashes first.
+//!
+//! A record that waits here is in use for tombstone GC, and ends the watches of its key. Otherwise it could reach an
+//! owner after its tombstone was collected.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{Lease, Socket};
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::replica::{Entry, ReplicaAnswer};
+use dkvs_replica::{Merged, ReplicaError, Terms};
+use dkvs_storage::Store;
+use futures::future::{join_all, maybe_done};
+use tokio::time::{Instant, sleep};
+
+use crate::coordinator::hints::Missed;
+use crate::coordinator::{CALL_LEN, Coordinator};
+use crate::owners::Relayed;
+
+/// How long the answer waits for other owners after the relay's own commit.
+const PATIENCE: Duration = Duration::from_millis(50);
+
+impl<S: Socket, T: Store> Coordinator<S, T> {
+    pub(crate) async fn relay(
+        self: Rc<Self>,
+        from: SocketAddr,
+        entries: Vec<Entry>,
+        terms: Terms,
+        lease: Lease,
+        reply: impl FnOnce(Result<ReplicaAnswer, Refusal>),
+    ) {
+        let (owners, replica) = (&self.owners, &self.owners.replica);
+        let _in_use: Vec<_> =
+            entries.iter().map(|entry| replica.in_use().begin_passing_on(&entry.key)).collect();
+        let shares = owners.near_shares(&entries, terms.copies);
+        let len = |entry: &Entry| entry.key.len() + entry.record.len();
+        let permit =
+            self.background_bytes.try_take(shares.len() * CALL_LEN + entries.iter().map(len).sum::<usize>());
+        // The own merge checks lease and records first.
+        let Merged { missed, commit } = match owners.merge_received(from, entries, terms, &lease).await {
+            Ok(merged) => merged,
+            Err(error) => return reply(Err(error.refusal())),
+        };
+        let relayed = RefCell::new(Relayed { holders: vec![owners.peers.me], missed });
+        let pass_on = |(owner, share)| self.pass_on(owner, share, terms, &relayed);
+        let mut spread = pin!(maybe_done(join_all(shares.into_iter().map(pass_on))));
+        let mut own = pin!(replica.done(commit));
+        let own = tokio::select! {
+            biased;
+            () = &mut spread => own.await,
+            own = &mut own => own,
+        };
+        tokio::select! {
+            biased;
+            () = &mut spread => {}
+            // Without the budget, the sender waits. That is backpressure.
+            () = sleep(PATIENCE), if permit.is_some() => {}
+        }
+        let Relayed { holders, missed } = relayed.take();
+        reply(
+            own.map(|()| ReplicaAnswer::Relayed { holders, missed })
+                .map_err(|error| ReplicaError::from(error).refusal()),
+        );
+        spread.await;
+    }
+
+    async fn pass_on(
+        self: &Rc<Self>,
+        owner: ServerIndex,
+        share: Vec<Entry>,
+        terms: Terms,
+        relayed: &RefCell<Relayed>,
+    ) {
+        let since = Instant::now();
+        if self.owners.peers.is_up(owner) {
+            let merged = self.owners.merge_many(owner, share.clone(), terms, since + self.owners.call_max);
+            if let Some(Ok(missed)) = self.stopping.run_until_cancelled(merged).await {
+                let relayed = &mut *relayed.borrow_mut();
+                relayed.holders.push(owner);
+                return relayed.missed.extend(missed);
+            }
+        }
+        let keep = |Entry { key, record }| self.clone().keep(Missed { key, record, terms, since }, owner);
+        join_all(share.into_iter().map(keep)).await;
+    }
+}

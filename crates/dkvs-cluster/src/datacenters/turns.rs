@@ -1,0 +1,73 @@
+//! Orders the rounds of anti-entropy between two datacenters, so that a record crosses about once.
+//!
+//! With three owners on each side, nine pairs find the same difference, and hints may be on their way too. So a pair
+//! waits until neither of its servers has been [catching up](crate::peers::far) for a while:
+//!
+//! ```text
+//!   quiet for   0 s ──────────── 2 s ─────────────────────────── 6 s ──────────────
+//!               hints, and the   the first owners of each side   every pair compares
+//!               own datacenter   compare their partitions        all that it shares
+//! ```
+//! What crosses is relayed, so little is left for the last step. Only that one settles a pair. A new datacenter has
+//! nothing to wait for, so its first owners begin at once.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use dkvs_core::merkle::PartitionSet;
+use dkvs_core::ring::placement::{is_in_new_datacenter, led_partitions};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use tokio::time::Instant;
+
+use crate::peers::{Peers, another_question};
+
+const LEAD_AFTER: Duration = Duration::from_secs(2);
+
+/// The first owners need the time in between to find their differences.
+pub(crate) const ALL_AFTER: Duration = Duration::from_secs(6);
+
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// What a far pair may compare now.
+pub(crate) enum Turn {
+    Nothing,
+    /// The partitions of which they are the first owners.
+    Led(PartitionSet),
+    All,
+}
+
+/// The turns of one far pair.
+#[derive(Default)]
+pub(crate) struct Turns {
+    /// Whether the led partitions were compared since the last complete round.
+    pub(crate) has_led: Cell<bool>,
+}
+
+impl Turns {
+    pub(crate) async fn next<S: Socket>(
+        &self,
+        peers: &Peers<S>,
+        far: ServerIndex,
+    ) -> Result<Turn, OwnerAnswer> {
+        let (ring, me) = (&peers.ring, peers.me);
+        let may_lead = me < far && !self.has_led.get();
+        if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
+            return Ok(Turn::Led(led_partitions(ring, me, far)));
+        }
+        let (_, up_for) = peers.shown(far);
+        let ours = peers.far.quiet_for().min(up_for);
+        if ours < if may_lead { LEAD_AFTER } else { ALL_AFTER } {
+            return Ok(Turn::Nothing);
+        }
+        let answer = peers.ask(far, Ask::Quiet, Instant::now() + ANSWER_MAX).await?;
+        let ReplicaAnswer::Quiet(theirs_ms) = answer else { return Err(another_question()) };
+        Ok(match ours.min(Duration::from_millis(theirs_ms.into())) {
+            quiet if quiet >= ALL_AFTER => Turn::All,
+            quiet if quiet >= LEAD_AFTER && may_lead => Turn::Led(led_partitions(ring, me, far)),
+            _ => Turn::Nothing,
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! What a server knows about its peers in other [datacenters](crate::datacenters).
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::replica::Ask;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::Peers;
+
+/// A server is *catching up* while hints and anti-entropy bring it so many records, or bytes, within a second. Less
+/// than that is the usual noise.
+const CATCH_UP_RECORDS: usize = 64;
+const CATCH_UP_BYTES: usize = 4 << 20;
+const CATCH_UP_WINDOW: Duration = Duration::from_secs(1);
+
+/// How long other relays are preferred to one that has failed.
+const SHUNNED: Duration = Duration::from_secs(5);
+
+pub(crate) struct Far {
+    /// Cancelled once a far server has [confirmed this disk](crate::datacenters::witness).
+    pub(crate) confirmed: CancellationToken,
+    /// When this server was last catching up, or entered the ring.
+    busy: Cell<Instant>,
+    /// The start of the present window, and its records and bytes.
+    window: Cell<(Instant, usize, usize)>,
+}
+
+impl Far {
+    pub(super) fn new(confirmed: CancellationToken) -> Self {
+        let now = Instant::now();
+        Self { confirmed, busy: Cell::new(now), window: Cell::new((now, 0, 0)) }
+    }
+
+    /// Counts a record that a hint or anti-entropy has brought.
+    pub(crate) fn caught_up(&self, len: usize) {
+        let (now, window) = (Instant::now(), self.window.get());
+        let (start, records, bytes) = if now < window.0 + CATCH_UP_WINDOW { window } else { (now, 0, 0) };
+        self.window.set((start, records + 1, bytes + len));
+        if records + 1 >= CATCH_UP_RECORDS || bytes + len >= CATCH_UP_BYTES {
+            self.busy.set(now);
+        }
+    }
+
+    pub(crate) fn quiet_for(&self) -> Duration {
+        self.busy.get().elapsed()
+    }
+}
+
+impl<S: Socket> Peers<S> {
+    /// Whether a server is in another datacenter.
+    pub(crate) fn is_far(&self, server: ServerIndex) -> bool {
+        self.ring.is_far(self.me, server)
+    }
+
+    /// The name of a far server's datacenter.
+    pub(crate) fn far_datacenter(&self, server: ServerIndex) -> Option<&str> {
+        self.is_far(server).then(|| self.ring.servers()[server].datacenter()).flatten()
+    }
+
+    /// Whether no record may go to this server yet.
+    pub(crate) fn is_barred(&self, server: ServerIndex) -> bool {
+        self.is_far(server) && !self.far.confirmed.is_cancelled()
+    }
+
+    /// The first of some owners that is up and has not failed lately, or else the next best.
+    pub(crate) fn best_relay(&self, owners: &[ServerIndex]) -> Option<ServerIndex> {
+        let has_failed =
+            |owner| self.work(owner).failed_as_relay.get().is_some_and(|at| at.elapsed() < SHUNNED);
+        owners.iter().copied().min_by_key(|&owner| (owner != self.me, !self.is_up(owner), has_failed(owner)))
+    }
+}
+
+/// Whether a request may carry one of its sender's records, or act on them.
+pub(super) fn sends_records(ask: &Ask) -> bool {
+    matches!(
+        ask,
+        Ask::Merge { .. }
+            | Ask::MergeHint { .. }
+            | Ask::MergeMany { .. }
+            | Ask::MergeExtra { .. }
+            | Ask::Relay { .. }
+            | Ask::Repair(_)
+            | Ask::Reap { .. }
+    )
+}
+
+/// Whether a request may be answered with one of its receiver's records.
+pub(crate) fn fetches_records(ask: &Ask) -> bool {
+    matches!(ask, Ask::Fetch { .. } | Ask::FetchHints { .. } | Ask::FetchMany(_) | Ask::Repair(_))
+}

@@ -1,0 +1,188 @@
+//! Placement in several datacenters (DeCandia et al. 2007, §4.6).
+//!
+//! Each datacenter has its own number of copies. A key's owners there are the first of its servers that the walk meets.
+//! So naming the datacenter of a cluster moves no key, and neither does adding another one.
+//!
+//! ```text
+//!   the walk meets    us1 eu1 us2 eu2 us3 eu3 eu4         copies: eu=3 us=2
+//!   preference list   eu1 eu2 eu3 us1 us2 │ us3 eu4       all owners come first, those of larger datacenters in front
+//! ```
+//! A layout's [copies](Placed::copies) are those of all its datacenters together.
+
+use std::cmp::Reverse;
+
+use super::{Placed, Ring};
+use crate::membership::view::Layout;
+use crate::ring::position::Partition;
+use crate::ring::servers::{ServerIndex, ServersFault};
+
+/// One datacenter of a layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Datacenter {
+    /// Its name.
+    pub name: String,
+    /// The number of its servers.
+    pub servers: usize,
+    /// The copies of each key that it keeps.
+    pub copies: usize,
+}
+
+impl Layout {
+    /// Its datacenters, by name. Empty if its servers are in none.
+    #[must_use]
+    pub fn datacenters(&self) -> Vec<Datacenter> {
+        let datacenter = |name: &str| {
+            let servers = self.servers.check_datacenter(name).unwrap_or_default();
+            Datacenter { name: name.into(), servers, copies: self.copies_in(name).min(servers) }
+        };
+        self.servers.datacenters().into_iter().map(datacenter).collect()
+    }
+
+    /// The copies of each key in all datacenters together.
+    #[must_use]
+    pub fn all_copies(&self) -> usize {
+        self.datacenters()
+            .iter()
+            .map(|datacenter| datacenter.copies)
+            .reduce(usize::saturating_add)
+            .unwrap_or(self.copies)
+    }
+
+    /// The most copies that a datacenter could keep: the servers of the largest, or all.
+    #[must_use]
+    pub fn copies_max(&self) -> usize {
+        self.datacenters().iter().map(|datacenter| datacenter.servers).max().unwrap_or(self.servers.len())
+    }
+
+    /// Checks that each datacenter has a server for each of its copies.
+    ///
+    /// # Errors
+    /// The first that has too few.
+    pub fn check_datacenters(&self) -> Result<(), ServersFault> {
+        let too_small = self.datacenters().into_iter().find(|it| it.copies < self.copies_in(&it.name));
+        too_small.map_or(Ok(()), |Datacenter { name, servers, .. }| {
+            Err(ServersFault::Copies { copies: self.copies_in(&name), datacenter: name, servers })
+        })
+    }
+
+    /// Lowers the numbers of copies that exceed their datacenters' servers.
+    pub(crate) fn capped(self) -> Self {
+        let copies = self.copies.min(self.copies_max());
+        let others = self.datacenters().into_iter().filter(|datacenter| datacenter.copies != copies);
+        let own = others.map(|datacenter| (datacenter.name, datacenter.copies)).collect();
+        let servers = self.servers.with_own_copies(own).expect("the copies of each datacenter are capped");
+        Self { copies, servers }
+    }
+
+    fn copies_in(&self, datacenter: &str) -> usize {
+        self.servers.own_copies().get(datacenter).copied().unwrap_or(self.copies)
+    }
+}
+
+/// Which of these datacenters serves the clients of one that is not among them: the first with the most copies.
+#[must_use]
+pub fn substitute(datacenters: &[Datacenter]) -> Option<usize> {
+    (0..datacenters.len()).min_by_key(|&index| Reverse(datacenters[index].copies))
+}
+
+impl Placed {
+    /// Its datacenters, by name. Empty if its servers are in none.
+    #[must_use]
+    pub fn datacenters(&self) -> &[Datacenter] {
+        &self.datacenters
+    }
+
+    /// The position in [`Placed::datacenters`] of the one that serves the clients of `home`: itself, or the substitute.
+    #[must_use]
+    pub fn serving(&self, home: Option<&str>) -> Option<usize> {
+        let own = self.datacenters.iter().position(|datacenter| Some(datacenter.name.as_str()) == home);
+        own.or_else(|| substitute(&self.datacenters))
+    }
+
+    /// The owners of a partition in one of [`Placed::datacenters`], if that keeps `n` copies. With `None`, the same as
+    /// [`Placed::owners`].
+    pub fn owners_in(
+        &self,
+        partition: Partition,
+        datacenter: Option<usize>,
+        n: usize,
+    ) -> impl Iterator<Item = ServerIndex> {
+        let len = match datacenter {
+            None => n,
+            Some(datacenter) if n <= self.datacenters[datacenter].copies => self.copies,
+            Some(_) => usize::MAX,
+        };
+        let is_there =
+            move |&server: &ServerIndex| datacenter.is_none_or(|it| self.table.datacenter_of(server) == it);
+        let owners = self.table.first(partition, len).iter().copied().filter(is_there).take(n);
+        owners.filter(|server| !self.lost.contains(server))
+    }
+
+    /// The servers that hold a partition's key if a request has asked for `n` copies in each datacenter, or for none.
+    pub fn holders(&self, partition: Partition, n: Option<usize>) -> impl Iterator<Item = ServerIndex> {
+        self.parts()
+            .flat_map(move |(datacenter, copies)| self.owners_in(partition, datacenter, n.unwrap_or(copies)))
+    }
+
+    /// Each datacenter with its copies, or `None` for a layout without datacenters.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = (Option<usize>, usize)> {
+        let named = self.datacenters.iter().enumerate().map(|(index, it)| (Some(index), it.copies));
+        named.chain(self.datacenters.is_empty().then_some((None, self.copies)))
+    }
+}
+
+impl Ring {
+    /// The names of the datacenters of all layouts, in order. A datacenter's *number* is its position here.
+    #[must_use]
+    pub fn datacenters(&self) -> &[String] {
+        &self.datacenters
+    }
+
+    /// Whether some layout has datacenters.
+    #[must_use]
+    pub fn has_datacenters(&self) -> bool {
+        !self.datacenters.is_empty()
+    }
+
+    /// The number of the datacenter with this name.
+    #[must_use]
+    pub fn datacenter_named(&self, name: &str) -> Option<u8> {
+        self.datacenters.iter().zip(0..).find_map(|(other, number)| (other == name).then_some(number))
+    }
+
+    /// The number of a server's datacenter.
+    #[must_use]
+    pub fn datacenter_of(&self, server: ServerIndex) -> Option<u8> {
+        self.datacenter_of.get(server.as_usize()).copied().flatten()
+    }
+
+    /// Whether two servers are in different datacenters.
+    #[must_use]
+    pub fn is_far(&self, one: ServerIndex, other: ServerIndex) -> bool {
+        self.datacenter_of(one).zip(self.datacenter_of(other)).is_some_and(|(one, other)| one != other)
+    }
+
+    /// The servers of the new layout that hold a key if a request has asked for `n` copies in each datacenter.
+    pub fn holders(&self, key: &[u8], n: usize) -> impl Iterator<Item = ServerIndex> + use<'_> {
+        self.goal().holders(Partition::of_key(key), Some(n))
+    }
+
+    /// The same for a partition, where `None` stands for the layout's own numbers.
+    pub fn holders_in(&self, partition: Partition, n: Option<usize>) -> impl Iterator<Item = ServerIndex> {
+        self.goal().holders(partition, n)
+    }
+
+    /// The owners of a partition in all layouts, and behind them the holders of extra copies, up to `copies` in each
+    /// datacenter.
+    #[must_use]
+    pub fn all_holders(&self, partition: Partition, copies: u16) -> Vec<ServerIndex> {
+        let mut holders = self.all_owners(partition);
+        for holder in self.layouts.iter().flat_map(|layout| layout.holders(partition, Some(copies.into()))) {
+            if !holders.contains(&holder) {
+                holders.push(holder);
+            }
+        }
+        holders
+    }
+}

@@ -1,0 +1,45 @@
+//! The datacenters in `status`.
+
+use dkvs::datacenters::Datacenter;
+use dkvs::{Ring, ServerHealth};
+use serde::Serialize;
+
+use crate::ms;
+
+/// One datacenter, summed up from the reports of all servers.
+#[derive(Serialize)]
+#[non_exhaustive]
+pub struct DatacenterJson {
+    /// Its name.
+    pub name: String,
+    /// The number of its servers.
+    pub servers: usize,
+    /// How many of them have answered.
+    pub up: usize,
+    /// Its copies of each key.
+    pub copies: usize,
+    /// The age of the oldest write that it may lack. `None` if no server elsewhere has answered.
+    pub lag_ms: Option<u64>,
+}
+
+impl DatacenterJson {
+    /// All datacenters, by name. `reports` are in the ring's order.
+    #[must_use]
+    pub fn all(ring: &Ring, reports: &[ServerHealth]) -> Vec<Self> {
+        let of = |name: &String| {
+            let there =
+                || ring.servers().iter().zip(reports).filter(|(entry, _)| entry.datacenter() == Some(name));
+            let mut listed = ring.layouts().iter().rev().flat_map(|layout| layout.datacenters());
+            let lags = reports.iter().flat_map(|report| &report.lags).filter(|lag| lag.datacenter == *name);
+            Self {
+                name: name.clone(),
+                servers: there().count(),
+                up: there().filter(|(_, report)| report.health.is_ok()).count(),
+                copies: listed.find(|it| it.name == *name).map_or(0, |it: &Datacenter| it.copies),
+                lag_ms: lags.map(|lag| ms(lag.age)).max(),
+            }
+        };
+        // One that is being renamed has no server left.
+        ring.datacenters().iter().map(of).filter(|datacenter| datacenter.servers > 0).collect()
+    }
+}

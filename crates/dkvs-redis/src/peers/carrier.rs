@@ -1,0 +1,46 @@
+//! A message crosses once to each datacenter that may have a subscriber. One front end there, the *carrier*, passes it
+//! on to the others.
+//!
+//! The way into a datacenter changes only while no message is under way to it, so messages keep their order. Until a
+//! front end is known there, each server gets its own copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_proto::message::front_end::{Published, Topic};
+use futures::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use super::inbox::number;
+use super::outbox::{Outbox, Way};
+use super::{Peers, count};
+
+/// How long a carrier's answer waits for the other front ends' numbers of receivers.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// The outboxes that take a message for one far datacenter.
+pub(super) fn ways<'a>(there: &'a [Arc<Outbox>], topic: &Topic, now: Instant) -> Vec<(&'a Arc<Outbox>, Way)> {
+    let wanting = there.iter().filter(|outbox| outbox.interest().may_want(topic, now));
+    let direct: Vec<_> = wanting.map(|outbox| (outbox, Way::Direct)).collect();
+    if direct.is_empty() {
+        return direct;
+    }
+    let carrier = match there.iter().find_map(|outbox| Some((outbox, outbox.way_in_use()?))) {
+        Some((outbox, Way::Carrier)) => Some(outbox),
+        Some((_, Way::Direct)) => None,
+        None => there.iter().find(|outbox| outbox.peer().takes_clients()),
+    };
+    carrier.map_or(direct, |carrier| vec![(carrier, Way::Carrier)])
+}
+
+/// Delivers messages in this datacenter. The result is the number of receivers of each.
+pub(super) fn spread(peers: &Arc<Peers>, messages: Vec<Published>) -> impl Future<Output = Vec<u32>> + use<> {
+    let (by_distance, now) = (peers.by_distance(), Instant::now());
+    join_all(messages.into_iter().map(|message| {
+        let near = by_distance.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
+        let elsewhere =
+            timeout_at(now + PATIENCE, count(&mut near.map(|outbox| (outbox, Way::Direct)), &message));
+        let here = peers.subscriptions.deliver(message);
+        async move { number(here + elsewhere.await.unwrap_or(0)) }
+    }))
+}
