@@ -44,6 +44,8 @@ Examples:
           Three servers on 127.0.0.1:1234 to 1236, data under ./dkvs-data
   dkvs-server --servers 5 --base-port 7000 --memory
           Five servers on 127.0.0.1:7000 to 7004, data gone when they stop
+  dkvs-server --datacenters
+          Two datacenters of three servers, with a slow link between them that you can cut
   dkvs-server 127.0.0.1 1234 color green size XL
           The server 127.0.0.1:1234 of servers.txt, with two keys to start with
   dkvs-server 10.0.0.4 4000 --join 10.0.0.1:4000 --cluster-key cluster.key
@@ -100,6 +102,10 @@ pub(crate) struct Args {
     /// First port of the local cluster; 0 chooses free ports [default: 1234]
     #[arg(long, value_name = "PORT", help_heading = "Local cluster")]
     base_port: Option<u16>,
+
+    /// Run two datacenters, eu and us, 80 ms apart. Each has the given number of servers, and its own front ends
+    #[arg(long, help_heading = "Local cluster", conflicts_with_all = ["ip", "config", "ring", "listen", "join"])]
+    datacenters: bool,
 
     /// Join the cluster of these servers, with an empty data directory
     #[arg(long, value_name = "HOST:PORT,...", help_heading = "One server")]
@@ -211,6 +217,10 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE", help_heading = "One server", conflicts_with_all = ["servers", "base_port"])]
     pub(crate) ring: Option<PathBuf>,
 
+    /// The zone in which this server joins, such as rack-1. With datacenters it is needed: eu/rack-1, or eu/
+    #[arg(long, value_name = "ZONE", help_heading = "One server", conflicts_with_all = ["servers", "base_port", "datacenters"])]
+    pub(crate) zone: Option<String>,
+
     /// Listen here instead of on IP PORT, for example on 0.0.0.0:1234
     #[arg(long, value_name = "IP:PORT", help_heading = "One server")]
     #[arg(conflicts_with_all = ["servers", "base_port"])]
@@ -260,6 +270,10 @@ pub(crate) struct Flags {
     /// Copies that a write waits for, unless a client chooses [default: a majority of n]
     #[arg(short, value_name = "W", help_heading = "Quorums")]
     pub(crate) w: Option<usize>,
+
+    /// The datacenters in which N, R and W count, unless a client chooses: local, each or global [default: local]
+    #[arg(long, value_name = "SCOPE", help_heading = "Quorums")]
+    pub(crate) scope: Option<String>,
 
     /// Let Redis clients connect here; off for none [default: 127.0.0.1:6379 or the next free port for a local
     /// cluster, none for one server]
@@ -336,6 +350,8 @@ impl Flags {
         set_option(&mut config.n, self.n.as_ref());
         set_option(&mut config.r, self.r.as_ref());
         set_option(&mut config.w, self.w.as_ref());
+        set(&mut config.scope, self.scope.as_ref());
+        set_option(&mut config.zone, self.zone.as_ref());
         set(&mut config.log_format, self.log_format.as_ref());
         set_option(&mut config.threads, self.threads.as_ref());
         // `log` is left to `logging`, because RUST_LOG ranks between the flag and the file.
@@ -356,7 +372,9 @@ pub(crate) enum Plan {
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct LocalPlan {
+    /// In all datacenters together.
     pub(crate) servers: u16,
+    pub(crate) has_datacenters: bool,
     /// The first port; 0 for any free ones.
     pub(crate) base_port: u16,
 }
@@ -385,7 +403,7 @@ impl Args {
             }
             _ => None,
         };
-        let wants_local = self.servers.is_some() || self.base_port.is_some();
+        let wants_local = self.servers.is_some() || self.base_port.is_some() || self.datacenters;
         if name.is_some()
             || self.flags.config.is_some()
             || (!wants_local && environment::describes_one_server())
@@ -399,12 +417,13 @@ impl Args {
             ("--listen", self.flags.listen.is_some()),
             ("--insecure", self.flags.insecure),
             ("--join", self.join.is_some()),
+            ("--zone", self.flags.zone.is_some()),
         ];
         if let Some((flag, _)) = needs_a_server.iter().find(|(_, given)| *given) {
             let message = format!("{flag} is for one server: say which with IP PORT, or with --config FILE");
             return Err(usage(ErrorKind::MissingRequiredArgument, message));
         }
-        let servers = self.servers.unwrap_or(SERVERS_DEFAULT);
+        let servers = self.servers.unwrap_or(SERVERS_DEFAULT) * if self.datacenters { 2 } else { 1 };
         let base_port = self.base_port.unwrap_or(BASE_PORT_DEFAULT);
         if base_port.checked_add(servers - 1).is_none() {
             let message = format!(
@@ -414,7 +433,7 @@ impl Args {
             );
             return Err(usage(ErrorKind::ValueValidation, message));
         }
-        Ok((self.flags, Plan::Local(LocalPlan { servers, base_port })))
+        Ok((self.flags, Plan::Local(LocalPlan { servers, has_datacenters: self.datacenters, base_port })))
     }
 }
 
@@ -467,7 +486,8 @@ mod tests {
 
     #[test]
     fn no_arguments_are_three_local_servers() {
-        let local = |servers, base_port| Ok(Plan::Local(LocalPlan { servers, base_port }));
+        let local =
+            |servers, base_port| Ok(Plan::Local(LocalPlan { has_datacenters: false, servers, base_port }));
         assert_eq!(plan(&[]), local(3, 1234));
         assert_eq!(plan(&["--servers", "5", "--base-port", "7000", "--memory"]), local(5, 7000));
         assert_eq!(plan(&["--base-port", "65533"]), local(3, 65533));

@@ -35,6 +35,8 @@ pub(crate) struct Row {
     /// `None` in memory.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) start: Start,
+    /// Its datacenter, in a local cluster that has some.
+    pub(crate) datacenter: Option<&'static str>,
 }
 
 impl Banner {
@@ -77,7 +79,7 @@ impl Banner {
 }
 
 /// Prints after the queued log lines. Stdout may share a pipe with stderr, so the wait for the reader is bounded.
-fn print(text: impl Display) {
+pub(crate) fn print(text: impl Display) {
     stderr::flush();
     let text = text.to_string();
     let (printing, printed) = mpsc::channel::<()>();
@@ -99,9 +101,11 @@ impl Display for Banner {
         let (n, r, w) = (self.quorum.n(), self.quorum.r(), self.quorum.w());
         writeln!(f)?;
         writeln!(f, "  data    {}", self.promise())?;
+        let has_datacenters = self.servers.iter().any(|row| row.datacenter.is_some());
+        let each = if has_datacenters { " in each datacenter" } else { "" };
         writeln!(
             f,
-            "  copies  {n} of each key; reads wait for {r}, writes for {w}  (n = {n}, r = {r}, w = {w})"
+            "  copies  {n} of each key{each}; reads wait for {r}, writes for {w}  (n = {n}, r = {r}, w = {w})"
         )?;
         for hint in &self.hints {
             writeln!(f, "  {hint}")?;
@@ -115,7 +119,12 @@ impl Display for Banner {
         let server = self.servers.first().map(client_flag).unwrap_or_default();
         let client = client_command();
         writeln!(f, "\nTry, in another terminal:\n")?;
-        for command in ["put color green", "get color", "status"] {
+        let commands = if has_datacenters {
+            ["--datacenter eu put color green", "--datacenter us get --siblings color", "status"]
+        } else {
+            ["put color green", "get color", "status"]
+        };
+        for command in commands {
             writeln!(f, "  {client}{server} {command}")?;
         }
         writeln!(f, "\nCtrl-C stops {}.", if self.servers.len() == 1 { "it" } else { "them" })
@@ -126,6 +135,7 @@ impl Display for Banner {
 impl Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, listen) = (self.name.to_string(), self.listen.to_string());
+        self.datacenter.iter().try_for_each(|datacenter| write!(f, "{datacenter}  "))?;
         f.write_str(&name)?;
         if name != listen { write!(f, " (listening on {listen})") } else { Ok(()) }
     }

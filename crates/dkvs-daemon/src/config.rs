@@ -14,6 +14,7 @@ use dkvs_cluster::SiblingLimits;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::Db0;
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::text;
 use dkvs_net::EndpointConfig;
 use dkvs_storage::{DiskConfig, Durability};
@@ -41,6 +42,7 @@ pub(crate) struct Config {
     pub(crate) ring_file: Option<PathBuf>,
     pub(crate) join: Option<String>,
     pub(crate) join_wait_ms: u64,
+    pub(crate) zone: Option<String>,
     pub(crate) servers_per_machine: u16,
     pub(crate) redis: Option<String>,
     pub(crate) http: Option<String>,
@@ -73,6 +75,7 @@ pub(crate) struct Config {
     pub(crate) r: Option<usize>,
     pub(crate) w: Option<usize>,
     pub(crate) sloppy: bool,
+    pub(crate) scope: String,
 
     pub(crate) value_len_max: usize,
     pub(crate) siblings_warn: usize,
@@ -177,6 +180,7 @@ impl Default for Config {
             ring_file: None,
             join: None,
             join_wait_ms: 0,
+            zone: None,
             servers_per_machine: 1,
             redis: None,
             http: None,
@@ -207,6 +211,7 @@ impl Default for Config {
             r: None,
             w: None,
             sloppy: false,
+            scope: Scope::default().name().into(),
             value_len_max: VALUE_LEN_MAX_DEFAULT,
             siblings_warn: siblings.warn,
             siblings_max: siblings.max,

@@ -189,12 +189,13 @@ struct FrontEnd {
 
 impl Ports {
     /// Binds the configured ports. A local cluster enables both front ends by default, on the first free ports.
-    pub(crate) async fn bind(config: &Config, is_local: bool) -> anyhow::Result<Self> {
+    /// The front ends of a further datacenter have ports that are higher by its `number`.
+    pub(crate) async fn bind(config: &Config, is_local: bool, number: u16) -> anyhow::Result<Self> {
         let mut ports = Vec::new();
         for (protocol, setting) in [(Protocol::Redis, &config.redis), (Protocol::Http, &config.http)] {
             let listener = match setting.as_deref() {
                 Some(OFF) => None,
-                Some(address) => Some(bind(protocol, address, config).await?),
+                Some(address) => Some(bind(protocol, address, number, config).await?),
                 None if is_local => next_free(protocol.port()),
                 None => None,
             };
@@ -317,9 +318,17 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
     }
 }
 
-async fn bind(protocol: Protocol, address: &str, config: &Config) -> anyhow::Result<TcpListener> {
+async fn bind(
+    protocol: Protocol,
+    address: &str,
+    number: u16,
+    config: &Config,
+) -> anyhow::Result<TcpListener> {
     let name = protocol.name();
-    let address = listen::address(address).await.with_context(|| format!("the setting {name}"))?;
+    let mut address = listen::address(address).await.with_context(|| format!("the setting {name}"))?;
+    if address.port() > 0 {
+        address.set_port(address.port().saturating_add(number));
+    }
     listen::check_front_end(address, config)?;
     match listener(address) {
         Ok(listener) => Ok(listener),

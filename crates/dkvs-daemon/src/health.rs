@@ -85,7 +85,10 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     };
     ensure!(health.state.is_ready(), "{}", health.describe(address));
     // A server that waits for its cluster already counts as filling, but has no ring to tell.
-    let has_ring = matches!(ask(AdminRequest::Ring).await?, Answer::Admin(AdminAnswer::Ring(_)));
+    let has_ring = match ask(AdminRequest::Ring).await? {
+        Answer::Admin(AdminAnswer::Refused(refusal)) => refusal.needs_datacenters(),
+        answer => matches!(answer, Answer::Admin(AdminAnswer::Ring(_))),
+    };
     ensure!(has_ring, "{address} has not joined its cluster yet");
     Ok(health.state)
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::Context;
-use dkvs::cluster::{self, Layout, View};
+use anyhow::{Context, bail};
+use dkvs::cluster::{self, Layout, View, Zone};
 use dkvs::{Client, ClientConfig, EndpointConfig, ServerName, machines};
 use tokio::time::{Instant, sleep};
 
@@ -64,16 +64,17 @@ pub(crate) async fn join(
         if new.is_empty() {
             return Ok((0, view));
         }
-        let mut goal = present.clone();
+        let (mut goal, zone) = (present.clone(), settings.zone.as_ref());
+        check_datacenter(&present, zone).with_context(refused)?;
         for name in &new {
             goal = if settings.config.servers_per_machine > 1 {
-                machines::add(&goal, &[(*name).clone()], nodes, None)?
+                machines::add(&goal, &[(*name).clone()], nodes, zone)?
             } else {
-                cluster::add(&goal, (*name).clone(), nodes, None)?
+                cluster::add(&goal, (*name).clone(), nodes, zone.cloned())?
             };
         }
         // If N is the default for the cluster's size, it grows with the cluster.
-        if present.copies == Layout::new(present.servers.clone()).copies {
+        if present.datacenters().len() < 2 && present.copies == Layout::new(present.servers.clone()).copies {
             goal.copies = Layout::new(goal.servers.clone()).copies;
         }
         tries -= 1;
@@ -85,4 +86,17 @@ pub(crate) async fn join(
             return Err(error).with_context(refused);
         }
     }
+}
+
+/// A server can join only a datacenter that exists.
+fn check_datacenter(layout: &Layout, zone: Option<&Zone>) -> anyhow::Result<()> {
+    match (zone.and_then(Zone::datacenter), layout.datacenters().first()) {
+        (Some(name), _) => drop(layout.servers.check_datacenter(name)?),
+        (None, Some(first)) => bail!(
+            "it has datacenters: name this server's with the setting zone, as in --zone {}/",
+            first.name
+        ),
+        (None, None) => {}
+    }
+    Ok(())
 }

@@ -44,6 +44,8 @@ mod stderr;
 
 mod local;
 
+mod far_link;
+
 mod join;
 
 mod machine;
@@ -89,9 +91,12 @@ use clap::Parser;
 use dkvs_core::limits::KEY_LEN_MAX;
 
 use crate::args::{Args, Command, Flags, LocalPlan, Plan, SinglePlan};
+use crate::banner::Banner;
 use crate::descriptors::Process;
+use crate::far_link::FarLink;
 use crate::front_ends::{Ports, Protocol};
 use crate::reload::Reload;
+use crate::running::Running;
 use crate::settings::Settings;
 
 /// The banner line for a cluster with a key.
@@ -147,36 +152,44 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let runtime = runtime.context("cannot start the runtime")?;
     let result = runtime.block_on(async {
         let is_local = matches!(servers, Servers::Local(_));
-        let front_ends = Ports::bind(&settings.config, is_local).await?;
+        let has_datacenters = matches!(servers, Servers::Local(LocalPlan { has_datacenters: true, .. }));
+        let mut ports = vec![Ports::bind(&settings.config, is_local, 0).await?];
+        if has_datacenters {
+            ports.push(Ports::bind(&settings.config, is_local, 1).await?);
+        }
         let count = match &servers {
             Servers::Local(local) => local.servers.into(),
             Servers::Single(_) => settings.config.servers_per_machine.into(),
         };
-        let threads =
-            settings.config.front_end_threads.unwrap_or_else(|| front_end_thread::default_count(count));
+        let threads = settings
+            .config
+            .front_end_threads
+            .unwrap_or_else(|| front_end_thread::default_count(count / ports.len()));
         let process = Process {
             servers: count,
-            front_end_threads: threads,
+            front_end_threads: threads * ports.len(),
             has_stores: settings.store.is_some(),
-            has_redis: front_ends.has(Protocol::Redis),
-            has_http: front_ends.has(Protocol::Http),
+            has_redis: ports[0].has(Protocol::Redis),
+            has_http: ports[0].has(Protocol::Http),
         };
         settings.connections = process.claim(settings.connections);
-        let start = async {
-            let (servers, banner) = match servers {
-                Servers::Local(local) => local::start(&local, &settings).await?,
-                Servers::Single(single) => machine::start(single, &settings).await?,
-            };
-            for server in &servers {
-                server.settle_alone().await;
-            }
-            anyhow::Ok((servers, banner))
-        };
-        let (servers, mut banner) = signals::interruptible(Box::pin(start)).await?;
+        let sites: Vec<_> =
+            std::iter::once(settings.clone()).chain(has_datacenters.then(|| settings.beside())).collect();
+        let (servers, mut banner, _link) = signals::interruptible(Box::pin(start(servers, &sites))).await?;
         let names = banner.servers.iter().map(|row| row.name.clone());
         let own: Vec<_> = names.zip(&servers).map(|(name, server)| server.for_front_ends(name)).collect();
-        let front_ends = front_ends.open(&own, threads, &settings).await?;
-        banner.hints = front_ends.hints();
+        let mut front_ends = Vec::new();
+        for (number, (ports, own)) in ports.into_iter().zip(own.chunks(own.len() / sites.len())).enumerate() {
+            let opened = ports.open(own, threads, &sites[number]).await?;
+            let site = if has_datacenters {
+                format!("  # in {}", local::DATACENTERS[number])
+            } else {
+                String::new()
+            };
+            banner.hints.extend(opened.hints().into_iter().map(|hint| hint + &site));
+            front_ends.push(opened);
+        }
+        banner.hints.extend(has_datacenters.then(FarLink::hint));
         if settings.keys().has_secrets() {
             banner.hints.push(KEY_HINT.into());
         }
@@ -188,6 +201,22 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     // All servers have stopped. Do not wait for the remaining tasks.
     runtime.shutdown_background();
     result
+}
+
+async fn start(
+    servers: Servers,
+    sites: &[Settings],
+) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
+    let (servers, banner, link) = match servers {
+        Servers::Local(local) => local::start(&local, sites).await?,
+        Servers::Single(single) => {
+            machine::start(single, &sites[0]).await.map(|(servers, banner)| (servers, banner, None))?
+        }
+    };
+    for server in &servers {
+        server.settle_alone().await;
+    }
+    Ok((servers, banner, link))
 }
 
 /// Aborts the process on any panic. Tokio would catch a task's panic and leave the server running.

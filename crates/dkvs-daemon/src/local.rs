@@ -9,6 +9,8 @@
 //!     127.0.0.1-1236/
 //! ```
 //! Starting with more servers grows the cluster: each new one starts alone, then joins by a membership change.
+//!
+//! With `--datacenters`, the first half of the servers is in `eu` and the second in `us`, behind a [`FarLink`].
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,13 +20,14 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail, ensure};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName, parse};
-use dkvs_net::Bound;
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName, Zone, parse};
+use dkvs_net::{Addresses, Bound};
 use dkvs_storage::{LOST_AND_FOUND, create_dir, make_private};
 use tokio::task::JoinSet;
 
 use crate::args::LocalPlan;
 use crate::banner::{Banner, Row};
+use crate::far_link::FarLink;
 use crate::running::{Data, Running, directory_name};
 use crate::settings::Settings;
 use crate::single::RING_FILE_DEFAULT;
@@ -34,17 +37,30 @@ use crate::{join, listen, remembered};
 const NODES: u32 = 64;
 
 const DATA_DIR_DEFAULT: &str = "./dkvs-data/local";
+const DATACENTERS_DIR_DEFAULT: &str = "./dkvs-data/datacenters";
+
+pub(crate) const DATACENTERS: [&str; 2] = ["eu", "us"];
 
 /// Attempts to find consecutive free ports.
 const PORT_TRIES: usize = 64;
 
 const REMEDY: &str = "choose other ports with --base-port";
 
-pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Result<(Vec<Running>, Banner)> {
-    let ports = bind(plan)?;
+/// `sites` has the settings of each datacenter, or of the whole cluster.
+pub(crate) async fn start(
+    plan: &LocalPlan,
+    sites: &[Settings],
+) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
+    let (ports, settings, site_len) = (bind(plan)?, &sites[0], usize::from(plan.servers) / sites.len());
+    let datacenter = |place: usize| plan.has_datacenters.then(|| DATACENTERS[place / site_len]);
     let addresses: Vec<SocketAddr> = ports.iter().map(Bound::local_addr).collect();
-    let servers = ServerList::new(addresses.iter().copied().map(entry).collect::<Result<_, _>>()?)?;
-    let root = settings.config.data_dir.clone().unwrap_or_else(|| DATA_DIR_DEFAULT.into());
+    let zoned = |(place, &address)| {
+        let zone = datacenter(place).and_then(|name| Zone::in_datacenter(name, None));
+        anyhow::Ok(ServerEntry { zone, ..entry(address)? })
+    };
+    let servers = ServerList::new(addresses.iter().enumerate().map(zoned).collect::<Result<_, _>>()?)?;
+    let default = if plan.has_datacenters { DATACENTERS_DIR_DEFAULT } else { DATA_DIR_DEFAULT };
+    let root = settings.config.data_dir.clone().unwrap_or_else(|| default.into());
     let directory = |name: &ServerName| root.join(directory_name(name));
 
     // Check everything before anything is created.
@@ -56,10 +72,11 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
         None => all,
     };
 
+    let link = if plan.has_datacenters { Some(FarLink::start(addresses.clone()).await?) } else { None };
     let mut running = Vec::new();
     let mut rows = Vec::new();
     let data = open_all(&servers, settings, directory).await?;
-    for ((port, data), entry) in ports.into_iter().zip(data).zip(&servers) {
+    for (place, ((port, data), entry)) in ports.into_iter().zip(data).zip(&servers).enumerate() {
         let start = data.start();
         let data_dir = data.path().map(Path::to_path_buf);
         let is_new = first.servers().position(&entry.name).is_none();
@@ -68,32 +85,38 @@ pub(crate) async fn start(plan: &LocalPlan, settings: &Settings) -> anyhow::Resu
         // The directory may later be started as a single server, which checks its ring against this one.
         data_dir.iter().try_for_each(|path| remembered::remember(path, ring.servers()))?;
         let me = ring.servers().position(&entry.name).context("each server is on its own ring")?;
-        let on_ring = |address: &&SocketAddr| {
-            let is_it = |entry: &ServerEntry| entry.name.port() == address.port();
-            ring.servers().iter().any(is_it)
-        };
-        let on_ring: Vec<SocketAddr> = addresses.iter().filter(on_ring).copied().collect();
+        let proxies = servers.iter().zip(link.iter().flat_map(|link| &link.proxies));
+        let far = proxies.filter(|(other, _)| other.zone != entry.zone);
+        let detours: Vec<_> = far.map(|(other, &proxy)| (other.name.clone(), proxy)).collect();
+        let on_ring = Addresses::with_detours(ring.servers(), &detours);
         let configure = if is_new { Settings::server_alone } else { Settings::server };
-        let mut config = configure(settings, &ring, me, on_ring, data_dir.as_ref())?;
+        let mut config = configure(&sites[place / site_len], &ring, me, on_ring, data_dir.as_ref())?;
         if let Some(view) = data.view().await? {
             config.quorum = settings.quorum_in(&view)?;
             quorum = config.quorum;
         }
-        if !running.is_empty() {
+        if place % site_len > 0 {
             // The servers share one Redis front end, which must get each message once, and be counted once.
             (config.refused_commands, config.front_end) = (Arc::new(Vec::new), None);
         }
         let server = Running::start(port, data, Vec::new(), config).await?;
-        rows.push(Row { name: entry.name.clone(), listen: server.local_addr(), data_dir, start });
+        rows.push(Row {
+            name: entry.name.clone(),
+            listen: server.local_addr(),
+            data_dir,
+            start,
+            datacenter: datacenter(place),
+        });
         running.push(server);
     }
     let note = if first.servers().len() < servers.len() { grow(&servers, settings).await? } else { None };
     let what = match running.len() {
+        servers if plan.has_datacenters => format!("a local cluster of {servers} servers in two datacenters"),
         1 => "a local cluster of 1 server".into(),
         servers => format!("a local cluster of {servers} servers"),
     };
     let note = note.or_else(|| other_list(&servers));
-    Ok((running, Banner { what, servers: rows, hints: Vec::new(), quorum, durability, pairs: 0, note }))
+    Ok((running, Banner { what, servers: rows, hints: Vec::new(), quorum, durability, pairs: 0, note }, link))
 }
 
 /// Adds the servers that are not members yet. Returns a note for the banner if there were any.
@@ -176,6 +199,14 @@ fn other_list(servers: &ServerList) -> Option<String> {
 /// Claims `root` for this cluster and returns its initial servers. Fails if `servers` omits one that has data.
 fn claim(root: &Path, servers: &ServerList) -> anyhow::Result<ServerList> {
     if let Some(first) = remembered::recall(root)? {
+        ensure!(
+            first == *servers || first.datacenters().is_empty() && servers.datacenters().is_empty(),
+            "{root} holds the data of a local cluster of {} {} --datacenters. Start it as before, choose another \
+             directory with --data-dir, or delete {root}",
+            describe(&first),
+            if first.datacenters().is_empty() { "without" } else { "with" },
+            root = root.display(),
+        );
         let stored = with_data(root, &first)?;
         ensure!(
             stored.iter().all(|entry| servers.position(&entry.name).is_some()),

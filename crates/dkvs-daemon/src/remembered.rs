@@ -85,7 +85,8 @@ pub(crate) fn difference(before: &ServerList, now: &ServerList) -> Option<String
     let changed = if is_alone { None } else { listed(changed) };
     let parts =
         [added.map(|names| format!("added {names}")), removed.map(|names| format!("removed {names}"))];
-    let parts: Vec<String> = parts.into_iter().chain([changed]).flatten().collect();
+    let copies = (before.own_copies() != now.own_copies()).then(|| "the line of copies differs".to_owned());
+    let parts: Vec<String> = parts.into_iter().chain([changed, copies]).flatten().collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 

@@ -191,7 +191,7 @@ impl Running {
 /// have stopped.
 pub(crate) async fn until_signal(
     servers: Vec<Running>,
-    front_ends: FrontEnds,
+    front_ends: Vec<FrontEnds>,
     banner: &Banner,
     reload: &Reload,
 ) -> anyhow::Result<()> {

@@ -14,10 +14,11 @@ use anyhow::{Context, anyhow, bail, ensure};
 use dkvs_auth::{Keys, Role, Secrets, client_name};
 use dkvs_cluster::{ServerConfig, SiblingLimits, WallClock};
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
-use dkvs_core::membership::view::View;
+use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::quorum::Quorum;
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::servers::{ServerIndex, ServerName, ServersFault, Zone};
 use dkvs_net::{Addresses, EndpointConfig};
 use dkvs_storage::DiskConfig;
 use dkvs_tls::Tls;
@@ -52,6 +53,9 @@ pub(crate) struct Settings {
     /// The way from the servers to the Redis front end.
     pub(crate) redis_inbox: dkvs_redis::Inbox,
     pub(crate) redis_announce: Option<dkvs_redis::Address>,
+    /// The zone in which the servers join.
+    pub(crate) zone: Option<Zone>,
+    scope: Scope,
     endpoint: EndpointConfig,
 }
 
@@ -121,8 +125,20 @@ impl Settings {
             redis_metrics: Arc::default(),
             redis_inbox: dkvs_redis::Inbox::default(),
             redis_announce: config.redis_announce.as_deref().map(announced).transpose()?,
+            zone: config.zone.as_deref().map(zone).transpose()?,
+            scope: config.scope.parse().map_err(|error| anyhow!("scope is {:?}; {error}", config.scope))?,
             config,
         })
+    }
+
+    /// The same for other servers of this process, which have front ends of their own.
+    pub(crate) fn beside(&self) -> Self {
+        Self {
+            redis_metrics: Arc::default(),
+            redis_inbox: dkvs_redis::Inbox::default(),
+            redis_announce: None,
+            ..self.clone()
+        }
     }
 
     /// The servers' keys. The front ends accept the same credentials.
@@ -179,9 +195,10 @@ impl Settings {
         let (tls, redis_metrics, inbox) =
             (self.tls.clone(), self.redis_metrics.clone(), self.redis_inbox.clone());
         Ok(ServerConfig {
-            quorum: Quorum::with_defaults(ring.servers().len(), n, r, w)
+            quorum: Quorum::with_defaults(Layout::new(ring.servers().clone()).copies_max(), n, r, w)
                 .map_err(|error| anyhow!("the default quorum is impossible: {error}"))?,
             sloppy: self.config.sloppy,
+            scope: self.scope,
             durability: self.config.durability.into(),
             disk_free_bytes_min: self.config.disk_free_bytes_min,
             scrub_bytes_per_s: self.config.scrub_bytes_per_s,
@@ -209,6 +226,10 @@ impl Settings {
             ..ServerConfig::new(ring.clone(), me, addresses, wall_clock(), rand::random())?
         })
     }
+}
+
+fn zone(text: &str) -> anyhow::Result<Zone> {
+    Zone::new(text).ok_or_else(|| ServersFault::Zone { value: text.into() }.into())
 }
 
 fn announced(text: &str) -> anyhow::Result<dkvs_redis::Address> {

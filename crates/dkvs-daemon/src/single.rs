@@ -148,6 +148,7 @@ pub(crate) async fn start(
             listen: address,
             data_dir: data.path().map(Path::to_path_buf),
             start: data.start(),
+            datacenter: None,
         }],
         hints: Vec::new(),
         quorum,

@@ -83,7 +83,7 @@ fn machine(text: &str) -> anyhow::Result<ServerEntry> {
         Zone::new(zone).with_context(|| {
             format!(
                 "the zone of {host} is {zone:?}; allowed are 1 to 32 letters, digits, dots, hyphens and \
-                 underscores"
+                 underscores, also after a datacenter and a slash"
             )
         })
     });
@@ -96,7 +96,7 @@ fn list(entries: Vec<ServerEntry>) -> anyhow::Result<ServerList> {
         let is_new = entries[..place].iter().all(|earlier| earlier.name != entry.name);
         ensure!(is_new, "{} is listed twice; list each machine once", entry.name.host());
     }
-    let list = ServerList::new(entries)?;
+    let list = ServerList::new(entries).map_err(|error| error.fault)?;
     if let Some(clash) = list.zone_clashes().first() {
         bail!("{clash}: spell them alike, or rename one");
     }

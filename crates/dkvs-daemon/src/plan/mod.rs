@@ -44,7 +44,8 @@ pub(crate) struct PlanOptions {
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
 
-    /// The name or IP address of each machine, as the others reach it. A zone may follow: kv1.example.org=rack-1
+    /// The name or IP address of each machine, as the others reach it. A zone may follow: kv1.example.org=rack-1.
+    /// With datacenters, each host names its own: kv1.example.org=eu/ or kv1.example.org=eu/rack-1
     #[arg(value_name = "HOST[=ZONE]", required_unless_present = "hosts_file")]
     hosts: Vec<String>,
 
@@ -56,6 +57,10 @@ pub(crate) struct PlanOptions {
     /// cover the servers, their clients and Prometheus
     #[arg(long, value_name = "NETWORK")]
     allow: Vec<Network>,
+
+    /// The copies of each key in a datacenter, as in us=2; can be repeated [default: 3, or its machines if fewer]
+    #[arg(long, value_name = "DATACENTER=COPIES")]
+    copies: Vec<String>,
 
     /// Run this many servers on each machine, to use its cores: about one for every four [default: as in the
     /// directory's servers.txt, or 1]
@@ -70,7 +75,7 @@ pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
 
 /// Writes the files, and returns what to tell the operator.
 fn write(
-    PlanOptions { directory, hosts, hosts_file, allow, servers_per_machine }: &PlanOptions,
+    PlanOptions { directory, hosts, hosts_file, allow, copies, servers_per_machine }: &PlanOptions,
 ) -> anyhow::Result<String> {
     check_path("DIRECTORY", directory, Path::new(""))?;
     ensure!(
@@ -91,7 +96,8 @@ fn write(
     };
     let (earlier_count, nodes) = earlier_sizes(directory).unzip();
     let count = servers_per_machine.or(earlier_count).unwrap_or(1);
-    let servers = ring::servers(&hosts, count, nodes)?;
+    let servers =
+        ring::servers(&hosts, count, nodes, &servers::parse_copies(copies.iter().map(String::as_str))?)?;
     let secrets = cluster_key(directory)?;
     let (mut written, mut differing) = (0, String::new());
     for (name, text) in files::all(&servers, count, allow, &secrets) {

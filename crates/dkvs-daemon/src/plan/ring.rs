@@ -1,11 +1,13 @@
 //! The ring of a plan: the servers of each machine, their zones, and a COUNT that loads them evenly.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use dkvs::machines;
+use dkvs_core::membership::view::Layout;
+use dkvs_core::quorum::N_DEFAULT;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{SERVERS_MAX, ServerEntry, ServerList, Zone};
+use dkvs_core::ring::servers::{OwnCopies, SERVERS_MAX, ServerEntry, ServerList, Zone};
 
 /// The busiest server should have less than this times the mean share of the keys.
 pub(super) const IMBALANCE_MAX: f64 = 1.1;
@@ -14,22 +16,40 @@ pub(super) const IMBALANCE_MAX: f64 = 1.1;
 const COUNTS: [u32; 12] = [64, 96, 128, 160, 192, 256, 320, 384, 512, 640, 768, 1_024];
 
 /// Gives each machine `count` servers. Without `nodes`, they get the lowest COUNT that is even enough.
-pub(super) fn servers(hosts: &ServerList, count: u16, nodes: Option<u32>) -> anyhow::Result<ServerList> {
+pub(super) fn servers(
+    hosts: &ServerList,
+    count: u16,
+    nodes: Option<u32>,
+    copies: &OwnCopies,
+) -> anyhow::Result<ServerList> {
     let total = hosts.len() * usize::from(count);
     ensure!(total <= SERVERS_MAX, "that makes {total} servers; allowed are {SERVERS_MAX}");
     let mut entries = Vec::new();
     for host in hosts {
-        let zone = host.zone.clone().or_else(|| (count > 1).then(|| Zone::of_host(host.name.host())));
+        let zone = if count > 1 { Some(zone_of_machine(host)) } else { host.zone.clone() };
         let server = |name| ServerEntry { name, nodes: host.nodes, zone: zone.clone() };
         entries.extend(machines::names(&host.name, count)?.into_iter().map(server));
     }
-    let zones = entries.iter().map(|entry| &entry.zone).collect::<BTreeSet<_>>().len();
-    ensure!(
-        count == 1 || zones >= hosts.len().min(3),
-        "with fewer than three zones, two copies of a key could share a machine: name three zones, or none"
-    );
-    let with =
-        |nodes| ServerList::new(entries.iter().map(|entry| ServerEntry { nodes, ..entry.clone() }).collect());
+    for datacenter in hosts.iter().map(ServerEntry::datacenter).collect::<BTreeSet<_>>() {
+        let there = || entries.iter().filter(|entry| entry.datacenter() == datacenter);
+        let zones = there().map(|entry| &entry.zone).collect::<BTreeSet<_>>().len();
+        ensure!(
+            count == 1 || zones >= (there().count() / usize::from(count)).min(N_DEFAULT),
+            "with fewer than three zones, two copies of a key could share a machine: name three zones, or none"
+        );
+    }
+    let small = Layout { copies: N_DEFAULT, servers: hosts.clone() }
+        .datacenters()
+        .into_iter()
+        .filter(|it| it.copies < N_DEFAULT);
+    let copies: OwnCopies = small.map(|it| (it.name, it.copies)).chain(copies.clone()).collect();
+    // No two copies may share a machine.
+    hosts.clone().with_own_copies(copies.clone())?;
+    let with = |nodes| {
+        let list =
+            ServerList::new(entries.iter().map(|entry| ServerEntry { nodes, ..entry.clone() }).collect())?;
+        anyhow::Ok(list.with_own_copies(copies.clone())?)
+    };
     let mut best = with(nodes.unwrap_or(COUNTS[0]))?;
     let mut lowest = imbalance(&best);
     for &more in &COUNTS[1..] {
@@ -45,8 +65,25 @@ pub(super) fn servers(hosts: &ServerList, count: u16, nodes: Option<u32>) -> any
     Ok(best)
 }
 
-/// The busiest server's share of the keys, divided by the mean.
+/// The zone that a machine's servers share: the one that it was given, or one of its own.
+fn zone_of_machine(host: &ServerEntry) -> Zone {
+    let own = Zone::of_host(host.name.host());
+    match &host.zone {
+        Some(zone) if !zone.local_name().is_empty() => zone.clone(),
+        Some(_) | None => {
+            host.datacenter().and_then(|name| Zone::in_datacenter(name, Some(&own))).unwrap_or(own)
+        }
+    }
+}
+
+/// The busiest server's share of the keys, divided by the mean in its datacenter.
 pub(super) fn imbalance(servers: &ServerList) -> f64 {
-    let shares = Ring::new(servers.clone()).shares();
-    shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
+    let mut by_datacenter = BTreeMap::<_, Vec<f64>>::new();
+    for (entry, share) in servers.iter().zip(Ring::new(servers.clone()).shares()) {
+        by_datacenter.entry(entry.datacenter()).or_default().push(share);
+    }
+    let of = |shares: &Vec<f64>| {
+        shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
+    };
+    by_datacenter.values().map(of).fold(0.0, f64::max)
 }
