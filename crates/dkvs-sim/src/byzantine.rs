@@ -27,6 +27,7 @@ use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 use dkvs_core::membership::view::View;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::quorum::scope::{Scope, Scoped};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, RingId};
 use dkvs_fake_disk::flip;
@@ -36,7 +37,7 @@ use dkvs_proto::context::ContextKeys;
 use dkvs_proto::frame::{Frame, Kind};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, Put, PutBody, Token};
-use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
 use dkvs_proto::record;
 use rand::rngs::StdRng;
@@ -222,6 +223,10 @@ impl Byzantine {
         let ask = match self.next_id % 4 {
             0 => Ask::MergeHint { key, record, owner, durability, cause },
             1 => Ask::FetchHints { key },
+            2 if self.shared.plan.datacenters.is_some() => {
+                let copies = *pick(&[0, 0, 2, u16::MAX], &mut self.random);
+                Ask::Relay { entries: vec![Entry { key, record }], durability, cause, copies }
+            }
             _ => Ask::Merge { key, record, durability, cause },
         };
         self.to_server(to, ring, ask)
@@ -233,7 +238,7 @@ impl Byzantine {
         let n = *pick(&[1, 3, 3, 3, 0, u16::MAX], &mut self.random);
         let quorum = *pick(&[1, 2, 2, 3, 0, u16::MAX], &mut self.random);
         let timeout_ms = *pick(&[0, 300, 300, u32::MAX], &mut self.random);
-        match self.random.random_range(0..6) {
+        let request = match self.random.random_range(0..6) {
             0 => Request::Client(ClientRequest::Get(Get {
                 ring,
                 key,
@@ -245,6 +250,21 @@ impl Byzantine {
             1 if self.next_id.is_multiple_of(2) => Request::Admin(AdminRequest::Explain { ring, key }),
             1 => Request::Admin(AdminRequest::Scan { after: Some(Token(key)), len_max: u32::MAX }),
             _ => self.bogus_put(n, quorum, timeout_ms),
+        };
+        if self.shared.plan.datacenters.is_some() { self.in_some_scope(request) } else { request }
+    }
+
+    fn in_some_scope(&mut self, request: Request) -> Request {
+        let home = *pick(&[None, Some(0), Some(1), Some(u8::MAX)], &mut self.random);
+        let scoped = Scoped { scope: *pick(&Scope::ALL, &mut self.random), home };
+        match request {
+            Request::Client(ClientRequest::Get(get)) => {
+                Request::Client(ClientRequest::ScopedGet(get, scoped))
+            }
+            Request::Client(ClientRequest::Put(put)) => {
+                Request::Client(ClientRequest::ScopedPut(put, scoped))
+            }
+            Request::Client(_) | Request::Admin(_) | Request::Replica(_) => request,
         }
     }
 

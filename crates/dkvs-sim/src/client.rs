@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dkvs::{Client, ClientConfig, Context, Error, ServerName, StandIn};
+use dkvs::{Client, ClientConfig, Context, Error, Get, Put, Scope, ServerName, StandIn};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::VersionVector;
 use dkvs_replica::WallClock;
@@ -13,9 +13,9 @@ use tokio::sync::Mutex;
 use tokio::time::Duration;
 
 use crate::clock::wall_clock;
-use crate::history::{Action, Counted, Operation, Outcome, ValueId};
+use crate::history::{Action, Count, Counted, Operation, Outcome, ValueId};
 use crate::host::Host;
-use crate::plan::{KeyPlan, QuorumPlan};
+use crate::plan::{DATACENTERS, KeyPlan, QuorumPlan};
 use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
@@ -43,6 +43,7 @@ pub(crate) struct Recorded {
     host: Host,
     /// Number of writes so far. It is the sequence number of the next write.
     writes: AtomicU64,
+    is_told: AtomicBool,
     shared: Arc<Shared>,
 }
 
@@ -76,7 +77,13 @@ impl Recorded {
         let addresses = shared.addresses_on(&ring);
         let client = Client::with_socket(socket, ring.as_ref().clone(), addresses, None, config)?;
         client.set_wall_clock(clock);
-        Ok(Arc::new(Self { client, host, writes: AtomicU64::new(0), shared }))
+        Ok(Arc::new(Self {
+            client,
+            host,
+            writes: AtomicU64::new(0),
+            is_told: AtomicBool::new(false),
+            shared,
+        }))
     }
 }
 
@@ -84,6 +91,20 @@ impl Recorded {
     /// The client itself, for requests that are not about quorum keys.
     pub(crate) fn client(&self) -> &Client<SimSocket> {
         &self.client
+    }
+
+    /// Tells the client its datacenter, as soon as that is on its ring.
+    async fn find_home(&self) {
+        let Some(plan) = self.shared.plan.datacenters.as_ref().filter(|plan| plan.is_told) else { return };
+        let name = DATACENTERS[plan.of_host(self.host)];
+        if self.client.ring().datacenter_named(name).is_some() && !self.is_told.load(Ordering::Relaxed) {
+            self.is_told.store(self.client.set_datacenter(name).await.is_ok(), Ordering::Relaxed);
+        }
+    }
+
+    fn home(&self) -> Option<usize> {
+        let name = self.client.datacenter()?;
+        DATACENTERS.iter().position(|other| *other == name)
     }
 
     pub(crate) fn host(&self) -> Host {
@@ -169,9 +190,11 @@ impl Worker {
 
     /// Reads a key. Returns whether it succeeded.
     pub(crate) async fn get(&mut self, key: &KeyPlan, quorum: QuorumPlan, timeout: Duration) -> bool {
-        let id = self.call(key, quorum, quorum.r, timeout, Action::Read);
-        let get = self.recorded.client.get(key.name.clone()).sloppy(quorum.sloppy);
-        let got = get.n(quorum.n).r(quorum.r).timeout(timeout).await;
+        self.recorded.find_home().await;
+        let (home, id) = (self.recorded.home(), self.call(key, quorum, quorum.r, timeout, Action::Read));
+        let get = self.recorded.client.get(key.name.clone()).sloppy(quorum.sloppy).timeout(timeout);
+        let got = with_quorum(get, quorum, quorum.r, (Get::n, Get::r, Get::scope)).await;
+        self.check_home(id, quorum, quorum.r, home);
         let outcome = match &got {
             Ok(got) => Outcome::Read {
                 values: got.siblings().iter().map(|value| value.as_ref().map(value_id)).collect(),
@@ -197,7 +220,8 @@ impl Worker {
         context: Option<Context>,
         NewValue { len, ttl }: NewValue,
     ) {
-        let shared = self.recorded.shared.clone();
+        self.recorded.find_home().await;
+        let (shared, home) = (self.recorded.shared.clone(), self.recorded.home());
         let write = shared.recorder.new_write();
         let action = Action::Write {
             value: len.map(|_| write),
@@ -211,7 +235,9 @@ impl Worker {
             Some(len) => client.put(key.name.clone(), value(write, len)),
             None => client.delete(key.name.clone()),
         };
-        let put = put.n(quorum.n).w(quorum.w).sloppy(quorum.sloppy).timeout(timeout);
+        let put = with_quorum(put, quorum, quorum.w, (Put::n, Put::w, Put::scope))
+            .sloppy(quorum.sloppy)
+            .timeout(timeout);
         let put = match &context {
             Some(context) => put.context(context),
             None => put,
@@ -226,6 +252,7 @@ impl Worker {
         shared.trace.note(now(), format_args!("client {} sends #{id} as {op:?}", self.number));
         shared.recorder.wrote(op, write);
         let written = put.await;
+        self.check_home(id, quorum, quorum.w, home);
         let outcome = match &written {
             Ok(written) => Outcome::Written { context: open(written.context()) },
             Err(error) if error.nothing_was_written() => Outcome::Failed,
@@ -242,6 +269,23 @@ impl Worker {
         }
     }
 
+    /// If the client's datacenter has changed since the call, nobody knows in which one the operation has counted.
+    fn check_home(&self, id: usize, quorum: QuorumPlan, number: usize, at_call: Option<usize>) {
+        if self.recorded.home() != at_call {
+            let (counts, needed) = self.counts(quorum, number, None);
+            self.recorded.shared.recorder.with(|history| {
+                (history.operations[id].counts, history.operations[id].quorum) = (counts, needed)
+            });
+        }
+    }
+
+    fn counts(&self, quorum: QuorumPlan, number: usize, home: Option<usize>) -> (Vec<Count>, usize) {
+        match quorum.scoped {
+            Some(scoped) if scoped.all.is_none() => self.recorded.shared.plan.counts(scoped, number, home),
+            Some(_) | None => (Vec::new(), number),
+        }
+    }
+
     /// Notes the servers that counted for the operation.
     fn counted(&self, id: usize, owners: &[ServerName], stand_ins: &[StandIn]) {
         let Shared { ring, recorder, .. } = &*self.recorded.shared;
@@ -255,18 +299,19 @@ impl Worker {
     fn call(
         &self,
         key: &KeyPlan,
-        QuorumPlan { n, sloppy, .. }: QuorumPlan,
-        quorum: usize,
+        plan @ QuorumPlan { n, sloppy, .. }: QuorumPlan,
+        number: usize,
         timeout: Duration,
         action: Action,
     ) -> usize {
-        let called = now();
+        let (called, (counts, quorum)) = (now(), self.counts(plan, number, self.recorded.home()));
         let operation = Operation {
             id: 0,
             client: self.number,
             key: key.name.clone(),
             n,
             quorum,
+            counts,
             sloppy,
             called,
             returned: None,
@@ -276,7 +321,11 @@ impl Worker {
         };
         let trace = &self.recorded.shared.trace;
         let kind = if sloppy { " sloppy" } else { "" };
-        let what = format!("{} n={n} quorum={quorum}{kind} {:?}", operation.key, operation.action);
+        let scope = plan
+            .scoped
+            .map(|scoped| format!(" {} from {:?}", scoped.scope, self.recorded.home()))
+            .unwrap_or_default();
+        let what = format!("{} n={n} quorum={quorum}{kind}{scope} {:?}", operation.key, operation.action);
         let id = self.recorded.shared.recorder.called(operation);
         trace.note(called, format_args!("client {} calls #{id}: {what}", self.number));
         id
@@ -287,6 +336,20 @@ impl Worker {
         let trace = &self.recorded.shared.trace;
         trace.note(now(), format_args!("client {} hears #{id}: {outcome:?}{why}", self.number));
     }
+}
+
+/// The methods of a get or a put that set N, R or W, and the scope.
+type Setters<O> = (fn(O, usize) -> O, fn(O, usize) -> O, fn(O, Scope) -> O);
+
+fn with_quorum<O>(
+    operation: O,
+    quorum: QuorumPlan,
+    number: usize,
+    (set_n, set_number, set_scope): Setters<O>,
+) -> O {
+    let Some(scoped) = quorum.scoped else { return set_number(set_n(operation, quorum.n), number) };
+    let operation = set_scope(scoped.n.into_iter().fold(operation, set_n), scoped.scope);
+    if scoped.has_defaults { operation } else { set_number(operation, scoped.all.unwrap_or(number)) }
 }
 
 /// Returns the bytes of a value: its number, then filling.

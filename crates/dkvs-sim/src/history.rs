@@ -45,6 +45,8 @@ pub struct Operation {
     pub n: usize,
     /// The number of owners that must answer: R of a get, W of a write.
     pub quorum: usize,
+    /// With datacenters: the quorums of its scope. `n` and `quorum` then count in all datacenters together.
+    pub counts: Vec<Count>,
     /// Whether other servers may stand in for owners.
     pub sloppy: bool,
     /// The time of the call.
@@ -57,6 +59,29 @@ pub struct Operation {
     pub action: Action,
     /// The answer.
     pub outcome: Outcome,
+}
+
+/// A quorum among some of a key's owners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Count {
+    /// Their datacenter; `None` for all owners.
+    pub datacenter: Option<usize>,
+    /// Their number.
+    pub n: usize,
+    /// How many must answer.
+    pub quorum: usize,
+}
+
+impl Operation {
+    /// Whether some owner is in the quorums of both operations.
+    #[must_use]
+    pub fn meets(&self, other: &Self) -> bool {
+        let meets = |one: &Count, other: &Count| {
+            one.datacenter == other.datacenter && one.quorum + other.quorum > one.n
+        };
+        let in_a_count = || self.counts.iter().any(|one| other.counts.iter().any(|other| meets(one, other)));
+        self.n == other.n && (self.quorum + other.quorum > self.n || in_a_count())
+    }
 }
 
 /// The request of a client.
@@ -222,6 +247,10 @@ pub struct History {
     pub has_mad_peer: bool,
     /// Whether servers came and went. Then the owners are those at the end.
     pub servers_change: bool,
+    /// The datacenter of each server. Empty without datacenters.
+    pub datacenters: Vec<usize>,
+    /// Whether the only faults were cuts between datacenters.
+    pub has_only_cuts: bool,
     /// Whether servers acknowledge only flushed writes.
     pub is_flushed: bool,
     /// The client operations behind each dot, from all records that were ever on a disk or in a message.

@@ -27,7 +27,8 @@ struct Arguments {
     /// Runs this many seeds, counting up from --seed, or from a random one.
     #[arg(long)]
     seeds: Option<u64>,
-    /// Runs the seeds listed in a file. After a seed may stand --changes and --registers. Text after # is a comment.
+    /// Runs the seeds listed in a file. After a seed may stand --changes, --registers and --datacenters.
+    /// Text after # is a comment.
     #[arg(long)]
     regressions: Option<PathBuf>,
     /// Starts no new seeds after this many minutes.
@@ -51,6 +52,9 @@ struct Arguments {
     /// Uses registers only, and more often.
     #[arg(long)]
     registers: bool,
+    /// Puts the servers in two or three datacenters.
+    #[arg(long, conflicts_with = "servers")]
+    datacenters: bool,
     /// Prints every event. RUST_LOG selects the logs of servers and clients.
     #[arg(long)]
     trace: bool,
@@ -58,7 +62,13 @@ struct Arguments {
 
 impl Arguments {
     fn wishes(&self) -> Wishes {
-        Wishes { steps: self.steps, servers: self.servers, changes: self.changes, registers: self.registers }
+        Wishes {
+            steps: self.steps,
+            servers: self.servers,
+            changes: self.changes,
+            registers: self.registers,
+            datacenters: self.datacenters,
+        }
     }
 
     /// Returns the command that repeats a seed.
@@ -75,6 +85,9 @@ impl Arguments {
         }
         if wishes.registers {
             command += " --registers";
+        }
+        if wishes.datacenters {
+            command += " --datacenters";
         }
         command
     }
@@ -123,9 +136,10 @@ fn read_seeds(path: &Path, wishes: Wishes) -> Result<Vec<(u64, Wishes)>> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let seeds = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seed = |line: &str| {
-        let wishes =
-            Wishes { changes: line.contains("--changes"), registers: line.contains("--registers"), ..wishes };
-        let seed = line.replace("--changes", "").replace("--registers", "");
+        let flags = ["--changes", "--registers", "--datacenters"];
+        let [changes, registers, datacenters] = flags.map(|flag| line.contains(flag));
+        let wishes = Wishes { changes, registers, datacenters, ..wishes };
+        let seed = flags.iter().fold(line.to_owned(), |line, flag| line.replace(flag, ""));
         Ok((seed.trim().parse().with_context(|| format!("{line:?} is not a seed"))?, wishes))
     };
     seeds.filter(|line| !line.is_empty()).map(seed).collect()

@@ -44,11 +44,16 @@ const QUIET: Duration = Duration::from_millis(200);
 
 /// Draws the faults of a run, in the order in which they strike.
 pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
-    if plan.is_flushed_late {
+    let cuts =
+        network::between_datacenters(plan, &mut seed::random(plan.seed, "cuts between datacenters", 0));
+    if plan.datacenters.as_ref().is_some_and(|datacenters| datacenters.has_only_cuts) {
+        return cuts;
+    } else if plan.is_flushed_late {
         return owners::power_cuts(plan);
     }
     let mut strikes = mixed(plan, &mut seed::random(plan.seed, "nemesis", 0));
     strikes.extend(late::plan(plan, &mut seed::random(plan.seed, "late", 0)));
+    strikes.extend(cuts);
     strikes.extend(owners::plan(plan));
     strikes.extend(registers::plan(plan));
     clock::vary(plan, &mut strikes);

@@ -11,27 +11,30 @@
 //!
 //! In some runs, half of the members or more lose their disks at once. The operator has the others go on alone, as with
 //! `dkvs-client cluster recover`, and then adds servers again.
+//!
+//! With datacenters, the commands also name, add and remove those, and change their copies. A disaster destroys one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dkvs::Error;
-use dkvs::cluster::MemberState;
+use dkvs::cluster::{ChangeError, MemberState};
+use dkvs::{Client, Error, datacenters};
 use dkvs_core::membership::view::{DiskId, Layout, View};
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, ServersError};
+use dkvs_core::ring::servers::{OwnCopies, ServerEntry, ServerList, ServerName, ServersError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use crate::client::Recorded;
 use crate::host::Host;
-use crate::plan::{COPIES, NODES};
+use crate::plan::{COPIES, DATACENTERS, DatacenterPlan, NODES};
 use crate::registers::losses;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
+use crate::socket::SimSocket;
 use crate::trace::now;
 
 /// Commands during the faults, if all succeed at once.
@@ -45,6 +48,9 @@ const ONLY_REPLACED: f64 = 0.7;
 
 /// Part of the looks at a swapped disk after which the operator gives the command to replace it.
 const REPLACED_BY_HAND: f64 = 0.4;
+
+/// The chance that a command leaves a datacenter out.
+const WITHOUT_DATACENTER: f64 = 0.25;
 
 /// The most members when most of them are lost: half of them are left then, or fewer.
 const DISASTER_MEMBERS_MAX: usize = 2 * (COPIES as usize - 1);
@@ -78,7 +84,14 @@ impl News {
         if !self.lost.is_empty() || members.is_empty() {
             return false;
         }
-        if shared.plan.has_disaster {
+        if let (true, Some(plan)) = (shared.plan.has_disaster, &shared.plan.datacenters) {
+            if self.had_disaster || view.old.datacenters().len() < 2 {
+                return false;
+            }
+            self.had_disaster = true;
+            let destroyed = plan.of_host(pick(&members, random).0);
+            members.retain(|(server, _)| plan.of_host(*server) == destroyed);
+        } else if shared.plan.has_disaster {
             // One copy of each key is left.
             if self.had_disaster || members.len() > DISASTER_MEMBERS_MAX {
                 return false;
@@ -206,7 +219,7 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
         }
         let lost: BTreeSet<_> = news.lost.keys().map(|server| name_of(&shared, *server).clone()).collect();
         if lost.len() > 1 && view.new.is_none() {
-            let recovered = client.recover(view.epoch, &lost).await;
+            let recovered = give_up(client, &view, &lost).await;
             shared.trace.note(now(), format_args!("the operator gives up {lost:?}, and hears {recovered:?}"));
             news.heard(view.epoch, &recovered);
             continue;
@@ -243,10 +256,63 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     }
 }
 
+/// Goes on without several servers: by a vote, if they are one datacenter and enough others are left.
+async fn give_up(client: &Client<SimSocket>, view: &View, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
+    let datacenter =
+        view.old.servers.iter().find(|entry| lost.contains(&entry.name)).and_then(ServerEntry::datacenter);
+    match (view.recovered(lost, view.disks.clone()), datacenter) {
+        (Err(ChangeError::Enough { .. }), Some(name)) => {
+            client.change(view.epoch, Some(datacenters::remove(&view.old, name)?), lost).await
+        }
+        _ => client.recover(view.epoch, lost).await,
+    }
+}
+
+/// Draws the next datacenters, each with some of its servers that are `ready`. `None` if none has enough.
+fn in_datacenters(
+    shared: &Shared,
+    plan: &DatacenterPlan,
+    view: &View,
+    ready: &[Host],
+    random: &mut StdRng,
+) -> Option<Layout> {
+    let (mut entries, mut own) = (Vec::new(), OwnCopies::new());
+    for (datacenter, name) in DATACENTERS.iter().enumerate().take(plan.copies.len()) {
+        let mut there: Vec<_> =
+            ready.iter().copied().filter(|&server| plan.of_host(server) == datacenter).collect();
+        let copies_min = shared.plan.copies_min();
+        if there.len() < copies_min || random.random_bool(WITHOUT_DATACENTER) {
+            continue;
+        }
+        if there.len() > copies_min && random.random_bool(0.3) {
+            there.swap_remove(random.random_range(0..there.len()));
+        }
+        let copies =
+            if random.random_bool(0.7) { plan.copies[datacenter] } else { random.random_range(1..=3) };
+        own.insert((*name).into(), copies.clamp(copies_min, there.len()));
+        entries.extend(there.into_iter().map(|server| ServerEntry {
+            zone: plan.zone(server),
+            ..ServerEntry::new(name_of(shared, server).clone(), NODES)
+        }));
+    }
+    let copies = usize::from(COPIES);
+    if own.len() == 1 && view.old.datacenters().len() < 2 && random.random_bool(0.3) {
+        let entries: Vec<_> = entries.into_iter().map(|entry| ServerEntry { zone: None, ..entry }).collect();
+        return Some(Layout { copies: copies.min(entries.len()), servers: ServerList::new(entries).ok()? });
+    }
+    Some(Layout { copies, servers: ServerList::new(entries).ok()?.with_own_copies(own).ok()? })
+}
+
 /// Draws the next members: some of those that are there, with new numbers of nodes now and then.
 fn goal(shared: &Shared, view: &View, random: &mut StdRng) -> Result<Layout, ServersError> {
     let is_ready = |server: &Host| !shared.servers[*server].must_empty.load(Ordering::Relaxed);
     let mut ready: Vec<Host> = (0..shared.servers.len()).filter(is_ready).collect();
+    if let Some(plan) = &shared.plan.datacenters {
+        let is_enough = |goal: &Layout| goal.servers.len() >= usize::from(shared.plan.members_min());
+        return Ok(in_datacenters(shared, plan, view, &ready, random)
+            .filter(is_enough)
+            .unwrap_or_else(|| view.goal().clone()));
+    }
     let members_min = usize::from(shared.plan.members_min());
     let members_max = if shared.plan.has_disaster { DISASTER_MEMBERS_MAX } else { ready.len() };
     let members = random.random_range(members_min..=members_max.min(ready.len()).max(members_min));

@@ -4,6 +4,7 @@
 //! Each seed draws everything at random (*swarm testing*, Groce et al. 2012). A run with one-way partitions
 //! alone finds bugs that a run with all faults at once hides.
 
+mod datacenters;
 mod keys;
 mod redis;
 mod registers;
@@ -18,6 +19,8 @@ use dkvs_storage::Durability;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+pub(crate) use self::datacenters::NAMES as DATACENTERS;
+pub use self::datacenters::{DatacenterPlan, ScopePlan};
 pub(crate) use self::keys::KEY_PREFIX;
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
 pub(crate) use self::redis::DB as REDIS_DB;
@@ -89,6 +92,8 @@ pub struct Wishes {
     pub changes: bool,
     /// Whether clients use registers only.
     pub registers: bool,
+    /// Whether there are two or three datacenters. They decide the number of servers.
+    pub datacenters: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -155,6 +160,8 @@ pub struct Plan {
     pub seed: u64,
     /// Servers.
     pub servers: u16,
+    /// The datacenters, if there are any.
+    pub datacenters: Option<DatacenterPlan>,
     /// Machines with clients.
     pub client_hosts: u16,
     /// Workers on each machine. They share a client.
@@ -267,8 +274,13 @@ impl Plan {
         let servers = random.random_range(3..=7);
         let servers = if seed % LARGE_EVERY == LARGE_EVERY - 1 { LARGE_SERVERS } else { servers };
         let servers = wishes.servers.unwrap_or(servers).max(1);
+        let datacenters = wishes.datacenters.then(|| DatacenterPlan::of(seed, wishes.changes));
+        let servers = datacenters
+            .as_ref()
+            .map_or(servers, |plan| u16::try_from(plan.of_servers.len()).unwrap_or(servers));
         let damage = servers >= 3 && random.random_bool(0.4);
         let client_hosts = random.random_range(1..=3);
+        let client_hosts = if datacenters.is_some() { client_hosts.max(2) } else { client_hosts };
         let workers_per_host = random.random_range(1..=3);
         let workers = usize::from(client_hosts * workers_per_host);
         let keys: Vec<KeyPlan> =
@@ -295,6 +307,7 @@ impl Plan {
         let mut plan = Self {
             seed,
             servers,
+            datacenters: None,
             client_hosts,
             workers_per_host,
             given: given(keys.len(), servers, &mut seed::random(seed, "given", 0)),
@@ -372,6 +385,7 @@ impl Plan {
         if wishes.changes {
             plan.let_servers_change(&mut seed::random(seed, "members", 0));
         }
+        datacenters.into_iter().for_each(|datacenters| plan.spread_over(datacenters));
         plan.add_registers(wishes.registers);
         plan.redis = RedisPlan::of(&plan);
         plan
@@ -421,7 +435,8 @@ impl Plan {
             let copies = usize::from(COPIES);
             for key in &mut self.keys {
                 key.sloppy = 0.0;
-                key.quorums = vec![QuorumPlan { n: copies, r: copies, w: copies, sloppy: false }];
+                key.quorums =
+                    vec![QuorumPlan { n: copies, r: copies, w: copies, sloppy: false, scoped: None }];
             }
             // The first change has to end before, and servers are added again after it.
             let longer = self.chaos.max(DISASTER_CHAOS_MIN);
@@ -439,6 +454,9 @@ impl Plan {
 
     /// The least number of members, if servers come and go.
     pub(crate) fn members_min(&self) -> u16 {
+        if self.datacenters.is_some() {
+            return 2;
+        }
         let n_max = self.keys.iter().map(KeyPlan::n_max).max().unwrap_or(1);
         u16::try_from(n_max).expect("a key has fewer copies than there are servers").max(COPIES)
     }

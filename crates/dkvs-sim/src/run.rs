@@ -24,7 +24,6 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, SystemTime};
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
 use dkvs_replica::Target;
@@ -36,11 +35,13 @@ use crate::clock::SkewedClock;
 use crate::disk::Disk;
 use crate::faults::Strike;
 pub use crate::history::SETTLE;
-use crate::history::{Action, History, Outcome, Violation};
+use crate::history::{Action, Count, History, Outcome, Violation};
 use crate::host::PORT;
 use crate::nemesis::{self, Nemesis};
 use crate::network_faults::NetworkFaults;
-use crate::plan::{BACKGROUND_BYTES_PLENTY, COPIES, HINT_BYTES_PLENTY, NODES, Plan, Scarcity, Wishes};
+use crate::plan::{
+    BACKGROUND_BYTES_PLENTY, DatacenterPlan, HINT_BYTES_PLENTY, NODES, Plan, Scarcity, Wishes,
+};
 use crate::recorder::Recorder;
 use crate::shared::{ServerParts, Shared};
 use crate::swaps::Swaps;
@@ -140,6 +141,9 @@ impl Run {
             _ => "auditor".into(),
         };
         let ips: Vec<IpAddr> = (0..=auditor).map(|host| sim.lookup(name(host))).collect();
+        if let Some(datacenters) = &plan.datacenters {
+            set_distances(&sim, datacenters, &ips, plan.latency);
+        }
         let shared = Arc::new(shared(plan, ips, trace, recorder));
         for host in 0..=auditor {
             let shared = shared.clone();
@@ -368,10 +372,9 @@ impl Run {
 /// Returns a difference between the owners of a key. It counts the cluster's n owners, even if requests used
 /// another n.
 fn disagreement(shared: &Shared) -> Option<String> {
-    let quorum = Quorum::with_defaults(shared.servers.len(), None, None, None).ok()?;
     let disks: Vec<_> = shared.servers.iter().map(|parts| parts.disk.census()).collect();
     for key in &shared.plan.keys {
-        let owners = shared.owners(&key.name, quorum.n());
+        let owners = shared.owners(&key.name, shared.copies());
         let copy = |owner: &ServerIndex| {
             let (records, damaged) = &disks[owner.as_usize()];
             let mut record = records.get(&key.name).cloned().unwrap_or_default();
@@ -398,10 +401,10 @@ fn disagreement(shared: &Shared) -> Option<String> {
 /// initial value are never forgotten. Copies beyond the cluster's n are not made equal to the others, so they
 /// do not count.
 fn left(shared: &Shared) -> Option<String> {
-    let quorum = Quorum::with_defaults(shared.servers.len(), None, None, None).ok()?;
     let is_given = |place| shared.plan.given.iter().any(|given| given.key == place);
     let keys = shared.plan.keys.iter().enumerate();
-    let keys: Vec<_> = keys.filter(|(place, key)| !is_given(*place) && key.n_max() <= quorum.n()).collect();
+    let keys: Vec<_> =
+        keys.filter(|(place, key)| !is_given(*place) && !shared.has_extra_copies(key)).collect();
     let disks: Vec<_> = shared.members().map(|(server, parts)| (server, parts.disk.census().0)).collect();
     keys.iter().find_map(|(_, key)| {
         let held: Vec<_> =
@@ -424,12 +427,12 @@ fn unreadable(shared: &Shared) -> Option<String> {
 
 /// Names a value on a server that does not own its key, if no request has asked for extra copies.
 fn surplus(shared: &Shared) -> Option<String> {
-    let copies = usize::from(COPIES);
     shared.members().find_map(|(server, parts)| {
         let (records, _) = parts.disk.census();
         let has_value = |name: &String| records.get(name).is_some_and(|record| !record.is_deleted(u64::MAX));
-        let mut keys = shared.plan.keys.iter().filter(|key| key.n_max() <= copies && has_value(&key.name));
-        let key = keys.find(|key| !shared.owners(&key.name, copies).contains(&server))?;
+        let mut keys =
+            shared.plan.keys.iter().filter(|key| !shared.has_extra_copies(key) && has_value(&key.name));
+        let key = keys.find(|key| !shared.owners(&key.name, shared.copies()).contains(&server))?;
         Some(format!("server {server} keeps {}, and is no owner", key.name))
     })
 }
@@ -444,6 +447,21 @@ fn undelivered(shared: &Shared) -> Option<String> {
 
 fn has_hints(disk: &Disk) -> bool {
     !disk.kept().is_empty()
+}
+
+/// Links between datacenters take the upper half of the latencies, and those within one the lowest quarter.
+fn set_distances(
+    sim: &Sim<'_>,
+    datacenters: &DatacenterPlan,
+    ips: &[IpAddr],
+    (least, most): (Duration, Duration),
+) {
+    for (one, other) in (0..ips.len()).flat_map(|one| (0..one).map(move |other| (one, other))) {
+        let is_far = datacenters.of_host(one) != datacenters.of_host(other);
+        let (least, most) = if is_far { (least.max(most / 2), most) } else { (least, least.max(most / 4)) };
+        sim.set_link_latency(ips[one], ips[other], least);
+        sim.set_link_max_message_latency(ips[one], ips[other], most);
+    }
 }
 
 fn register<F, Fut>(sim: &mut Sim<'static>, name: &str, program: F)
@@ -463,8 +481,21 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
             NODES,
         )
     };
-    let list = ServerList::new(addresses.iter().map(entry).collect()).expect("distinct servers");
-    let ring = Arc::new(Ring::new(list));
+    let ring_of = |servers: usize, datacenters: Option<&DatacenterPlan>| {
+        let zoned = |(server, address)| ServerEntry {
+            zone: datacenters.and_then(|plan| plan.zone(server)),
+            ..entry(address)
+        };
+        let entries = addresses.iter().take(servers).enumerate().map(zoned).collect();
+        Arc::new(Ring::new(match datacenters {
+            Some(plan) => plan.list(entries),
+            None => ServerList::new(entries).expect("distinct servers"),
+        }))
+    };
+    let ring = ring_of(servers, plan.datacenters.as_ref());
+    if let Some(DatacenterPlan { of_servers, has_only_cuts, .. }) = plan.datacenters.clone() {
+        recorder.with(|history| (history.datacenters, history.has_only_cuts) = (of_servers, has_only_cuts));
+    }
     server::tell_given(&plan, &ring, &recorder);
     let bytes_kept_ms = plan.expiry.as_ref().map_or(0, |expiry| expiry.clock_skew_ms_max);
     recorder.with(|history| history.bytes_kept_ms = bytes_kept_ms);
@@ -477,8 +508,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
     recorder.with(|history| history.servers_change = plan.members.is_some());
     recorder.with(|history| history.registers.is_scarce = plan.scarcity.is_some());
     let members = usize::from(plan.members.unwrap_or(plan.servers));
-    let first: Vec<_> = ring.servers().iter().take(members).cloned().collect();
-    let first = Arc::new(Ring::new(ServerList::new(first).expect("distinct servers")));
+    let first = ring_of(members, plan.datacenters.as_ref().filter(|plan| !plan.starts_unnamed));
     let part = |server: usize| ServerParts {
         disk: Disk::new(
             u16::try_from(server).expect("servers are counted in 16 bits"),
@@ -540,7 +570,7 @@ fn tell_owners(shared: &Shared) {
     }
 }
 
-/// Checks that every operation succeeds some time after the faults.
+/// Checks that every operation succeeds some time after the faults. Cuts between datacenters fail no local one.
 ///
 /// While the servers change, a write may go to a server that is an owner in one layout only. If that server was
 /// restarted since it last heard of the client, it cannot tell whether its earlier process has forwarded a copy, and
@@ -551,7 +581,8 @@ fn progress(history: &History) -> Vec<Violation> {
     let over = during_faults.map(|operation| operation.returned.unwrap_or(operation.deadline)).max();
     let settled = over.map_or(healed, |over| over.max(healed)) + micros(SETTLE);
     let failed = history.operations.iter().filter(|operation| {
-        operation.called > settled
+        let is_local = matches!(operation.counts[..], [Count { datacenter: Some(_), .. }]);
+        (operation.called > settled || history.has_only_cuts && is_local)
             && match operation.outcome {
                 Outcome::Written { .. } | Outcome::Read { .. } => false,
                 Outcome::Unknown if history.servers_change => false,

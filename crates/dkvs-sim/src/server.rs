@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerIndex, ServerList, ServersError};
+use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServersError};
 use dkvs_fake_disk::FakeStore;
 use futures::future::try_join;
 use tokio::time::{sleep, timeout};
@@ -67,7 +67,7 @@ pub(crate) fn tell_given(plan: &Plan, ring: &Ring, recorder: &Recorder) {
 /// The ring with which a server starts, and the addresses on it.
 fn ring_for(shared: &Shared, me: ServerIndex) -> Result<(Arc<Ring>, Vec<SocketAddr>), ServersError> {
     if shared.servers[me.as_usize()].is_alone.load(Ordering::Relaxed) {
-        let alone = ServerList::new(vec![shared.ring.servers()[me].clone()])?;
+        let alone = ServerList::new(vec![ServerEntry { zone: None, ..shared.ring.servers()[me].clone() }])?;
         return Ok((Arc::new(Ring::new(alone)), vec![shared.addresses[me.as_usize()]]));
     }
     Ok((shared.first.clone(), shared.addresses_on(&shared.first)))

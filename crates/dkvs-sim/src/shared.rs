@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::ring::Ring;
+use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex};
 use tokio::sync::Notify;
 
@@ -17,7 +18,7 @@ use crate::history::Micros;
 use crate::history::registers::{Census, Copies, Name};
 use crate::host::Host;
 use crate::network_faults::NetworkFaults;
-use crate::plan::{COPIES, Plan};
+use crate::plan::{KeyPlan, Plan};
 use crate::recorder::Recorder;
 use crate::trace::{Trace, micros, now};
 
@@ -140,7 +141,23 @@ impl Shared {
     pub(crate) fn owners(&self, key: &str, n: usize) -> Vec<ServerIndex> {
         let known = self.known();
         let number = |owner: &ServerIndex| self.ring.servers().position(&known.servers()[*owner].name);
-        known.owners_of_key(key.as_bytes(), n).iter().filter_map(number).collect()
+        let n = match self.plan.datacenters {
+            None => Some(n),
+            Some(_) if self.plan.members.is_some() || n == known.copies() => None,
+            Some(_) => Some(n / known.datacenters().len()),
+        };
+        known.holders_in(Partition::of_key(key.as_bytes()), n).filter_map(|owner| number(&owner)).collect()
+    }
+
+    /// The copies of each key on the known ring.
+    pub(crate) fn copies(&self) -> usize {
+        self.known().copies()
+    }
+
+    /// Whether some request asks for more copies than the cluster keeps.
+    pub(crate) fn has_extra_copies(&self, key: &KeyPlan) -> bool {
+        let is_nominal = self.plan.datacenters.is_some() && self.plan.members.is_some();
+        !is_nominal && key.n_max() > self.copies()
     }
 
     /// The servers on the known ring.
@@ -164,7 +181,7 @@ impl Shared {
 
     /// The owners of a register on the known ring.
     pub(crate) fn register_owners(&self, name: &Name) -> Vec<ServerIndex> {
-        self.owners(&name.key, usize::from(COPIES.min(self.plan.servers)))
+        self.owners(&name.key, self.copies())
     }
 
     pub(crate) fn register_task(&self) -> MutexGuard<'_, Option<Task>> {

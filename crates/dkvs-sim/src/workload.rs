@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dkvs::Scope;
 use futures::future::{try_join_all, try_join3};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -11,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::client::{Machine, NewValue, Recorded, Worker};
 use crate::host::Host;
-use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan};
+use crate::plan::{ExpiryPlan, KeyPlan, Mix, Plan, QuorumPlan, ScopePlan};
 use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::{micros, now};
@@ -147,7 +148,7 @@ pub(crate) async fn audit(shared: Arc<Shared>, host: Host) -> turmoil::Result {
                 worker = Worker::new(Recorded::start(shared.clone(), host, wanted).await?);
             }
             for key in &shared.plan.keys {
-                while !worker.get(key, all_of(key), AUDITOR_TIMEOUT).await {
+                while !worker.get(key, all_of(&shared, key), AUDITOR_TIMEOUT).await {
                     sleep(AUDITOR_PAUSE).await;
                 }
             }
@@ -157,7 +158,19 @@ pub(crate) async fn audit(shared: Arc<Shared>, host: Host) -> turmoil::Result {
     }
 }
 
-fn all_of(key: &KeyPlan) -> QuorumPlan {
-    let n = key.n_max();
-    QuorumPlan { n, r: n, w: n, sloppy: false }
+fn all_of(shared: &Shared, key: &KeyPlan) -> QuorumPlan {
+    let (n, known) = (key.n_max(), shared.known());
+    let most = known.layouts()[0]
+        .datacenters()
+        .iter()
+        .map(|datacenter| datacenter.copies)
+        .max()
+        .unwrap_or(known.copies());
+    let each = |own: ScopePlan| ScopePlan {
+        scope: Scope::Each,
+        has_defaults: false,
+        all: own.n.or(Some(most)),
+        ..own
+    };
+    QuorumPlan { n, r: n, w: n, sloppy: false, scoped: key.quorums[0].scoped.map(each) }
 }

@@ -75,6 +75,7 @@ impl Record {
         let mut operations = lock(&self.operations);
         let (id, called) = (operations.len(), self.now());
         operations.push(Operation {
+            counts: Vec::new(),
             id,
             client,
             key: key.to_owned(),

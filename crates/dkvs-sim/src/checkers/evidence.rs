@@ -40,6 +40,9 @@
 //! Where servers come and go, only whole disks are lost, and any server may own the key at that time. The server of a
 //! lost disk counts in no quorum until it is replaced, and then all owners hold everything. So no time is unsettled.
 //!
+//! # Datacenters
+//! Quorums overlap if they do among all owners, or in one datacenter ([`Operation::meets`]).
+//!
 //! # Sloppy requests
 //! Their quorums need not overlap with others, so [`Key::keeps`] is never true for them. Strict requests for
 //! the same key must still see each other. Stand-ins may hold the effect of a sloppy request, and a read from
@@ -184,8 +187,9 @@ pub fn in_words(op: &Operation) -> String {
     let Operation { id, client, key, n, quorum, called, .. } = op;
     let returned = op.returned.map_or("open".to_owned(), |returned| returned.to_string());
     let sloppy = if op.sloppy { ", sloppy" } else { "" };
+    let scope = if op.counts.is_empty() { String::new() } else { format!(" in {:?}", op.counts) };
     format!(
-        "{what} (#{id} of client {client}, key {key:?}, {quorum} of {n}{sloppy}, {called}..{returned} µs)"
+        "{what} (#{id} of client {client}, key {key:?}, {quorum} of {n}{scope}{sloppy}, {called}..{returned} µs)"
     )
 }
 
@@ -342,8 +346,7 @@ impl<'a> Key<'a> {
     #[must_use]
     pub fn keeps(&self, first: &Operation, second: &Operation) -> bool {
         !(first.sloppy || second.sloppy)
-            && first.n == second.n
-            && first.quorum + second.quorum > first.n
+            && first.meets(second)
             && precedes(first, second)
             && !self.is_unsettled(second)
             && !(self.spans_damage(first)

@@ -15,6 +15,7 @@
 //!   So it may have tried only once.
 //! - A coordinator's disk was emptied, restored, or (unless the level is `fsync`) cut off before a flush
 //!   since the call. Its hints are lost.
+//! - Any of this happened to a relay: another server of the owner's datacenter, when it got the write.
 //! - The same happened to the owner's own disk, or bits flipped in its record of the key. Or the record was
 //!   damaged earlier and is not repaired yet, so its content is unknown.
 //! - The budget for hints is small. This hint may not have fitted, and then only anti-entropy helps.
@@ -27,11 +28,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dkvs_core::causal::version::Dot;
 use dkvs_core::ring::servers::ServerIndex;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Write, in_words};
-use crate::history::{Damage, History};
+use crate::history::{Damage, History, Micros};
 use crate::plan::COPIES;
 use crate::trace::micros;
 
@@ -39,6 +41,9 @@ use crate::trace::micros;
 /// its disk may delay it. It has begun the write by the time of the acknowledgement, and then waits for
 /// owners as long as the client's own timeout.
 pub(crate) const HINTED: Duration = Duration::from_secs(1);
+
+/// The time for which a coordinator then waits for another datacenter.
+const CROSSED: Duration = Duration::from_secs(2);
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let history = evidence.history;
@@ -50,12 +55,19 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
             let numbered_by =
                 dots.iter().map(|dot| history.coordinators.get(&dot.actor.incarnation).copied());
             let Some(coordinators) = numbered_by.collect::<Option<BTreeSet<_>>>() else { continue };
-            let copies = if history.servers_change { usize::from(COPIES) } else { owners.len() };
+            let copies = if history.servers_change && history.datacenters.is_empty() {
+                usize::from(COPIES)
+            } else {
+                owners.len()
+            };
             let is_lost = |&server| may_have_kept_nothing(history, server, write);
             if dots.is_empty() || coordinators.iter().any(is_lost) {
                 continue;
             }
-            let owners = owners.iter().take(copies);
+            let owners = owners
+                .iter()
+                .take(copies)
+                .filter(|&&owner| !may_have_lost_relay(history, owner, key, write, &dots));
             for owner in owners.filter(|&&owner| !is_excused(history, owner, &coordinators, key, write)) {
                 let record = history.quiet_disks.get(owner).and_then(|disk| disk.get(key.name));
                 let knows = record.is_some_and(|record| dots.iter().any(|&&dot| record.vv().covers(dot)));
@@ -75,13 +87,38 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
 fn may_have_kept_nothing(history: &History, coordinator: ServerIndex, write: &Write<'_>) -> bool {
     let (called, deadline) = (write.op.called, write.op.deadline);
     let begun = write.op.returned.unwrap_or(deadline);
-    let until = begun + (deadline - called) + micros(HINTED);
+    let far = if history.datacenters.is_empty() { Duration::ZERO } else { CROSSED };
+    may_have_ended(history, coordinator, called, begun + (deadline - called) + micros(HINTED + far))
+}
+
+/// Whether another server of the owner's datacenter may have taken the write for it, and not passed it on.
+fn may_have_lost_relay(
+    history: &History,
+    owner: ServerIndex,
+    key: &Key<'_>,
+    write: &Write<'_>,
+    dots: &[&Dot],
+) -> bool {
+    let datacenter = |server: ServerIndex| history.datacenters.get(server.as_usize());
+    let is_beside =
+        |server| server != owner && datacenter(server).is_some() && datacenter(server) == datacenter(owner);
+    let mut beside =
+        history.stored.iter().filter(|((server, name), _)| name == key.name && is_beside(*server));
+    beside.any(|(&(relay, _), stored)| {
+        let has_it = stored.iter().any(|stored| dots.iter().any(|&&dot| stored.vv.covers(dot)));
+        let is_lost = is_excused(history, owner, &BTreeSet::from([relay]), key, write);
+        // A hint may bring the write again at any later time.
+        has_it && (is_lost || may_have_ended(history, relay, write.op.called, Micros::MAX))
+    })
+}
+
+fn may_have_ended(history: &History, holder: ServerIndex, called: Micros, until: Micros) -> bool {
     let full_disks = history.full_disks.iter().filter(|_| history.background_is_scarce);
     history
         .ends
         .iter()
         .chain(full_disks)
-        .any(|&(server, from, to)| server == coordinator && from <= until && to >= called)
+        .any(|&(server, from, to)| server == holder && from <= until && to >= called)
 }
 
 fn is_excused(

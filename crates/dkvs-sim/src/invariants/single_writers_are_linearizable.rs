@@ -75,8 +75,11 @@ fn qualifies(key: &Key<'_>) -> bool {
     });
     let acknowledged = || key.writes.iter().filter(|write| write.is_acknowledged());
     let overlaps = |read: &Read<'_>| {
-        let n = read.op.n;
-        2 * read.op.quorum > n && acknowledged().all(|write| read.op.quorum + write.op.quorum > n)
+        key.reads
+            .iter()
+            .map(|read| read.op)
+            .chain(acknowledged().map(|write| write.op))
+            .all(|op| read.op.meets(op))
     };
     let mut asked = key.writes.iter().map(|write| write.op.n).chain(key.reads.iter().map(|read| read.op.n));
     let n = asked.next();

@@ -3,7 +3,8 @@
 //!
 //! 1. A strict answer names no stand-in. Every answer names as many servers as its quorum needs, each once.
 //!    The named owners own the key for the requested N, and the stand-ins do not. Each stand-in stands in for
-//!    another owner, which the answer does not name.
+//!    another owner, which the answer does not name. With datacenters this holds for each quorum of the scope, and an
+//!    owner outside the scope may stand in.
 //! 2. When a put or delete was answered, each named owner had written it to its own record, and each stand-in
 //!    to a hint for its owner. An owner is excused if bits had flipped in its record of the key, because its
 //!    writes are not recorded until the repair.
@@ -22,7 +23,7 @@ use dkvs_core::ring::servers::ServerIndex;
 
 use super::Findings;
 use crate::checkers::evidence::{Evidence, Fate, Key, Write, in_words};
-use crate::history::{Counted, Damage, History, Operation};
+use crate::history::{Count, Counted, Damage, History, Operation};
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let history = evidence.history;
@@ -55,11 +56,22 @@ fn adds_up(history: &History, op: &Operation, Counted { owners, stand_ins }: &Co
     let servers: BTreeSet<_> = owners.iter().chain(stand_ins.iter().map(|(server, _)| server)).collect();
     let slots: BTreeSet<_> = owners.iter().chain(stand_ins.iter().map(|(_, owner)| owner)).collect();
     let named = owners.len() + stand_ins.len();
+    let is_in = |count: &Count, server: &ServerIndex| {
+        count.datacenter.is_none_or(|it| history.datacenters[server.as_usize()] == it)
+    };
+    let is_in_scope = |server| {
+        (history.datacenters.is_empty() || op.counts.iter().any(|count| is_in(count, server)))
+            && all.contains(server)
+    };
     (op.sloppy || stand_ins.is_empty())
         && (servers.len(), slots.len()) == (named, named)
         && named >= op.quorum
+        && op
+            .counts
+            .iter()
+            .all(|count| slots.iter().filter(|owner| is_in(count, owner)).count() >= count.quorum)
         && slots.into_iter().all(|owner| all.contains(owner))
-        && stand_ins.iter().all(|(server, _)| !all.contains(server))
+        && stand_ins.iter().all(|(server, _)| !is_in_scope(server))
 }
 
 fn was_held(

@@ -5,8 +5,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{host, server, shuffled};
-use crate::faults::{Fault, NetworkFault};
+use super::{QUIET, host, server, shuffled};
+use crate::faults::{Fault, NetworkFault, Strike};
 use crate::host::Host;
 use crate::network_faults::Conditions;
 use crate::plan::Plan;
@@ -72,6 +72,22 @@ pub(super) fn one_way(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
 pub(super) fn split(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
     let (a, b): (Vec<Host>, Vec<Host>) = machines(plan).into_iter().partition(|_| random.random_bool(0.5));
     cut(between(&a, &b), random)
+}
+
+/// Now and then one datacenter loses all others. Its clients stay with it.
+pub(super) fn between_datacenters(plan: &Plan, random: &mut StdRng) -> Vec<Strike> {
+    let Some(datacenters) = &plan.datacenters else { return Vec::new() };
+    let count = random.random_range(usize::from(datacenters.has_only_cuts)..=3);
+    let strike = |_| {
+        let alone = random.random_range(0..datacenters.copies.len());
+        let (a, b): (Vec<Host>, Vec<Host>) =
+            machines(plan).into_iter().partition(|&host| datacenters.of_host(host) == alone);
+        let [at, lasts] = [1.0, 0.6].map(|most| plan.chaos.mul_f64(random.random_range(0.0..most)));
+        Some(Strike { at: QUIET + at, lasts, fault: cut(between(&a, &b), random)? })
+    };
+    let mut strikes: Vec<_> = (0..count).filter_map(strike).collect();
+    strikes.sort_by_key(|strike| strike.at);
+    strikes
 }
 
 /// Two halves. One server reaches both.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use super::ScopePlan;
 use crate::seed::pick;
 
 /// The names of clients' keys begin with this.
@@ -66,6 +67,8 @@ pub struct QuorumPlan {
     pub w: usize,
     /// Whether other servers may stand in for them.
     pub sloppy: bool,
+    /// With datacenters. `n` then counts the owners in all of them, and `r` and `w` apply in the scope.
+    pub scoped: Option<ScopePlan>,
 }
 
 impl KeyPlan {
@@ -88,8 +91,10 @@ pub(super) fn key(number: usize, servers: u16, workers: usize, damage: bool, ran
         r: random.random_range(1..=n),
         w: random.random_range(w_min.min(n)..=n),
         sloppy: false,
+        scoped: None,
     };
-    let majority = QuorumPlan { n, r: n / 2 + 1, w: (n / 2 + 1).max(w_min.min(n)), sloppy: false };
+    let majority =
+        QuorumPlan { n, r: n / 2 + 1, w: (n / 2 + 1).max(w_min.min(n)), sloppy: false, scoped: None };
     let quorums = match random.random_range(0..10) {
         0..=5 => vec![majority],
         6 | 7 => vec![quorum(n, random)],

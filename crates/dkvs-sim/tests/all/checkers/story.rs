@@ -101,6 +101,7 @@ impl Story {
         let key = self.key.clone();
         let deadline = called + 1_000_000;
         let op = Operation {
+            counts: Vec::new(),
             id,
             client: 1,
             key,
