@@ -38,14 +38,15 @@ def free_port() -> int:
 class Server:
     """A dkvs-server with both front ends."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, host: str = "127.0.0.1") -> None:
+        self.host = host
         self.port, self.redis, self.http = free_port(), free_port(), free_port()
         self.directory, self.data = directory, directory / f"data-{self.port}"
 
     def start(self, programs: Path, settings: str) -> None:
         config = self.directory / f"{self.port}.toml"
         config.write_text(
-            f'listen = "127.0.0.1:{self.port}"\nredis = "127.0.0.1:{self.redis}"\nhttp = "127.0.0.1:{self.http}"\n'
+            f'listen = "{self.host}:{self.port}"\nredis = "127.0.0.1:{self.redis}"\nhttp = "127.0.0.1:{self.http}"\n'
             f'data_dir = "{self.data}"\n{settings}'
         )
         command = [str(programs / "dkvs-server"), "--config", str(config)]

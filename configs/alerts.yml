@@ -158,6 +158,16 @@ groups:
             It differs from those of the other servers by more than 500 ms. Registers use their time meanwhile, but a
             second wrong clock could end locks early. Synchronize it, as by NTP.
 
+      - alert: DkvsDatacenterLags
+        expr: max by (datacenter) (dkvs_datacenter_lag_seconds) > 60
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "The datacenter {{ $labels.datacenter }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            It may lack writes of that age, which would be lost with the datacenter that made them. Check the link
+            to {{ $labels.datacenter }}, and its servers. dkvs-client status shows who is behind whom.
+
       - alert: DkvsHintsGrow
         expr: min_over_time(dkvs_hint_bytes[1h]) > 0 and delta(dkvs_hint_bytes[1h]) > 0
         for: 10m

@@ -16,6 +16,7 @@ tests:
       - { series: 'dkvs_commit_age_seconds{instance="a", server="a"}', values: '0x120' }
       - { series: 'dkvs_hint_bytes{instance="a", server="a", peer="b"}', values: '0x60 100+100x10 0x50' }
       - { series: 'dkvs_agreed_age_seconds{instance="a", server="a", peer="b"}', values: '10x120' }
+      - { series: 'dkvs_datacenter_lag_seconds{server="a", datacenter="us"}', values: '0.1x97 60+60x2 0.1x20' }
       - { series: 'dkvs_converges_seconds{instance="a", server="a"}', values: '20x120' }
       - { series: 'dkvs_disk_free_bytes{instance="a", server="a"}', values: '1000x120' }
       - { series: 'dkvs_disk_free_bytes_min{instance="a", server="a"}', values: '100x120' }
@@ -26,6 +27,7 @@ tests:
       - { series: 'dkvs_register_commands_total{server="a", outcome="unknown"}', values: '0+1x120' }
       - { series: 'dkvs_redis_refused_commands_total{instance="a", command="incr"}', values: '5x120' }
     alert_rule_test:
+      - { eval_time: 100m, alertname: DkvsDatacenterLags }
       - { eval_time: 100m, alertname: DkvsNoMetrics }
       - { eval_time: 100m, alertname: DkvsServerDown }
       - { eval_time: 100m, alertname: DkvsPeerUnreachable }
@@ -137,3 +139,14 @@ tests:
           - { labels: '{alertname="DkvsDb0Differs", server="m"}', value: 1 }
           - { labels: '{alertname="DkvsVoteWithheld", server="v"}', value: 1 }
           - { labels: '{alertname="DkvsOtherCluster", server="w"}', value: 1 }
+
+  - name: a cut between datacenters
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_datacenter_lag_seconds{server="a", datacenter="us"}', values: '0+60x20' }
+      - { series: 'dkvs_datacenter_lag_seconds{server="b", datacenter="us"}', values: '0+60x20' }
+    promql_expr_test:
+      - expr: count by (datacenter) (ALERTS{alertname="DkvsDatacenterLags", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{datacenter="us"}', value: 1 }

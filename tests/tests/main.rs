@@ -41,6 +41,7 @@ mod chaos;
 mod corruption;
 mod crash;
 mod credentials;
+mod datacenters;
 mod deprecated;
 mod disk_full;
 mod durability;

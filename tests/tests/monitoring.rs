@@ -12,6 +12,8 @@ use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::Process;
 use dkvs_tests::tools::has_tool;
 
+use crate::datacenters::Datacenters;
+
 const CONFIGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs");
 
 /// Reads a text in both formats, and prints the number of samples.
@@ -155,7 +157,8 @@ fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     while !status().to_lowercase().contains(r#"[{"command":"incr","count":1,"reason":"quorum_keys"}]"#) {
         assert!(start.elapsed() < dkvs_tests::PATIENCE, "no refused command in {}", status());
     }
-    let metrics = metrics(front_ends[0], "");
+    let datacenters = Datacenters::start(directory.path());
+    let metrics = metrics(front_ends[0], "") + &metrics(datacenters.http[0], "");
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c| !is_name(c)).map(str::to_owned);

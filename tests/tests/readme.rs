@@ -14,11 +14,12 @@ use dkvs_tests::{PATIENCE, free_ports};
 
 const README: &str = include_str!("../../README.md");
 /// Pages with commands between backquotes.
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     README,
     include_str!("../../docs/backup.md"),
     include_str!("../../docs/cli.md"),
     include_str!("../../docs/consistency.md"),
+    include_str!("../../docs/datacenters.md"),
     include_str!("../../docs/operations.md"),
     include_str!("../../docs/performance.md"),
     include_str!("../../docs/registers.md"),

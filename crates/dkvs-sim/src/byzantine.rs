@@ -350,6 +350,7 @@ impl Byzantine {
         }
         let op = OpId { client: 7, sequence: 7 };
         let (body, context) = (PutBody::Tombstone, None);
+        let scoped = self.shared.ring.has_datacenters().then(Scoped::default);
         let put = Put {
             ring,
             key,
@@ -365,7 +366,7 @@ impl Byzantine {
             sloppy: false,
             written: None,
         };
-        if let Some(answer) = self.ask(to, Request::Client(ClientRequest::Put(put))).await {
+        if let Some(answer) = self.ask(to, Request::Client(ClientRequest::put(put, scoped))).await {
             let is_refused = matches!(
                 answer,
                 Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::WrongRing { .. })))

@@ -141,10 +141,7 @@ impl Run {
             _ => "auditor".into(),
         };
         let ips: Vec<IpAddr> = (0..=auditor).map(|host| sim.lookup(name(host))).collect();
-        if let Some(datacenters) = &plan.datacenters {
-            set_distances(&sim, datacenters, &ips, plan.latency);
-        }
-        let shared = Arc::new(shared(plan, ips, trace, recorder));
+        let shared = Arc::new(shared(plan, ips.clone(), trace, recorder));
         for host in 0..=auditor {
             let shared = shared.clone();
             register(&mut sim, &name(host), move || {
@@ -160,6 +157,9 @@ impl Run {
                     }
                 }
             });
+        }
+        if let Some(datacenters) = &shared.plan.datacenters {
+            set_distances(&sim, datacenters, &ips, shared.plan.latency);
         }
         Self {
             world: World::new(sim, shared.clone()),

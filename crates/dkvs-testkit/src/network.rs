@@ -3,16 +3,24 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_net::Socket;
-use tokio::io::{DuplexStream, duplex};
-use tokio::sync::Notify;
-use tokio::time::sleep;
-use tokio_util::io::InspectWriter;
+use futures::StreamExt;
+use tokio::io::{AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::io::{InspectWriter, ReaderStream};
 
 const LATENCY: Duration = Duration::from_millis(1);
+
+/// The buffer of a connection, in bytes.
+const STREAM_LEN: usize = 1 << 16;
+
+/// The writes that a far connection has under way at most.
+const CHUNKS_MAX: usize = 1 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
@@ -22,6 +30,9 @@ pub enum Link {
     NoTcp,
     /// Datagrams that leave now take this long.
     Slow(Duration),
+    /// Like `Slow`, also for connections that open now. They stall while the link is cut. All bytes count as
+    /// [far](Network::far_bytes).
+    Far(Duration),
 }
 
 #[derive(Debug, Default)]
@@ -31,6 +42,8 @@ pub struct Network {
     /// How often each address has sent datagrams.
     sends: Mutex<BTreeMap<SocketAddr, usize>>,
     sent: Arc<Mutex<Sent>>,
+    far_bytes: AtomicUsize,
+    link_changes: Notify,
 }
 
 /// All traffic so far. A message is a datagram, a new TCP connection, or a write to one.
@@ -71,9 +84,10 @@ impl Network {
         Port { network: self.clone(), address, inbox }
     }
 
-    /// Sets both directions of a link. Open TCP connections are unaffected.
+    /// Sets both directions of a link. Open TCP connections are unaffected, unless they are [far](Link::Far).
     pub fn set(&self, a: SocketAddr, b: SocketAddr, link: Link) {
         lock(&self.links).extend([((a, b), link), ((b, a), link)]);
+        self.link_changes.notify_waiters();
     }
 
     pub fn sends(&self, from: SocketAddr) -> usize {
@@ -84,16 +98,63 @@ impl Network {
         *lock(&self.sent)
     }
 
+    /// The bytes that have crossed far links so far.
+    pub fn far_bytes(&self) -> usize {
+        self.far_bytes.load(Ordering::Relaxed)
+    }
+
+    fn link(&self, from: SocketAddr, to: SocketAddr) -> Link {
+        lock(&self.links).get(&(from, to)).copied().unwrap_or(Link::Whole)
+    }
+
+    /// The two ends of a far connection.
+    fn far_ends(
+        self: &Arc<Self>,
+        pair: (SocketAddr, SocketAddr),
+        latency: Duration,
+    ) -> (DuplexStream, DuplexStream) {
+        let ((ours, near), (far, theirs)) = (duplex(STREAM_LEN), duplex(STREAM_LEN));
+        let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
+        tokio::spawn(self.clone().carry(pair, latency, from_near, to_far));
+        tokio::spawn(self.clone().carry(pair, latency, from_far, to_near));
+        (ours, theirs)
+    }
+
+    async fn carry(
+        self: Arc<Self>,
+        (a, b): (SocketAddr, SocketAddr),
+        latency: Duration,
+        from: ReadHalf<DuplexStream>,
+        mut to: WriteHalf<DuplexStream>,
+    ) -> io::Result<()> {
+        let (sent, mut under_way) = mpsc::channel(CHUNKS_MAX);
+        tokio::spawn(async move {
+            let mut chunks = ReaderStream::with_capacity(from, STREAM_LEN);
+            while let Some(Ok(bytes)) = chunks.next().await
+                && sent.send((Instant::now() + latency, bytes)).await.is_ok()
+            {}
+        });
+        while let Some((due, bytes)) = under_way.recv().await {
+            sleep_until(due).await;
+            while self.link(a, b) == Link::Cut {
+                self.link_changes.notified().await;
+            }
+            self.far_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+            to.write_all(&bytes).await?;
+        }
+        to.shutdown().await
+    }
+
     fn counted(&self, stream: DuplexStream) -> Stream {
         let sent = self.sent.clone();
         InspectWriter::new(stream, Box::new(move |bytes| lock(&sent).add(bytes)))
     }
 
     fn way(&self, from: SocketAddr, to: SocketAddr) -> io::Result<(Arc<Inbox>, Duration)> {
-        let latency = match lock(&self.links).get(&(from, to)) {
-            None | Some(Link::Whole | Link::NoTcp) => Some(LATENCY),
-            Some(Link::Slow(latency)) => Some(*latency),
-            Some(Link::Cut) => None,
+        let latency = match self.link(from, to) {
+            Link::Whole | Link::NoTcp => Some(LATENCY),
+            Link::Slow(latency) | Link::Far(latency) => Some(latency),
+            Link::Cut => None,
         };
         let inbox = lock(&self.inboxes).get(&to).cloned();
         inbox.zip(latency).ok_or(io::ErrorKind::HostUnreachable.into())
@@ -111,6 +172,9 @@ impl Socket for Port {
         *lock(&self.network.sends).entry(self.address).or_default() += 1;
         bytes.chunks(segment_len).for_each(|datagram| lock(&self.network.sent).add(datagram));
         let (inbox, latency) = self.network.way(self.address, to)?;
+        if let Link::Far(_) = self.network.link(self.address, to) {
+            self.network.far_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        }
         let datagrams: Vec<_> =
             bytes.chunks(segment_len).map(|bytes| (self.address, bytes.to_vec())).collect();
         tokio::spawn(async move {
@@ -137,10 +201,15 @@ impl Socket for Port {
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Stream> {
         lock(&self.network.sent).add(&[]);
-        if lock(&self.network.links).get(&(self.address, to)) == Some(&Link::NoTcp) {
-            std::future::pending::<()>().await;
-        }
-        let ((inbox, _), (ours, theirs)) = (self.network.way(self.address, to)?, duplex(1 << 16));
+        let (ours, theirs) = match self.network.link(self.address, to) {
+            Link::NoTcp => std::future::pending().await,
+            Link::Far(latency) => {
+                sleep(2 * latency).await;
+                self.network.far_ends((self.address, to), latency)
+            }
+            Link::Whole | Link::Cut | Link::Slow(_) => duplex(STREAM_LEN),
+        };
+        let (inbox, _) = self.network.way(self.address, to)?;
         lock(&inbox.streams).push_back((theirs, self.address));
         inbox.news.notify_waiters();
         Ok(self.network.counted(ours))

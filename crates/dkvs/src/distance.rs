@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Endpoint, Socket};
+use dkvs_net::{Answered, CallOptions, Endpoint, Socket};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::{ClientRequest, ReadMany};
 use tokio::time::Instant;
@@ -51,6 +51,13 @@ struct Measured {
     /// No measurement begins before this.
     due: Instant,
     pause: Duration,
+}
+
+/// A server's answer to a probe. A lesser one says more about its distance.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Probed {
+    is_busy: bool,
+    pub(crate) took: Duration,
 }
 
 impl Distances {
@@ -160,9 +167,10 @@ impl<S: Socket> Client<S> {
         let Some(before) = snapshot.distances.begin(server, now) else { return };
         let probed = self.probe(snapshot, server, (before * 9 / 8).max(NEAR));
         let distances = Arc::clone(&snapshot.distances);
-        self.window(QuorumKind::Read)
-            .runtime
-            .spawn(async move { distances.end(server, probed.await, Instant::now()) });
+        self.window(QuorumKind::Read).runtime.spawn(async move {
+            let idle = probed.await.filter(|probed| !probed.is_busy);
+            distances.end(server, idle.map(|probed| probed.took), Instant::now());
+        });
     }
 
     /// Measures the round trip to a server, as [`quickest`] does.
@@ -171,7 +179,7 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         server: ServerIndex,
         expected: Duration,
-    ) -> impl Future<Output = Option<Duration>> + use<S> {
+    ) -> impl Future<Output = Option<Probed>> + use<S> {
         let (endpoint, timeout, to) = (self.endpoint().clone(), self.timeout(), snapshot.address_of(server));
         let probe =
             ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
@@ -179,26 +187,27 @@ impl<S: Socket> Client<S> {
     }
 }
 
-/// The quickest of a few probes, or the first that takes less than `expected`. `None` if the server is silent or busy.
+/// The quickest of a few probes, or the first that takes less than `expected`. `None` if the server is silent.
 async fn quickest<S: Socket>(
     endpoint: &Endpoint<S>,
     to: SocketAddr,
     probe: ReadMany,
     timeout: Duration,
     expected: Duration,
-) -> Option<Duration> {
+) -> Option<Probed> {
     let request = Request::Client(ClientRequest::ReadMany(probe));
-    let mut least = Duration::MAX;
+    let mut best = None;
     for _ in 0..PROBES_MAX {
         let began = Instant::now();
         let answered = endpoint.ask(to, &request, CallOptions::until(began + timeout)).await;
-        answered.ok().filter(|answered| !answered.is_busy)?;
-        least = least.min(began.elapsed());
-        if least < expected {
+        let Ok(Answered { is_busy, .. }) = answered else { break };
+        let probed = Probed { is_busy, took: began.elapsed() };
+        best = Some(best.map_or(probed, |best| probed.min(best)));
+        if is_busy || probed.took < expected {
             break;
         }
     }
-    Some(least)
+    best
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl<S: Socket> Client<S> {
         let contact = contacts.iter().find_map(|name| ring.datacenter_of(ring.servers().position(name)?));
         let preferred = contact.unwrap_or_default();
         let probe = |(datacenter, server)| async move {
-            let took = self.probe(snapshot, server, NEAR).await?;
+            let took = self.probe(snapshot, server, NEAR).await?.took;
             Some((if took < NEAR { Duration::ZERO } else { took }, datacenter != preferred, datacenter))
         };
         let probes: FuturesUnordered<_> = probed(snapshot).map(probe).collect();

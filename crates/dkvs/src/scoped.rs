@@ -62,8 +62,9 @@ impl Snapshot {
     ) -> Vec<ServerIndex> {
         let (ring, partition) = (&*self.ring, Partition::of_key(key));
         let mut owners = self.owners_in_scope(partition, chosen);
-        owners.sort_by_key(|&owner| !ring.stays(owner));
         self.nearest_first(&mut owners);
+        // A coordinator that leaves cannot finish its last puts.
+        owners.sort_by_key(|&owner| !ring.stays(owner));
         if let Some(at) =
             owners.iter().position(|owner| local.contains(owner)).filter(|_| !ring.is_changing())
         {

@@ -148,7 +148,7 @@ For a new disk in the same server, name it twice:
         name: String,
         /// Its servers. Those of one host share a zone. For other zones, use 'cluster set'
         #[arg(required = true, value_name = "IP PORT")]
-        servers: Vec<String>,
+        members: Vec<String>,
         /// Its copies of each key [default: the cluster's N]
         #[arg(long, value_name = "COUNT", value_parser = count::<usize>)]
         copies: Option<usize>,
@@ -311,12 +311,11 @@ impl ClusterOp {
             ClusterCommand::Replace { server, with_ip, with_port, .. } => {
                 server.name().and_then(|_| name(with_ip, with_port)).map(drop)
             }
-            ClusterCommand::AddDatacenter { servers, .. } if servers.len() % 2 == 1 => {
+            ClusterCommand::AddDatacenter { members, .. } if members.len() % 2 == 1 => {
                 Err(Failure::Usage("each server is IP PORT or HOST:PORT, and one lacks its port".into()))
             }
-            ClusterCommand::Recover { lost: servers, .. } | ClusterCommand::AddDatacenter { servers, .. } => {
-                names(servers).map(drop)
-            }
+            ClusterCommand::Recover { lost: servers, .. }
+            | ClusterCommand::AddDatacenter { members: servers, .. } => names(servers).map(drop),
             ClusterCommand::Status { .. }
             | ClusterCommand::RemoveMachine { .. }
             | ClusterCommand::ReplaceMachine { .. }

@@ -233,8 +233,8 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
             machines::replace(latest, host, with_host)
         }
         ClusterCommand::NameDatacenter { name } => dkvs::datacenters::name(latest, name),
-        ClusterCommand::AddDatacenter { name, servers, copies } => {
-            datacenters::add(latest, name, &names(servers)?, *copies)
+        ClusterCommand::AddDatacenter { name, members, copies } => {
+            datacenters::add(latest, name, &names(members)?, *copies)
         }
         ClusterCommand::RemoveDatacenter { name, lost: false, .. } => dkvs::datacenters::remove(latest, name),
         ClusterCommand::RemoveDatacenter { name, lost: true, .. } => {

@@ -94,6 +94,9 @@ const FAR_GAP_MAX: u16 = 256;
 /// Runs, and messages with hashes, that are under way to another datacenter.
 const FAR_AT_ONCE: usize = 16;
 
+/// The records that a run pulls from another datacenter to learn which side is ahead.
+const SAMPLE_LEN: usize = 5;
+
 /// The time between the first rounds with two peers. All servers may start at once.
 const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
 
@@ -171,6 +174,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
                 records: Records::new(has_failed),
                 unwanted: &unwanted,
                 has_left_out: Cell::new(false),
+                is_ahead: Cell::new(None),
             };
             // Boxed, because each peer has such a task, and most of them sleep.
             let (began, ended) = (Instant::now(), Box::pin(round.run()).await);
@@ -236,6 +240,9 @@ struct Round<'a, S: Socket, T> {
     unwanted: &'a RefCell<Unwanted>,
     /// Whether a record was skipped because one side could not send or accept it.
     has_left_out: Cell<bool>,
+    /// Whether this server had the newer record of most keys that it has last pulled from a far peer. Hashes do not
+    /// tell which of two records is newer, and a wrong guess sends a value across twice.
+    is_ahead: Cell<Option<bool>>,
 }
 
 impl<S: Socket, T: Store> Round<'_, S, T> {
@@ -357,7 +364,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
 
     /// Finds and repairs the differing keys in a range of partitions.
     async fn compare_keys(&self, first: Partition, until: Partition) -> Result<(), Halt> {
-        let mut after = start_of(first);
+        let (mut after, mut has_pushed) = (start_of(first), false);
         loop {
             if self.records.places.is_closed() {
                 return Err(Halt::Over);
@@ -378,9 +385,18 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             if let Some(registers) = self.registers {
                 self.settle_all(registers, &Vec::from_iter(yours.union(&theirs).cloned())).await?;
             } else {
-                let (both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
+                let (mut both, only_theirs): (Vec<Bytes>, Vec<Bytes>) = theirs.iter().cloned().partition(has);
                 self.send_all(yours.difference(&theirs).cloned().collect()).await?;
                 self.bring_all(only_theirs).await?;
+                if self.pair.is_far && self.is_ahead.get().is_none() {
+                    self.exchange_both(both.split_off(both.len().saturating_sub(SAMPLE_LEN))).await?;
+                }
+                if self.is_ahead.get() == Some(true) && !has_pushed && !both.is_empty() {
+                    // The same keys are compared again, so that only those are pulled which still differ.
+                    self.send_all(both).await?;
+                    has_pushed = true;
+                    continue;
+                }
                 self.exchange_both(both).await?;
             }
             if last.is_empty() {
@@ -390,7 +406,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
                 let refusal = Refusal::Invalid("nothing compared".into());
                 return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));
             }
-            after = last;
+            (after, has_pushed) = (last, false);
         }
     }
 

@@ -65,7 +65,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
 
     /// Leaves both servers with the merges of their records.
     pub(super) async fn exchange_both(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
-        if !self.pair.is_far {
+        if !self.pair.is_far || keys.is_empty() {
             return self.exchange_each(&keys).await;
         }
         let mut theirs = BTreeMap::new();
@@ -73,12 +73,13 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
             theirs.extend(read_record(record).map(|record| (key.clone(), EntryHash::of(key, &record))));
         };
         self.bring_and_note(&keys, note).await?;
-        let mut newer = Vec::new();
+        let (mut newer, pulled) = (Vec::new(), keys.len());
         for key in keys {
             if theirs.get(&key) != Some(&self.owners.replica.fetch(&key).await?.fingerprint()) {
                 newer.push(key);
             }
         }
+        self.is_ahead.set(Some(2 * newer.len() > pulled));
         self.send_all(newer).await
     }
 

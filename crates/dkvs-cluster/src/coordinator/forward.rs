@@ -28,6 +28,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         &self,
         put: &Put,
         scoped: Scoped,
+        w: u16,
         owners: &[ServerIndex],
         times: Times,
         lease: &Lease,
@@ -102,6 +103,6 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             tried.push((owner, part));
         }
         let parts = tried.iter().map(|(owner, part)| (*owner, Part::Failed(part)));
-        Err(InVain { failure: missed(put.w, parts, Vec::new(), times), end: route.end() })
+        Err(InVain { failure: missed(w, parts, Vec::new(), times), end: route.end() })
     }
 }

@@ -147,9 +147,10 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         let (mut hint_for, mut in_vain) = (None, None);
         if !slots.has(me) {
             let owners: Vec<ServerIndex> = slots.owners().collect();
+            let w = number(quorums.total(Quorum::w));
             let passing =
-                self.stopping.run_until_cancelled(self.forward(&put, scoped, &owners, times, &lease));
-            let unknown = || missed(put.w, std::iter::empty(), Vec::new(), times);
+                self.stopping.run_until_cancelled(self.forward(&put, scoped, w, &owners, times, &lease));
+            let unknown = || missed(w, std::iter::empty(), Vec::new(), times);
             match passing.await.ok_or_else(unknown)? {
                 Ok(done) => {
                     answer(client, done);

@@ -2,6 +2,7 @@
 
 mod all_schedules;
 mod clock_tables;
+mod datacenters;
 mod entry_stories;
 mod failure_detector_stories;
 mod paxos;

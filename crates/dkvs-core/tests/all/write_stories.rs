@@ -4,10 +4,13 @@
 use std::collections::BTreeSet;
 
 use dkvs_core::causal::version::{Actor, Dot};
-use dkvs_core::quorum::slots::Slots;
+use dkvs_core::quorum::scope::{Numbers, Quorums, Scope, Scoped};
+use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::write::{Write, WriteStep};
-use dkvs_core::quorum::{Answer, Progress};
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::quorum::{Answer, Progress, Quorum};
+use dkvs_core::ring::position::{Partition, Position};
+use dkvs_core::ring::servers::{self, ServerIndex};
+use dkvs_core::ring::{Node, Ring};
 
 use crate::story::{name, names, number, play, server};
 
@@ -345,6 +348,35 @@ const STORIES: &[(&str, &str)] = &[
         D acks                          -> answer ok from A D
     ",
     ),
+    // ------------------------------------------------------------------------------------------- datacenters
+    (
+        "the record crosses once, and the relay answers for its datacenter",
+        "
+        A puts to A B C and D E F     -> merge B, merge C, relay D
+        A acks                        ->
+        B acks                        ->
+        C acks                        ->
+        the relay names D F           -> answer ok from A B C D F, done
+    ",
+    ),
+    (
+        "the owners behind a relay that fails are asked directly",
+        "
+        D is down                     ->
+        A puts to A B C and D E F     -> merge B, merge C, relay E
+        E fails                       -> merge D, merge F, hint E
+    ",
+    ),
+    (
+        "an owner is asked directly if the relay names too few",
+        "
+        A puts to A B C and D E F     -> merge B, merge C, relay D
+        A acks                        ->
+        B acks                        ->
+        the relay names D             -> merge E, merge F
+        F acks                        -> answer ok from A B D F
+    ",
+    ),
 ];
 
 #[test]
@@ -371,9 +403,31 @@ struct Put {
 impl Put {
     /// `[blindly] to A B C [| D E], W = 2`
     fn new(coordinator: ServerIndex, words: &[&str]) -> Self {
+        if words.contains(&"and") {
+            return Self::in_two_datacenters(coordinator);
+        }
         let is_blind = words.first() == Some(&"blindly");
         let (slots, w) = Self::owners(coordinator, &words[usize::from(is_blind)..]);
         Self { coordinator, write: Write::new(slots, w, coordinator, is_blind) }
+    }
+
+    /// `to A B C and D E F`, in the scope `each`.
+    fn in_two_datacenters(coordinator: ServerIndex) -> Self {
+        let list = servers::parse("a 1 1 eu/\nb 1 1 eu/\nc 1 1 eu/\nd 1 1 us/\ne 1 1 us/\nf 1 1 us/", "")
+            .expect("a list");
+        let node = |byte: u8| Node {
+            token: Position::from_bytes([byte + 1; 20]),
+            server: ServerIndex::new(byte.into()),
+        };
+        let ring = Ring::with_tokens(list, (0..6).map(node).collect());
+        let scoped = Scoped { scope: Scope::Each, home: Some(0) };
+        let quorums = Quorums::of(&ring, scoped, Numbers::default(), None).expect("default quorums");
+        let first = Partition::all().next().expect("a partition");
+        let slots = Slots::of(&ring, first, &quorums, None).relayed_from(scoped.home);
+        Self {
+            coordinator,
+            write: Write::new(slots, Needed::in_counts(&quorums, Quorum::w), coordinator, false),
+        }
     }
 
     /// `to A B C [| D E], W = 2`
@@ -399,6 +453,9 @@ impl Put {
                 self.tell(rest);
             }
             ["others", "may", "stand", "in"] => write.impatient(),
+            ["the", "relay", "names", holders @ ..] => {
+                write.relayed(&Vec::from_iter(holders.iter().copied().map(server)), &[]);
+            }
             ["second", "event"] => write.second_event_made(),
             ["second", "event", "fails"] => write.second_event_failed(()),
             ["servers", "change", rest @ ..] => {

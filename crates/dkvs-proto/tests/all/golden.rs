@@ -1,5 +1,6 @@
 //! All messages and formats must match `tests/vectors.txt`, so that no library upgrade changes them unnoticed.
 
+mod datacenters;
 mod front_ends;
 mod registers;
 
@@ -669,9 +670,16 @@ fn to_hex(bytes: &[u8]) -> String {
 #[test]
 fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
     let mut vectors = vectors();
-    for golden in [messages(), layouts(), registers::messages(), registers::layouts(), front_ends::messages()]
-        .into_iter()
-        .flatten()
+    for golden in [
+        messages(),
+        layouts(),
+        registers::messages(),
+        registers::layouts(),
+        front_ends::messages(),
+        datacenters::messages(),
+    ]
+    .into_iter()
+    .flatten()
     {
         let name = golden.name();
         let bytes = match golden {
@@ -687,7 +695,12 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
 #[test]
 fn the_vectors_read_back() {
     let vectors = vectors();
-    for golden in messages().into_iter().chain(registers::messages()).chain(front_ends::messages()) {
+    for golden in messages()
+        .into_iter()
+        .chain(registers::messages())
+        .chain(front_ends::messages())
+        .chain(datacenters::messages())
+    {
         match golden {
             Golden::Request(name, request) => {
                 let read = Request::decode(request.encode().0, &vectors[name]);
@@ -731,13 +744,13 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 9),
+        ("client_request", Kind::ClientRequest, "", 11),
         ("client_answer", Kind::ClientAnswer, "", 9),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 18),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 20),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
-        ("replica_answer", Kind::ReplicaAnswer, "", 13),
-        ("admin_request", Kind::AdminRequest, "", 11),
-        ("admin_answer", Kind::AdminAnswer, "", 12),
+        ("replica_answer", Kind::ReplicaAnswer, "", 15),
+        ("admin_request", Kind::AdminRequest, "", 13),
+        ("admin_answer", Kind::AdminAnswer, "", 14),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

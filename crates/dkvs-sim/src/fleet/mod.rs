@@ -14,7 +14,7 @@ use dkvs::{Client, ClientConfig};
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName};
+use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, Zone};
 use dkvs_net::EndpointConfig;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_storage::Start;
@@ -31,6 +31,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// Virtual nodes of each server. Each server and each client has a ring of its own, and all must fit in memory.
 const NODES: u32 = 8;
 
+/// Between datacenters.
+pub const ROUND_TRIP: Duration = Duration::from_millis(80);
+
 /// The ports of a machine.
 const SERVER: u16 = 1;
 const FRONT_END: u16 = 2;
@@ -40,6 +43,9 @@ pub struct Fleet {
     /// Counts the traffic.
     pub network: Arc<Network>,
     first: Arc<Ring>,
+    /// Changes the settings of servers that start from now on.
+    pub tune: fn(&mut ServerConfig),
+    sites: Vec<String>,
     clock: Clock,
     running: BTreeMap<u16, Process>,
     seed: u64,
@@ -61,10 +67,28 @@ struct Clock(Instant);
 /// # Errors
 /// If they do not start, or the story fails.
 pub fn run<A>(count: u16, story: impl AsyncFnOnce(&mut Fleet) -> Result<A>) -> Result<A> {
+    run_in(&[], count, story)
+}
+
+/// Like [`run`], for servers at the sites that `sites` names by their numbers. Different sites are a [`ROUND_TRIP`]
+/// apart. The first `count` servers form the cluster; if they have several sites, those are its datacenters.
+///
+/// # Errors
+/// If they do not start, or the story fails.
+pub fn run_in<A>(sites: &[&str], count: u16, story: impl AsyncFnOnce(&mut Fleet) -> Result<A>) -> Result<A> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
     LocalSet::new().block_on(&runtime, async {
-        let (first, clock) = (ring(0..count)?, Clock(Instant::now()));
-        let mut fleet = Fleet { network: Arc::default(), first, clock, running: BTreeMap::new(), seed: 0 };
+        let has_several = sites.iter().take(count.into()).any(|site| *site != sites[0]);
+        let mut fleet = Fleet {
+            network: Arc::default(),
+            first: ring(0..count, if has_several { sites } else { &[] })?,
+            tune: |_| {},
+            sites: sites.iter().map(|&site| site.into()).collect(),
+            clock: Clock(Instant::now()),
+            running: BTreeMap::new(),
+            seed: 0,
+        };
+        fleet.link_sites(Link::Far(ROUND_TRIP / 2));
         for server in 0..count {
             fleet.start(server, None).await?;
         }
@@ -89,13 +113,13 @@ impl Fleet {
         self.seed += 2;
         let count = u16::try_from(self.first.servers().len())?;
         let listed = if number < count { 0..count } else { number..number + 1 };
-        let ring = if number < count { self.first.clone() } else { ring(listed.clone())? };
+        let ring = if number < count { self.first.clone() } else { ring(listed.clone(), &[])? };
         let addresses: Vec<_> = listed.map(|server| address(server, SERVER)).collect();
         let (me, clock) = (ring.servers().position(&name(number)).context("it is listed")?, self.clock);
         let endpoint = EndpointConfig { is_simulated: true, ..EndpointConfig::default() };
         let redis = dkvs_redis::Config::default();
         let inbox = redis.inbox.clone();
-        let config = ServerConfig {
+        let mut config = ServerConfig {
             endpoint: endpoint.clone(),
             is_original: true,
             front_end: Some(Arc::new(move |ask| inbox.ask(ask))),
@@ -107,6 +131,7 @@ impl Fleet {
                 self.seed,
             )?
         };
+        (self.tune)(&mut config);
         let start = if disk.is_some() { Start::Unclean } else { Start::New };
         let (port, disk) = (self.network.port(address(number, SERVER)), Arc::new(disk.unwrap_or_default()));
         let server = Server::start(port, disk.clone(), start, Vec::new(), config).await?;
@@ -151,6 +176,20 @@ impl Fleet {
         }
     }
 
+    /// Sets all links between different sites.
+    pub fn link_sites(&self, link: Link) {
+        let ports = || {
+            (0..)
+                .zip(&self.sites)
+                .flat_map(|(server, site)| [SERVER, FRONT_END].map(|port| (address(server, port), site)))
+        };
+        for (one, site) in ports() {
+            ports()
+                .filter(|(_, other)| *other != site)
+                .for_each(|(other, _)| self.network.set(one, other, link));
+        }
+    }
+
     /// The client of a running server's front end.
     #[must_use]
     pub fn client(&self, server: u16) -> &Client<Port> {
@@ -192,7 +231,9 @@ fn address(server: u16, port: u16) -> SocketAddr {
     (Ipv4Addr::new(198, 18, high, low), port).into()
 }
 
-fn ring(servers: std::ops::Range<u16>) -> Result<Arc<Ring>> {
-    let entries = servers.map(|server| ServerEntry::new(name(server), NODES));
+fn ring(servers: std::ops::Range<u16>, datacenters: &[&str]) -> Result<Arc<Ring>> {
+    let zone = |server: u16| Zone::in_datacenter(datacenters.get(usize::from(server))?, None);
+    let entries =
+        servers.map(|server| ServerEntry { zone: zone(server), ..ServerEntry::new(name(server), NODES) });
     Ok(Arc::new(Ring::new(ServerList::new(entries.collect())?)))
 }

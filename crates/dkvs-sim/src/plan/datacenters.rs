@@ -65,10 +65,13 @@ impl DatacenterPlan {
         let servers = copies.iter().enumerate().flat_map(|(datacenter, &copies)| {
             std::iter::repeat_n(datacenter, copies + usize::from(random.random_bool(spare)))
         });
+        let of_servers = servers.collect();
+        let (is_told, has_only_cuts) = (random.random_bool(0.8), !changes && random.random_bool(0.15));
         Self {
-            of_servers: servers.collect(),
-            is_told: random.random_bool(0.8),
-            has_only_cuts: !changes && random.random_bool(0.15),
+            of_servers,
+            // Some runs have links so quick that no datacenter is nearer than another.
+            is_told: is_told || has_only_cuts,
+            has_only_cuts,
             starts_unnamed: changes && random.random_bool(0.3),
             copies,
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 const SERVERS: u16 = 30;
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn ask(redis: &mut DuplexStream, command: &str) -> Result<String> {
+pub(crate) async fn ask(redis: &mut DuplexStream, command: &str) -> Result<String> {
     redis.write_all(format!("{command}\r\n").as_bytes()).await?;
     let mut reply = Vec::with_capacity(1 << 16);
     redis.read_buf(&mut reply).await?;

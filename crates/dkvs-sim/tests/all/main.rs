@@ -2,6 +2,7 @@
 //! any moment.
 
 mod checkers;
+mod datacenters;
 mod determinism;
 mod distance;
 mod fleet;

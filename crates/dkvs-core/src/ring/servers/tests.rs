@@ -125,8 +125,26 @@ fn every_other_error_names_its_line_and_what_was_expected() {
         ("\n127.0.0.1 1234 # 5", "line 2: COUNT is missing in \"127.0.0.1 1234\"; expected IP PORT COUNT"),
         ("127.0.0.1 1234 1 x y", "line 1: surplus field \"y\" after ZONE; expected IP PORT COUNT [ZONE]"),
         (
-            "127.0.0.1 1234 1 rack/7",
-            "line 1: ZONE is \"rack/7\"; allowed are 1 to 32 letters, digits, dots, hyphens and underscores",
+            "127.0.0.1 1234 1 eu/rack/7",
+            "line 1: ZONE is \"eu/rack/7\"; allowed are 1 to 32 letters, digits, dots, hyphens and underscores, also \
+             after a datacenter and a slash",
+        ),
+        (
+            "a 1 1 rack\nb 1 1 eu/rack",
+            "line 2: a:1 is in no datacenter, and another server is in eu; give each a zone such as eu/ or eu/rack-1",
+        ),
+        (
+            "a 1 1 eu/\nb 1 1 us/\ncopies asia=1",
+            "line 3: there is no datacenter \"asia\"; choose one of eu, us",
+        ),
+        (
+            "copies eu=2\na 1 1 eu/",
+            "line 1: eu cannot keep 2 copies of each key; allowed are 1 to 1, the number of its servers: add servers \
+             there, or set its copies, as in `copies eu=1`",
+        ),
+        (
+            "a 1 1 eu/\ncopies eu=1 eu=1",
+            "line 2: found \"eu=1\"; expected DATACENTER=COPIES, once for each datacenter",
         ),
         (
             "127.0.0.1 1234 1\n\n127.0.0.1 1235 1\n127.0.0.1 01234 2\n",

@@ -42,6 +42,19 @@ fn a_get_that_has_not_heard_of_an_acknowledged_put_is_caught() {
 }
 
 #[test]
+fn a_get_must_find_a_put_exactly_if_the_table_of_scopes_says_so() {
+    let [eu, us, each, global]: [&[_]; 4] = [&[Some(0)], &[Some(1)], &[Some(0), Some(1)], &[None]];
+    for (get, finds) in
+        [(eu, vec![eu, each]), (each, vec![eu, us, each, global]), (global, vec![global, each])]
+    {
+        for put in [eu, us, each, global] {
+            let story = Story::of("scopes").put(1).dot("A1").counting_in(put).get("", "").counting_in(get);
+            if finds.contains(&put) { story.breaks(CLAIM) } else { story.keeps(CLAIM) }
+        }
+    }
+}
+
+#[test]
 fn a_blind_put_that_was_over_replaces_nothing() {
     let story = |title| Story::of(title).put(1).dot("A1").put(2).dot("B1").get("1", "A1 B1");
     story("an old put that comes back on a later one").breaks(CLAIM);

@@ -23,7 +23,8 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
 use dkvs_replica::Target;
 use dkvs_sim::history::{
-    Action, ClockState, Counted, Damage, Given, History, Life, Operation, Outcome, Reaped, Stored, ValueId,
+    Action, ClockState, Count, Counted, Damage, Given, History, Life, Operation, Outcome, Reaped, Stored,
+    ValueId,
 };
 use dkvs_sim::invariants;
 
@@ -201,6 +202,18 @@ impl Story {
     /// Sets the W or R of the last operation.
     pub(crate) fn quorum(mut self, quorum: usize) -> Self {
         self.last().quorum = quorum;
+        self
+    }
+
+    /// Gives the last operation the default quorums of a scope, with three copies in each of two datacenters.
+    pub(crate) fn counting_in(mut self, datacenters: &[Option<usize>]) -> Self {
+        let count = |&datacenter: &Option<usize>| {
+            let n = if datacenter.is_some() { 3 } else { 6 };
+            Count { datacenter, n, quorum: n / 2 + 1 }
+        };
+        let op = self.last();
+        op.counts = datacenters.iter().map(count).collect();
+        (op.n, op.quorum) = (6, op.counts.iter().map(|count| count.quorum).sum());
         self
     }
 

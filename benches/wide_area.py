@@ -1,0 +1,90 @@
+"""Two network namespaces with a slow link between them. It needs root, `ip` and /dev/net/tun.
+
+Each has one address, on a TUN device. A process carries the IP packets from one device to the other, so UDP and TCP
+meet the same delay, and a cut loses packets as a real one does.
+"""
+
+import collections
+import contextlib
+import ctypes
+import fcntl
+import multiprocessing
+import os
+import select
+import struct
+import subprocess
+import time
+from collections.abc import Iterator
+
+CLONE_NEWNET = 0x4000_0000
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x4004_54CA, 0x0001, 0x1000
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def check(result: int) -> None:
+    if result != 0:
+        raise OSError(ctypes.get_errno(), "network namespaces need root")
+
+
+def current_namespace() -> int:
+    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+
+
+@contextlib.contextmanager
+def coming_back() -> Iterator[None]:
+    """Returns this thread to its namespace in the end."""
+    before = current_namespace()
+    try:
+        yield
+    finally:
+        check(LIBC.setns(before, CLONE_NEWNET))
+        os.close(before)
+
+
+class Site:
+    """One end of the link."""
+
+    def __init__(self, address: str, peer: str) -> None:
+        self.address = address
+        with coming_back():
+            check(LIBC.unshare(CLONE_NEWNET))
+            self.namespace = current_namespace()
+            self.device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+            fcntl.ioctl(self.device, TUNSETIFF, struct.pack("16sH", b"far", IFF_TUN | IFF_NO_PI))
+            steps = f"link set lo up\naddress add {address} peer {peer} dev far\nlink set far up txqueuelen 20000\n"
+            subprocess.run(["ip", "-batch", "-"], input=steps, text=True, check=True)
+
+    @contextlib.contextmanager
+    def inside(self) -> Iterator[None]:
+        """Sockets and processes that this thread makes meanwhile belong to the site."""
+        with coming_back():
+            check(LIBC.setns(self.namespace, CLONE_NEWNET))
+            yield
+
+
+class Link:
+    """Its values may be changed at any time."""
+
+    def __init__(self, round_trip_s: float) -> None:
+        self.sites = Site("10.1.0.1", "10.2.0.1"), Site("10.2.0.1", "10.1.0.1")
+        self.round_trip_s = multiprocessing.RawValue(ctypes.c_double, round_trip_s)
+        self.is_cut = multiprocessing.RawValue(ctypes.c_bool, False)
+        # In both directions together, with all headers from IP on.
+        self.carried_bytes = multiprocessing.RawValue(ctypes.c_int64, 0)
+        self.carrier = multiprocessing.get_context("fork").Process(target=self.carry, daemon=True)
+        self.carrier.start()
+
+    def carry(self) -> None:
+        one, other = (site.device for site in self.sites)
+        queue: collections.deque[tuple[float, int, bytes]] = collections.deque()
+        while True:
+            wait_s = max(queue[0][0] - time.monotonic(), 0) if queue else None
+            ready, _, _ = select.select([one, other], [], [], wait_s)
+            for source in ready:
+                packet = os.read(source, 1 << 16)
+                if not self.is_cut.value:
+                    self.carried_bytes.value += len(packet)
+                    queue.append((time.monotonic() + self.round_trip_s.value / 2, one + other - source, packet))
+            while queue and queue[0][0] <= time.monotonic():
+                _, target, packet = queue.popleft()
+                os.write(target, packet)
