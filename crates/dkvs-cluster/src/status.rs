@@ -48,9 +48,10 @@ pub(crate) struct Status<S: Socket, T> {
 
 impl<S: Socket, T: Store> Status<S, T> {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
-        let (request, is_aware) = match request {
-            AdminRequest::Aware(request) => (request.into(), true),
-            request => (request, false),
+        let (request, is_aware) = if let AdminRequest::Aware(request) = request {
+            (request.into(), true)
+        } else {
+            (request, false)
         };
         match request {
             AdminRequest::Ring

@@ -4,6 +4,7 @@
 //! datagrams and stalls connections, as a real one does. Other clients reach all servers directly.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -83,10 +84,10 @@ impl Proxy {
     async fn carry_datagrams(self) {
         let mut callers = BTreeMap::<SocketAddr, Arc<Port>>::new();
         receive(&self.port, |caller, datagram| {
-            if !callers.contains_key(&caller) {
+            if let Entry::Vacant(new) = callers.entry(caller) {
                 let Ok(port) = Port::for_calls(&[self.server]).map(Arc::new) else { return };
                 tokio::spawn(self.clone().carry_answers(port.clone(), caller));
-                callers.insert(caller, port);
+                new.insert(port);
             }
             self.send_late(&callers[&caller], self.server, datagram);
         })

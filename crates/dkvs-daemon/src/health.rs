@@ -85,10 +85,9 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     };
     ensure!(health.state.is_ready(), "{}", health.describe(address));
     // A server that waits for its cluster already counts as filling, but has no ring to tell.
-    let has_ring = match ask(AdminRequest::Ring).await? {
-        Answer::Admin(AdminAnswer::Refused(refusal)) => refusal.needs_datacenters(),
-        answer => matches!(answer, Answer::Admin(AdminAnswer::Ring(_))),
-    };
+    let answer = ask(AdminRequest::Ring).await?;
+    let has_ring = matches!(answer, Answer::Admin(AdminAnswer::Ring(_)))
+        || matches!(answer, Answer::Admin(AdminAnswer::Refused(refusal)) if refusal.needs_datacenters());
     ensure!(has_ring, "{address} has not joined its cluster yet");
     Ok(health.state)
 }

@@ -1,6 +1,7 @@
 //! The datacenters in `status`.
 
 use dkvs::datacenters::Datacenter;
+use dkvs::types::Placed;
 use dkvs::{Ring, ServerHealth};
 use serde::Serialize;
 
@@ -29,7 +30,7 @@ impl DatacenterJson {
         let of = |name: &String| {
             let there =
                 || ring.servers().iter().zip(reports).filter(|(entry, _)| entry.datacenter() == Some(name));
-            let mut listed = ring.layouts().iter().rev().flat_map(|layout| layout.datacenters());
+            let mut listed = ring.layouts().iter().rev().flat_map(Placed::datacenters);
             let lags = reports.iter().flat_map(|report| &report.lags).filter(|lag| lag.datacenter == *name);
             Self {
                 name: name.clone(),

@@ -274,7 +274,7 @@ impl Worker {
         if self.recorded.home() != at_call {
             let (counts, needed) = self.counts(quorum, number, None);
             self.recorded.shared.recorder.with(|history| {
-                (history.operations[id].counts, history.operations[id].quorum) = (counts, needed)
+                (history.operations[id].counts, history.operations[id].quorum) = (counts, needed);
             });
         }
     }

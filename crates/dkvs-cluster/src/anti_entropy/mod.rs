@@ -192,7 +192,7 @@ pub(crate) async fn run<S: Socket, T: Store>(
             match ended {
                 Ok(Ended::Agreed | Ended::Repaired(0)) => has_reason = false,
                 Ok(Ended::Repaired(_)) => {
-                    (has_reason, pause) = (true, if pair.is_far { RETRY } else { AFTER_REPAIR })
+                    (has_reason, pause) = (true, if pair.is_far { RETRY } else { AFTER_REPAIR });
                 }
                 Ok(Ended::Later) => (has_reason, pause) = (true, RETRY),
                 Err(halt) => {

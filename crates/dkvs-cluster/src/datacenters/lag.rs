@@ -127,7 +127,7 @@ impl Lags {
         let (since, noted) = (self.ms(since), self.ms(Instant::now()));
         self.with(datacenter, |lag| match &mut lag.unsure {
             Some(unsure) if unsure.compared.is_empty() => {
-                (unsure.oldest, unsure.noted) = (unsure.oldest.min(since), noted)
+                (unsure.oldest, unsure.noted) = (unsure.oldest.min(since), noted);
             }
             unsure => {
                 let oldest = unsure.as_ref().map_or(since, |unsure| unsure.oldest.min(since));

@@ -64,7 +64,7 @@ impl Inbox {
             match self.answer(&peers, &address, ask) {
                 Either::Left(answer) => drop(caller.send(answer)),
                 Either::Right(counts) => {
-                    drop(tokio::spawn(async { caller.send(FrontEndAnswer::Counts(counts.await)) }))
+                    drop(tokio::spawn(async { caller.send(FrontEndAnswer::Counts(counts.await)) }));
                 }
             }
         }

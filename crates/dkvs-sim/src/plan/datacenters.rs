@@ -187,7 +187,7 @@ impl Plan {
         let mut counts: Vec<_> = match scoped.scope {
             Local => named.filter(|(datacenter, _)| *datacenter == home).map(count).collect(),
             Each => named.map(count).collect(),
-            _ => vec![all],
+            Global | _ => vec![all],
         };
         if self.members.is_none() {
             let needed = counts.iter().map(|count| count.quorum).sum::<usize>().max(fewest);
