@@ -113,6 +113,7 @@ fn an_operator_names_a_datacenter_adds_one_and_goes_on_without_the_first() {
 
     assert!(in_us("cluster remove-datacenter eu --lost --yes").contains("still answers"));
     eu.kill(&eu.all());
+    assert!(in_us("--scope each get before").ends_with("read from one datacenter: --scope local\n"));
     assert!(in_us("cluster remove-datacenter eu --lost").contains("--yes"));
     change(&in_us, "remove-datacenter eu --lost --yes");
     assert_eq!(in_us("--scope each get before"), "0: OK v\n");

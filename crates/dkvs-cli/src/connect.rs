@@ -9,6 +9,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use dkvs_core::limits::RECORD_LEN_MAX;
 
 use crate::args::Common;
 use crate::credential;
-use crate::failure::Failure;
+use crate::failure::{Failure, READS_CROSS};
 use crate::input::check_path;
 use crate::output::note;
 use crate::printable::counted;
@@ -55,6 +56,8 @@ impl Cluster {
         if let Some(scope) = common.scope {
             client = client.in_scope(scope);
         }
+        let reads_cross = client.ring().datacenters().len() > 1 && client.scope() != dkvs::Scope::Local;
+        READS_CROSS.store(reads_cross, Ordering::Relaxed);
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
         let (timeout, value_len_max) = (common.timeout, config(common).value_len_max);

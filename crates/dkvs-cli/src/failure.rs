@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use dkvs::register::{CommandError, OperationId, RegisterError};
@@ -178,12 +179,17 @@ fn wrong_ring(error: &dkvs::Error, from: &str) -> String {
     format!("{error}; the client has its list of servers from {from}{hint}")
 }
 
+/// Whether the reads of this process wait for several datacenters.
+pub(crate) static READS_CROSS: AtomicBool = AtomicBool::new(false);
+
 fn with_advice(error: &dkvs::Error) -> String {
     if let dkvs::Error::Unavailable(report) = error
         && report.kind == QuorumKind::Read
         && report.acked() > 0
     {
-        if report.acked() >= report.needed {
+        if READS_CROSS.load(Ordering::Relaxed) {
+            return format!("{error}. Start the others, or read from one datacenter: --scope local");
+        } else if report.acked() >= report.needed {
             return format!(
                 "{error}. A server that is being filled does not count yet: start the others, or wait"
             );

@@ -290,9 +290,10 @@ fn in_datacenters(
         let copies =
             if random.random_bool(0.7) { plan.copies[datacenter] } else { random.random_range(1..=3) };
         own.insert((*name).into(), copies.clamp(copies_min, there.len()));
+        let nodes = if random.random_bool(0.2) { NODES / 2 } else { NODES };
         entries.extend(there.into_iter().map(|server| ServerEntry {
             zone: plan.zone(server),
-            ..ServerEntry::new(name_of(shared, server).clone(), NODES)
+            ..ServerEntry::new(name_of(shared, server).clone(), nodes)
         }));
     }
     let copies = usize::from(COPIES);
@@ -308,7 +309,7 @@ fn goal(shared: &Shared, view: &View, random: &mut StdRng) -> Result<Layout, Ser
     let is_ready = |server: &Host| !shared.servers[*server].must_empty.load(Ordering::Relaxed);
     let mut ready: Vec<Host> = (0..shared.servers.len()).filter(is_ready).collect();
     if let Some(plan) = &shared.plan.datacenters {
-        let is_enough = |goal: &Layout| goal.servers.len() >= usize::from(shared.plan.members_min());
+        let is_enough = |goal: &Layout| goal.all_copies() >= usize::from(COPIES);
         return Ok(in_datacenters(shared, plan, view, &ready, random)
             .filter(is_enough)
             .unwrap_or_else(|| view.goal().clone()));

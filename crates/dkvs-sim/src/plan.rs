@@ -455,7 +455,7 @@ impl Plan {
     /// The least number of members, if servers come and go.
     pub(crate) fn members_min(&self) -> u16 {
         if self.datacenters.is_some() {
-            return 2;
+            return COPIES;
         }
         let n_max = self.keys.iter().map(KeyPlan::n_max).max().unwrap_or(1);
         u16::try_from(n_max).expect("a key has fewer copies than there are servers").max(COPIES)

@@ -159,7 +159,7 @@ impl Run {
             });
         }
         if let Some(datacenters) = &shared.plan.datacenters {
-            set_distances(&sim, datacenters, &ips, shared.plan.latency);
+            set_distances(&sim, datacenters, &ips, &shared.plan);
         }
         Self {
             world: World::new(sim, shared.clone()),
@@ -449,16 +449,17 @@ fn has_hints(disk: &Disk) -> bool {
     !disk.kept().is_empty()
 }
 
-/// Links between datacenters take the upper half of the latencies, and those within one the lowest quarter.
-fn set_distances(
-    sim: &Sim<'_>,
-    datacenters: &DatacenterPlan,
-    ips: &[IpAddr],
-    (least, most): (Duration, Duration),
-) {
+/// Links between datacenters take the longer latencies. Those within one keep some jitter: without it, two servers that
+/// retry in step can keep one of them out of a full admission queue forever.
+fn set_distances(sim: &Sim<'_>, datacenters: &DatacenterPlan, ips: &[IpAddr], plan: &Plan) {
+    let (least, most) = plan.latency;
     for (one, other) in (0..ips.len()).flat_map(|one| (0..one).map(move |other| (one, other))) {
         let is_far = datacenters.of_host(one) != datacenters.of_host(other);
-        let (least, most) = if is_far { (least.max(most / 2), most) } else { (least, least.max(most / 4)) };
+        let (least, most) = if is_far {
+            (least.max(most / 4), most)
+        } else {
+            (least, (most / 5).max(least + 3 * plan.tick).min(most))
+        };
         sim.set_link_latency(ips[one], ips[other], least);
         sim.set_link_max_message_latency(ips[one], ips[other], most);
     }

@@ -250,8 +250,15 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             let Some(next) = next else { break };
             coordinator = next;
             let Sent { put, made, write, times, .. } = &mut sent;
-            let quorums = coordinator
-                .quorums_again(put.asked, put.scoped.moved(&put.ring, &coordinator.owners.peers.ring));
+            let ring = &coordinator.owners.peers.ring;
+            if ring.has_datacenters()
+                && !put.ring.has_datacenters()
+                && usize::from(put.asked.0) == put.ring.copies()
+            {
+                // Without datacenters a client spells the cluster's N out. A smaller datacenter is to get no extra copy.
+                put.asked.0 = 0;
+            }
+            let quorums = coordinator.quorums_again(put.asked, put.scoped.moved(&put.ring, ring));
             put.terms.copies = quorums.extra();
             let (slots, me) =
                 (coordinator.slots(&put.key, &quorums, put.is_sloppy), coordinator.owners.peers.me);

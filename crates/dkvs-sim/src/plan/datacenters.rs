@@ -5,7 +5,7 @@ use dkvs_core::ring::servers::{OwnCopies, ServerEntry, ServerList, Zone};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{Plan, QuorumPlan};
+use super::{COPIES, Plan, QuorumPlan};
 use crate::history::Count;
 use crate::host::Host;
 use crate::seed::{self, pick};
@@ -124,11 +124,19 @@ impl Plan {
                     (false, false, false, true);
             }
         }
+        if let Some(scarcity) = &mut self.scarcity {
+            // Each far server may keep a link open.
+            scarcity.server.streams_max += datacenters.of_servers.len();
+        }
         if self.members.is_some() {
+            // With fewer owners, one corrupt copy stops a register, and one lost disk the membership.
+            let may_be_alone = datacenters.copies[0] >= usize::from(COPIES);
+            datacenters.starts_unnamed &= may_be_alone;
+            let fewest = if may_be_alone { 1 } else { 2 };
             let first = if datacenters.starts_unnamed {
                 1
             } else {
-                random.random_range(1..=datacenters.copies.len())
+                random.random_range(fewest..=datacenters.copies.len())
             };
             self.members = u16::try_from((0..first).map(|it| datacenters.servers_in(it)).sum::<usize>()).ok();
         }

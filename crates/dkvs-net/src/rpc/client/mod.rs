@@ -126,7 +126,7 @@ impl Copies {
     /// The error for a refusal by the server. The refusal holds only for its current process.
     pub(crate) fn refused(&self) -> CallError {
         CallError::Overloaded {
-            repeated: self.whole > 1 || self.unanswered_on_stream || self.was_executed,
+            repeated: self.whole > 1 || self.unanswered_on_stream || self.elsewhere || self.was_executed,
             is_busy: self.is_busy,
         }
     }

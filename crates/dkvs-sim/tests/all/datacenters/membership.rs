@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use dkvs::cluster::Layout;
 use dkvs::{Client, Error, Scope, datacenters};
-use dkvs_sim::fleet::{Fleet, name, run_in};
+use dkvs_sim::fleet::{Fleet, ROUND_TRIP, name, run_in};
 use dkvs_testkit::network::{Link, Port};
 use tokio::time::{Instant, sleep};
 
@@ -131,6 +131,32 @@ fn half_of_the_servers_go_on_without_a_destroyed_datacenter_which_serves_nobody_
         assert_eq!(value(&client, "local").await?, None);
         let own = fleet.client(US).get("local").await;
         assert!(!own.is_ok_and(|got| got.latest().is_some()));
+        Ok(())
+    })
+}
+
+#[test]
+fn registers_take_the_round_trips_that_the_manual_names() -> Result<()> {
+    run(async |fleet| {
+        for (copies_in_us, expected) in [(3, [[1, 1], [2, 1]]), (2, [[0, 0], [1, 1]])] {
+            if copies_in_us < 3 {
+                change(fleet, |layout| datacenters::copies(layout, &[("us".into(), copies_in_us)].into()))
+                    .await?;
+            }
+            let mut seen = Vec::new();
+            for home in [EU, US] {
+                let register = fleet.client(home).register(1, "counter");
+                // The first change prepares.
+                register.add(1).await?;
+                let change = timed(register.add(1)).await?;
+                sleep(SECOND).await;
+                seen.push(
+                    [change, timed(register.get()).await?]
+                        .map(|time| time.as_millis() / ROUND_TRIP.as_millis()),
+                );
+            }
+            assert_eq!(seen, expected, "{copies_in_us} copies in us");
+        }
         Ok(())
     })
 }

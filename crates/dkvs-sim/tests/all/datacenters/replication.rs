@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use dkvs::Scope;
-use dkvs_sim::fleet::{Fleet, name};
+use dkvs_sim::fleet::{Fleet, name, run_in};
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
@@ -68,6 +68,26 @@ fn after_a_cut_a_write_crosses_once_with_hints_and_without() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn in_large_datacenters_too_a_write_crosses_once_to_each_after_a_cut() -> Result<()> {
+    let each = 10;
+    let sites: Vec<_> =
+        ["eu", "us", "asia"].into_iter().flat_map(|site| std::iter::repeat_n(site, each)).collect();
+    run_in(&sites, sites.len().try_into()?, async |fleet| {
+        fleet.link_sites(Link::Cut);
+        load(fleet.client(EU), 0..KEYS).await?;
+        sleep(20 * SECOND).await;
+        fleet.link_sites(FAR);
+        let before = fleet.network.far_bytes();
+        sleep(20 * SECOND).await;
+        let crossings = (fleet.network.far_bytes() - before) as f64 / (2 * KEYS * VALUE_LEN) as f64;
+        let statuses = fleet.client(EU).statuses(SECOND).await.1;
+        assert_eq!(statuses.iter().flatten().map(|status| status.keys).sum::<u64>(), 9 * KEYS as u64);
+        assert!(crossings < 1.5, "{crossings}");
+        Ok(())
+    })
 }
 
 #[test]
