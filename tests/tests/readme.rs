@@ -19,10 +19,10 @@ const PAGES: [&str; 8] = [
     include_str!("../../docs/backup.md"),
     include_str!("../../docs/cli.md"),
     include_str!("../../docs/consistency.md"),
-    include_str!("../../docs/datacenters.md"),
     include_str!("../../docs/operations.md"),
     include_str!("../../docs/performance.md"),
     include_str!("../../docs/registers.md"),
+    include_str!("../../docs/datacenters.md"),
 ];
 const HTTP: &str = include_str!("../../docs/http.md");
 
