@@ -117,6 +117,13 @@ fn an_operator_names_a_datacenter_adds_one_and_goes_on_without_the_first() {
     assert!(in_us("cluster remove-datacenter eu --lost").contains("--yes"));
     change(&in_us, "remove-datacenter eu --lost --yes");
     assert_eq!(in_us("--scope each get before"), "0: OK v\n");
+
+    assert_eq!(in_us("delete before"), "0: OK\n");
+    eu.start(&eu.all());
+    until("1: FAIL\nnot found", || in_eu("get before"));
+    assert!(in_us(&format!("export --from {first} late.jsonl")).starts_with("0: OK"));
+    assert!(in_us("import late.jsonl").starts_with("0: OK"));
+    assert_eq!(in_us("get before"), "0: OK v\n");
 }
 
 #[test]

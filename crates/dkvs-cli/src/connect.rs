@@ -19,6 +19,7 @@ use dkvs::{
     QuorumKind, ServerList, servers,
 };
 use dkvs_core::limits::RECORD_LEN_MAX;
+use dkvs_core::ring::servers::{ServerEntry, ServerName};
 
 use crate::args::Common;
 use crate::credential;
@@ -58,6 +59,16 @@ impl Cluster {
         }
         let reads_cross = client.ring().datacenters().len() > 1 && client.scope() != dkvs::Scope::Local;
         READS_CROSS.store(reads_cross, Ordering::Relaxed);
+        Self::of(client, common)
+    }
+
+    /// One server by itself, whatever its ring is.
+    pub(crate) async fn of_server(common: &Common, server: &ServerName) -> Result<Self, Failure> {
+        let list = ServerList::new(vec![ServerEntry::new(server.clone(), 1)]).expect("one server is a list");
+        Self::of(Client::with_servers(list, config_with_credential(common)?).await?, common)
+    }
+
+    fn of(client: Client, common: &Common) -> Result<Self, Failure> {
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
         let (timeout, value_len_max) = (common.timeout, config(common).value_len_max);

@@ -94,6 +94,10 @@ pub(crate) enum BulkOp {
         /// The file to write, or - for stdout
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
+        /// Write only the keys on this server's disk, also if it has left its cluster. Each has its latest value, without
+        /// times
+        #[arg(long, value_name = "HOST:PORT")]
+        from: Option<dkvs::ServerName>,
     },
     /// Read keys and values from a file, or from a running Redis
     #[command(after_help = IMPORT_HELP)]

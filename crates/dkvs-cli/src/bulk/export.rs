@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dkvs::register::DATABASES;
-use dkvs::{Bytes, Partition};
+use dkvs::{Bytes, Entry, Partition, ServerIndex, ServerName};
 use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesOrdered;
@@ -30,6 +30,8 @@ pub(super) struct Export {
     cluster: Cluster,
     /// The databases that have registers. `None` if the export goes on without a majority, and cannot tell.
     databases: Option<Vec<u8>>,
+    /// Whether it has the copies of one server, and reads no quorum.
+    is_of_server: bool,
 }
 
 /// The line of a key that has been read.
@@ -118,8 +120,14 @@ pub(super) fn ago(ms: u64) -> String {
 }
 
 impl Export {
-    pub(super) async fn open(common: &Common) -> Result<Self, Failure> {
-        Self::of(Cluster::open(common).await?, common, "export").await
+    pub(super) async fn open(common: &Common, server: Option<&ServerName>) -> Result<Self, Failure> {
+        let Some(server) = server else {
+            return Self::of(Cluster::open(common).await?, common, "export").await;
+        };
+        note(
+            "this export has the latest value of each key on one server: no other siblings, expiries or registers",
+        );
+        Ok(Self { cluster: Cluster::of_server(common, server).await?, databases: None, is_of_server: true })
     }
 
     /// `op` is the operation that the user has typed.
@@ -141,14 +149,15 @@ impl Export {
                 return Err(error.into());
             }
         };
-        Ok(Self { cluster, databases })
+        Ok(Self { cluster, databases, is_of_server: false })
     }
 
     pub(super) fn origin(&self, started: u64) -> Origin {
         let has_registers = self.databases.as_ref().is_some_and(|databases| !databases.is_empty());
         let origin = Origin::of(&self.cluster.client.ring(), started, has_registers);
         let quorum = self.cluster.client.quorum(None, None, None);
-        let may_lack_keys = quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
+        let may_lack_keys =
+            self.is_of_server || quorum.is_ok_and(|quorum| quorum.r() + quorum.w() <= quorum.n());
         Origin { registers_left_out: self.databases.is_none(), may_lack_keys, ..origin }
     }
 
@@ -177,7 +186,11 @@ impl Export {
                 progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
                 write(&line)
             };
-            read_all(&self.cluster, start, take).await?;
+            if self.is_of_server {
+                scan(&self.cluster, start.partition, take).await?;
+            } else {
+                read_all(&self.cluster, start, take).await?;
+            }
         }
         write(&line::end())?;
         Ok(Exported { time: begun.elapsed(), ..exported })
@@ -228,6 +241,32 @@ async fn read_all(
         if let Some(read) = read? {
             window.saw(read.line.len());
             take(read, done)?;
+        }
+    }
+}
+
+/// Like [`read_all`], for the copies on the cluster's only server.
+async fn scan(
+    cluster: &Cluster,
+    from: Partition,
+    mut take: impl FnMut(Read, u64) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut after = None;
+    loop {
+        let page =
+            persist(cluster.timeout(), || cluster.client.page(ServerIndex::new(0), after.clone())).await?;
+        for Entry { key, value, .. } in page.entries {
+            let partition = Partition::of_key(&key);
+            if partition >= from {
+                take(
+                    Read { line: line::of_value(&key, &value), has_siblings: false },
+                    partition.number().into(),
+                )?;
+            }
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
         }
     }
 }

@@ -211,6 +211,13 @@ pub(super) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
     Some(line(&fields))
 }
 
+/// The line of a key of which only a value is known.
+pub(super) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(value));
+    let (key, value) = (key.map(Cow::Borrowed), value.map(Cow::Borrowed));
+    line(&FieldsJson { key, key_base64, value, value_base64, ..FieldsJson::default() })
+}
+
 /// The line of a register.
 pub(super) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Failure> {
     let elements = collection_of(key, got)?.map(|collection| json!(Readable(&collection)));

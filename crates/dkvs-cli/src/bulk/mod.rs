@@ -91,11 +91,13 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
             let cluster = Cluster::open_for(common, *db).await?;
             keys::run(&cluster, *db, prefix.as_deref().unwrap_or_default(), *count, out).await
         }
-        BulkOp::Export { file } if is_stdout(file) => {
+        BulkOp::Export { file, from } if is_stdout(file) => {
             out.begin_list();
-            export::to_stdout(&Export::open(common).await?, out).await
+            export::to_stdout(&Export::open(common, from.as_ref()).await?, out).await
         }
-        BulkOp::Export { file } => export::to_file(&Export::open(common).await?, file, out).await,
+        BulkOp::Export { file, from } => {
+            export::to_file(&Export::open(common, from.as_ref()).await?, file, out).await
+        }
         BulkOp::Import { source: Source::Redis(url), check: true, tls, .. } => {
             redis::check::run(&Server::new(url, tls)?, tls, common, out).await
         }
