@@ -110,6 +110,7 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
             *argument = match *argument {
                 "IP" | "WITH-IP" => "127.0.0.1",
                 "PORT" | "WITH-PORT" => "9",
+                "HOST:PORT" => "127.0.0.1:9",
                 "COUNT" => "64",
                 "N" => "3",
                 "NAME" => "rack-1",

@@ -525,7 +525,7 @@ mod tests {
             ("cluster add 10.0.0.4 x", "PORT is \"x\"; allowed are whole numbers from 1 to 65535"),
             ("cluster add 10.0.0.4 4000 --nodes 0", "it must be a whole number, at least 1"),
             ("cluster replace 10.0.0.4 4000 10.0.0.5 0", "PORT is \"0\""),
-            ("cluster zone 10.0.0.4 4000 a/b", "it must have 1 to 32 letters"),
+            ("cluster zone 10.0.0.4 4000 a/b/c", "it must have 1 to 32 letters"),
             ("cluster status --dry-run", "--dry-run does not apply to status"),
         ] {
             let error = parse(line).map(|args| args.op.name()).expect_err(line);
