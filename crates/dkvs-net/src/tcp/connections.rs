@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a [shield](StreamPlace::shield) lasts at most: longer than any round trip.
-const SHIELD_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SHIELD_MAX: Duration = Duration::from_secs(1);
 
 /// All slots. The gauge counts how often none was free.
 pub(crate) struct StreamPlaces {

@@ -431,6 +431,17 @@ async fn connections_that_are_kept_give_way_to_new_ones() {
     assert_eq!(streams.peak, 2, "{streams:?}");
 }
 
+#[tokio::test]
+async fn a_call_waits_for_the_slots_that_stalled_callers_hold() {
+    let service = Counting::new(100);
+    let server = server(service.clone(), EndpointConfig { streams_max: 2, ..Default::default() }).await;
+    let (to, caller) = (server.local_addr(), caller().await);
+    let _stalled = [opened(to).await, opened(to).await];
+    let answer = caller.call_by_stream(to, &put(1, "v"), options()).await;
+    assert!(answer.is_ok(), "{answer:?}");
+    assert_eq!(service.executed(), [1]);
+}
+
 /// A frame as encoded on a TCP connection.
 fn on_stream(frame: &Frame<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();

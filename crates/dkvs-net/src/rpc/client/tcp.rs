@@ -23,6 +23,7 @@ use crate::event_loop::Shared;
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
 use crate::socket::Socket;
+use crate::tcp::connections::SHIELD_MAX;
 use crate::tcp::framing::{Head, malformed, read_answer_body, read_head, write_frame};
 use crate::tcp::pool::Purpose;
 use crate::udp::datagrams::Datagrams;
@@ -32,6 +33,9 @@ pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server counts as busy if a request has waited this long for a connection.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
+
+/// How long a call tries to get one of a server's slots for connections. It outlasts the shields of stalled callers.
+const SLOT_WAIT_MAX: Duration = SHIELD_MAX.saturating_mul(2);
 
 /// Probes per silence timeout, so that a few lost ones do not end the call.
 const PROBES_PER_SILENCE: u32 = 8;
@@ -139,6 +143,7 @@ impl<S: Socket> Shared<S> {
         let deadline =
             self.with(|Datagrams { peers, .. }| peers.take_stream(to, frame.id)).unwrap_or(options.deadline);
         let mut has_new_one_broken = false;
+        let slot_deadline = halfway(deadline).min(Instant::now() + SLOT_WAIT_MAX);
         loop {
             // The server has just answered by UDP, so there should be a channel.
             let way = self.with(|Datagrams { channels, .. }| channels.info(to, Instant::now()));
@@ -166,6 +171,12 @@ impl<S: Socket> Shared<S> {
                 Ok(mut stream) => {
                     let exchanged = self.exchange(to, &mut stream, way, &frame, copies, was_sent).await;
                     exchanged.map(|exchanged| (stream, exchanged))
+                }
+                // A server without a free slot closes new connections before their handshake.
+                Err(_) if !copies.unanswered_on_stream && Instant::now() < slot_deadline => {
+                    copies.is_busy = true;
+                    sleep(WORKING_PAUSE).await;
+                    continue;
                 }
                 Err(error) => Err(error),
             };
