@@ -16,6 +16,9 @@ use crate::rpc::lease::{Lease, expires};
 use crate::seal::channels::ChannelInfo;
 use crate::udp::outbox::{Outbox, Pushed};
 
+/// The time from a sign of life to the next retransmission of a parked request. That recovers a lost answer.
+const PARKED_PAUSE: Duration = Duration::from_secs(1);
+
 /// Tasks to wake once the port's lock is released.
 pub(crate) type Woken = SmallVec<[Waker; 4]>;
 
@@ -72,6 +75,7 @@ pub(crate) struct Call {
     /// Encoded, in the lane of datagrams.
     pub(super) body: Body,
     pub(super) is_idempotent: bool,
+    pub(super) is_parked: bool,
     pub(super) is_short_only: bool,
     pub(super) began: Instant,
     /// When the caller gives up.
@@ -168,7 +172,7 @@ impl Call {
     /// What a reaction that arrives now shows about the round trip.
     pub(super) fn sample(&self, now: Instant) -> Option<Sample> {
         match self.times_sent {
-            _ if self.sign_of_life || self.lane == Lane::Link => None,
+            _ if self.sign_of_life || self.is_parked || self.lane == Lane::Link => None,
             0 => None,
             1 => Some(Sample::Took(now - self.sent_at)),
             _ => Some(Sample::BackedOff(self.pause)),
@@ -178,6 +182,9 @@ impl Call {
     /// Applies an answer or a notice. A notice about a probe says nothing about the request on the link.
     pub(super) fn heard(&mut self, now: Instant, said: Said, is_by_link: bool, woken: &mut Woken) {
         self.sign_of_life = true;
+        if self.is_parked {
+            self.repeat_at = now + PARKED_PAUSE;
+        }
         if !self.is_on_stream
             || matches!(&said, Said::Encoded(Kind::UseStream, body) if body.starts_with(IS_EXECUTING))
         {

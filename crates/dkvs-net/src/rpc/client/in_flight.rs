@@ -134,7 +134,7 @@ impl Peers {
         let silent_at = silence.map_or(deadline, |silence| deadline.min(now + silence));
         let (peer, way) = (self.peers.entry(to).or_default(), channels.info(to, now));
         let timeout = peer.timeout(&self.round_trips, now).clamp(self.pause_min, self.pause_max);
-        let timeout = if question.wants_link { self.pause_max } else { timeout };
+        let timeout = if question.wants_link || question.is_parked { self.pause_max } else { timeout };
         let pause = timeout.min((silent_at - now) / SILENCE_PART).max(self.pause_min);
         // ±25%, so that callers that started together drift apart.
         let repeat_at = now + pause / 256 * self.jitter.random_range(192..320);
@@ -153,6 +153,7 @@ impl Peers {
                 question.body.clone()
             },
             is_idempotent: question.is_idempotent,
+            is_parked: question.is_parked,
             is_short_only,
             began: now,
             deadline,
@@ -184,7 +185,10 @@ impl Peers {
         } else {
             call.send(now, (to, id), way, peer.link.is_open(), outbox);
         }
-        peer.wait(now, to, timeout, self.pause_min, outbox);
+        // A server owes a parked request no reaction before its first retransmission.
+        if !question.is_parked {
+            peer.wait(now, to, timeout, self.pause_min, outbox);
+        }
         peer.calls.insert(id, call);
         self.calls_gauge.set(self.in_flight);
         self.peers_gauge.set(self.peers.len());
@@ -310,10 +314,10 @@ impl Peers {
         Some(call.deadline)
     }
 
-    /// The oldest id that waits for an answer from `to`.
+    /// The oldest id that waits for an answer from `to`, apart from parked requests.
     pub(crate) fn oldest(&self, to: SocketAddr) -> u64 {
-        let oldest = self.peers.get(&to).and_then(|peer| peer.calls.keys().next().copied());
-        oldest.unwrap_or(self.next_id)
+        let oldest = self.peers.get(&to).and_then(|peer| peer.calls.iter().find(|(_, call)| !call.is_parked));
+        oldest.map_or(self.next_id, |(id, _)| *id)
     }
 
     /// Handles a frame of a datagram that is not a request. Returns whether it matched a call.

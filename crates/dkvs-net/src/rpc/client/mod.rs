@@ -185,6 +185,7 @@ impl<S: Socket> Endpoint<S> {
             options,
             wants_stream: false,
             wants_link: false,
+            is_parked: false,
             is_idempotent: false,
             failover_after: None,
             extension: None,
@@ -207,6 +208,7 @@ impl<S: Socket> Endpoint<S> {
             options,
             wants_stream: false,
             wants_link: false,
+            is_parked: false,
             is_idempotent,
             failover_after: None,
             extension: None,
@@ -243,6 +245,7 @@ struct Question {
     wants_stream: bool,
     /// Whether even a short request takes the link.
     wants_link: bool,
+    is_parked: bool,
     /// Whether the request is known to be harmless if executed twice, or late.
     is_idempotent: bool,
     /// The silence that ends the call even after a sign of life.
@@ -319,6 +322,13 @@ impl<S: Socket> Calling<S> {
     /// stream of requests over a wide-area network needs. The server is probed rarely meanwhile.
     pub fn over_link(mut self, wants_link: bool) -> Self {
         self.question.wants_link = wants_link;
+        self
+    }
+
+    /// Says that the server may [park](crate::Responder::park) the request for long. It is then retransmitted rarely,
+    /// measures no round trip, and does not hold back the acknowledgement of later answers.
+    pub fn parked(mut self, is_parked: bool) -> Self {
+        self.question.is_parked = is_parked;
         self
     }
 

@@ -361,8 +361,7 @@ impl<S: Socket> Serving<S> {
         };
         self.begun();
         let server: Rc<dyn Answering> = self.clone();
-        let reply =
-            Responder { server, caller: Some(caller), session, id, is_known, is_put, _permit: permit };
+        let reply = Responder { server, caller: Some(caller), session, id, is_known, is_put, permit };
         let arrived = Arrived { from, role, request, lease };
         if waits {
             self.queue.borrow_mut().push((arrived, reply));

@@ -35,7 +35,7 @@ pub struct Responder {
     /// Whether the sessions track the request, so that retransmissions get `Working`.
     pub(super) is_known: bool,
     pub(super) is_put: bool,
-    pub(super) _permit: Permit,
+    pub(super) permit: Permit,
 }
 
 /// How long an answer can be without another round trip.
@@ -83,6 +83,24 @@ impl Responder {
     /// As [`Responder::send`]. It saves a clone of an answer that goes on a link.
     pub fn send_owned(self, answer: Answer) {
         self.send_either(Cow::Owned(answer));
+    }
+
+    /// Takes a request that may wait for long out of the budget of requests. The service must limit these itself.
+    pub fn park(&mut self) {
+        self.permit.release();
+    }
+
+    /// Gives the sender of a datagram a sign of life, for a request whose retransmissions reach the service.
+    pub fn acknowledge(&self) {
+        if let Some(from) = self.datagram_source() {
+            self.server.notice(self.id, Kind::Working, Bytes::new(), Caller::Datagram(from, None));
+        }
+    }
+
+    /// The number of the caller's endpoint, which is the same on all lanes.
+    #[must_use]
+    pub fn session(&self) -> u64 {
+        self.session
     }
 
     /// How long the answer can be without another round trip.
