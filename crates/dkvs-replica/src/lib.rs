@@ -63,6 +63,7 @@ pub use disk::entry::{Stored, StoredRecord, decode_entry};
 pub use disk::hint::{Hint, Kept, Target, decode_kept};
 pub use disk::{key_at, partition_at, place_of, start_of};
 pub use replica::batch_read::{HashPage, KeyPage, RECORDS_MAX};
+pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
 pub use replica::metadata::in_use::{InUse, UnderWay};
 pub use replica::metadata::totals::Totals;

@@ -50,7 +50,7 @@ pub(crate) mod tests;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ use tokio::sync::Notify;
 use self::cache::Cache;
 use self::corruption::CorruptRecords;
 use self::free_space::Space;
-use self::group_commit::Commits;
+use self::group_commit::{CommitObserver, Commits};
 use self::hints::{Counted, Hints, Tally};
 use self::loading::Loading;
 use self::merkle::{LeafChange, MerkleTree};
@@ -218,6 +218,7 @@ pub struct Replica<T> {
     config: ReplicaConfig,
     clock: Rc<Clock>,
     state: RefCell<ReplicaState>,
+    observer: RefCell<Option<Weak<dyn CommitObserver>>>,
     in_use: InUse,
     siblings: SiblingWarnings,
     /// Schedules large background tasks.
@@ -332,6 +333,7 @@ impl<T: Store> Replica<T> {
             config,
             clock,
             state: RefCell::new(state),
+            observer: RefCell::default(),
             in_use: InUse::new(watches),
             siblings: SiblingWarnings::default(),
             pieces: Pieces::default(),

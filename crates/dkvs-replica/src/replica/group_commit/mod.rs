@@ -11,7 +11,13 @@
 
 mod task;
 
-use dkvs_storage::{Durability, StoreError};
+use dkvs_storage::{Durability, Keyspace, StoreError};
+
+/// Hears of each committed change of a record or a register.
+pub trait CommitObserver {
+    /// Gets the key, or the register's name. It must not call the replica.
+    fn committed(&self, keyspace: Keyspace, key: &[u8]);
+}
 
 /// A callback that waits for a commit, usually to send a reply.
 pub(crate) type Release = Box<dyn FnOnce(Result<(), StoreError>)>;

@@ -1,6 +1,6 @@
 //! The task that writes commits to the store and releases their replies.
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use dkvs_net::others_first;
@@ -8,9 +8,9 @@ use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use super::Release;
+use super::{CommitObserver, Release};
 use crate::disk::entry::Stored;
-use crate::disk::{expiry, place_of};
+use crate::disk::{PARTITION_LEN, expiry, place_of};
 use crate::replica::cache::Change;
 use crate::replica::merkle::LeafChange;
 use crate::replica::metadata::totals::Totals;
@@ -36,6 +36,17 @@ impl<T: Store> Replica<T> {
         let (done, waits) = oneshot::channel();
         self.after(commit, move |result| drop(done.send(result)));
         waits.await.unwrap_or(Err(StoreError::Closed))
+    }
+
+    /// Tells `observer` of all later commits, in place of the one before.
+    pub fn observe(&self, observer: Weak<dyn CommitObserver>) {
+        self.observer.replace(Some(observer));
+    }
+
+    fn tell_observer(&self, keyspace: Keyspace, changes: &[LeafChange]) {
+        if let Some(observer) = self.observer.borrow().as_ref().and_then(Weak::upgrade) {
+            changes.iter().for_each(|change| observer.committed(keyspace, &change.place[PARTITION_LEN..]));
+        }
     }
 
     /// Commits changes whenever there are some, until dropped.
@@ -109,6 +120,8 @@ impl<T: Store> Replica<T> {
             let under_way = std::mem::take(&mut state.under_way);
             match result {
                 Ok(()) => {
+                    self.tell_observer(Keyspace::Records, &under_way.leaves);
+                    self.tell_observer(Keyspace::Registers, state.registers.changes_under_way());
                     state.records.committed_all();
                     state.hints.committed();
                     state.totals = under_way.totals;

@@ -177,6 +177,10 @@ impl Registers {
         self.under_way = Some(under_way);
     }
 
+    pub(super) fn changes_under_way(&self) -> &[LeafChange] {
+        self.under_way.as_ref().map_or(&[], |under_way| &under_way.leaves)
+    }
+
     pub(super) fn committed(&mut self) {
         let Some(UnderWay { totals, leaves, counts, counter }) = self.under_way.take() else { return };
         self.cache.committed_all();
