@@ -71,6 +71,8 @@ async fn shown_of(cluster: &Cluster, server: ServerIndex, key: &str, r: u16) -> 
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
         | ClientAnswer::FrontEnd(_)
+        | ClientAnswer::Watched(_)
+        | ClientAnswer::Checked(_)
         | ClientAnswer::List(_)
         | ClientAnswer::Failed(_) => {
             panic!("a get was answered otherwise")

@@ -37,6 +37,8 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
         | ClientAnswer::FrontEnd(_)
+        | ClientAnswer::Watched(_)
+        | ClientAnswer::Checked(_)
         | ClientAnswer::Copy(_) => false,
     }
 }

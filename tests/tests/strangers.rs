@@ -21,7 +21,7 @@ use dkvs_proto::context::{self, ContextKeys};
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
 use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{
-    ClientAnswer, ClientRequest, Failure, Get, List, Put, PutBody, Read, ReadMany,
+    ClientAnswer, ClientRequest, Failure, Get, List, Put, PutBody, Read, ReadMany, Token,
 };
 use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::reap::ForgetStep;
@@ -29,6 +29,7 @@ use dkvs_proto::message::register::{Action, Order, Propose, ReadRegisters, Regis
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
+use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
 use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::{Fleet, RunDirectory};
@@ -294,7 +295,11 @@ fn requests() -> Vec<(Role, Request)> {
     let change = Action::Change { command: "".into(), condition: Condition::Always, stamp };
     let commit = Action::Commit { command: "".into(), version: 0, stamp, has_your_time: true };
     let changes = [change, commit, Action::Reserve { op, hold_ms: 1 }, Action::Release(op)];
+    let watch =
+        Watch { ring, owner, session: 1, sequence: 1, revision: 1, heard: 0, add: vec![], remove: vec![] };
     let reads = [
+        Request::Client(ClientRequest::Watch(watch)),
+        Request::Client(ClientRequest::CheckContext { key: key.into(), context: Token("".into()) }),
         propose(Action::Read("".into())),
         Request::Client(ClientRequest::ReadRegisters(registers)),
         Request::Client(ClientRequest::ListRegisters { list: list.clone(), db: 1 }),
@@ -376,6 +381,8 @@ fn place(request: &Request) -> usize {
             ClientRequest::FrontEnd(_) => 40,
             ClientRequest::ScopedPut(..) => 45,
             ClientRequest::ScopedGet(..) => 46,
+            ClientRequest::Watch(_) => 54,
+            ClientRequest::CheckContext { .. } => 55,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -466,7 +473,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=53), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=55), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -40,6 +40,8 @@ mod coordinator;
 
 mod register;
 
+mod watch;
+
 mod hinted_handoff;
 
 mod anti_entropy;

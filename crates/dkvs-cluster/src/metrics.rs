@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use dkvs_metrics::{Metric, Outcome, Requests, Source, US, Value, to_f64};
+use dkvs_metrics::{Budget, Metric, Outcome, Requests, Source, US, Value, to_f64};
 use dkvs_net::{Counters, Responder};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::Operation;
@@ -22,6 +22,16 @@ use crate::register::metrics::RegisterMetrics;
 /// The value of the `door` label for the native protocol.
 const FRONT_END: &str = "dkvs";
 
+/// The limits for the keys that all clients watch at one server.
+const WATCHED_KEYS_MAX: usize = 131_072;
+const WATCH_BYTES_MAX: usize = 128 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct WatchBudgets {
+    pub(crate) keys: Budget,
+    pub(crate) bytes: Budget,
+}
+
 /// The metrics of one server.
 #[derive(Debug)]
 pub struct Metrics {
@@ -29,6 +39,7 @@ pub struct Metrics {
     pub(crate) health: Arc<Published>,
     pub(crate) registers: Arc<RegisterMetrics>,
     pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) watches: WatchBudgets,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
@@ -51,6 +62,10 @@ impl Metrics {
             health: Arc::default(),
             registers: Arc::new(RegisterMetrics::new()),
             clock,
+            watches: WatchBudgets {
+                keys: Budget::new(WATCHED_KEYS_MAX),
+                bytes: Budget::new(WATCH_BYTES_MAX),
+            },
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
             network,
@@ -102,6 +117,11 @@ impl Source for Metrics {
                 "gc_watched_keys",
                 "Deleted keys in the present rounds of tombstone GC.",
                 self.gc_watched.level("").now,
+            ),
+            gauge(
+                "watched_keys",
+                "Keys that clients watch here, once for each client.",
+                self.watches.keys.level("").now,
             ),
             gauge("epoch", "Counts the changes of servers.", self.epoch.load(Ordering::Relaxed)),
             gauge(
@@ -182,6 +202,8 @@ impl ClientReply {
             | ClientRequest::ScopedPut(Put { forwarded: true, .. }, _)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Propose(_)
+            | ClientRequest::Watch(_)
+            | ClientRequest::CheckContext { .. }
             | ClientRequest::FrontEnd(_) => None,
             ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
                 Some(if put.body == PutBody::Tombstone { Operation::Delete } else { Operation::Put })
@@ -194,6 +216,10 @@ impl ClientReply {
             ClientRequest::List(_) | ClientRequest::ListRegisters { .. } => Some(Operation::List),
         };
         Self { reply, metrics: metrics.clone(), operation, arrived: Instant::now() }
+    }
+
+    pub(crate) fn into_responder(self) -> Responder {
+        self.reply
     }
 
     pub(crate) fn reach(&self) -> dkvs_net::Reach {
@@ -237,6 +263,8 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         | ClientAnswer::List(_)
         | ClientAnswer::Held(_)
         | ClientAnswer::Proposed(_)
+        | ClientAnswer::Watched(_)
+        | ClientAnswer::Checked(_)
         | ClientAnswer::FrontEnd(_) => Outcome::Ok,
         ClientAnswer::Failed(Failure::Refused(_)) => Outcome::Refused,
         ClientAnswer::Failed(Failure::Quorum(_)) => match operation {

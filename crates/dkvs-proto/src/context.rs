@@ -3,6 +3,9 @@
 //! ```text
 //!   u8 version, 2 | u16 entries | per entry: u64 incarnation, u32 epoch, u64 counter | u64 checksum
 //! ```
+//! Versions 3 and 4 have the dot of a put before the checksum. A later put ignores it, but a get can wait for it. They
+//! need protocol 6.
+//!
 //! The checksum is a MAC: a SipHash, under the servers' secret, of the key's length, the key and the rest of the token.
 //! So clients cannot forge a context, such as one with a huge counter that would hide all later writes. The checksum
 //! also detects corrupt tokens, and tokens of another key.
@@ -13,14 +16,18 @@ use std::fmt;
 use std::hash::Hasher;
 
 use bytes::Bytes;
-use dkvs_core::causal::version::VersionVector;
+use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::limits::VERSION_VECTOR_LEN_MAX;
 use siphasher::sip::SipHasher24;
 
 use crate::read::Reader;
-use crate::record::{DOT_LEN, read_vector, write_dot};
+use crate::record::{DOT_LEN, read_dot, read_vector, write_dot};
 
-const TOKEN_VERSION: u8 = 2;
+const PLAIN: u8 = 2;
+/// The vector could not cover the put.
+const WITH_PUT: u8 = 3;
+/// Only stand-ins have acknowledged the put.
+const WITH_HINTED_PUT: u8 = 4;
 const HEAD_LEN: usize = 3;
 const CHECKSUM_LEN: usize = 8;
 
@@ -31,6 +38,16 @@ pub const CONTEXT_KEY_LEN: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the context is corrupt, too old, or of another key: read the key again for a fresh one")]
 pub struct ContextError;
+
+/// The events that the holder of a context knows of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Known {
+    /// Those that the context covers, and its own put.
+    pub events: VersionVector,
+    /// Whether that put may still be in hints only.
+    pub is_hinted: bool,
+}
 
 /// Makes and checks the contexts of a cluster.
 #[derive(Clone)]
@@ -70,11 +87,26 @@ impl ContextKeys {
         if vv.is_empty() {
             return Bytes::new();
         }
-        let mut token = Vec::with_capacity(HEAD_LEN + vv.len() * DOT_LEN + CHECKSUM_LEN);
-        token.push(TOKEN_VERSION);
+        self.sign(key, PLAIN, vv, None)
+    }
+
+    /// The context of the put that has made `dot`. It covers `seen`, and its holder [knows](known) of the put.
+    #[must_use]
+    pub fn encode_put(&self, key: &[u8], seen: &VersionVector, dot: Dot, is_hinted: bool) -> Bytes {
+        match is_hinted {
+            true => self.sign(key, WITH_HINTED_PUT, seen, Some(dot)),
+            false if seen.covers(dot) => self.encode(key, seen),
+            false => self.sign(key, WITH_PUT, seen, Some(dot)),
+        }
+    }
+
+    fn sign(&self, key: &[u8], version: u8, vv: &VersionVector, put: Option<Dot>) -> Bytes {
+        let dots = vv.len() + usize::from(put.is_some());
+        let mut token = Vec::with_capacity(HEAD_LEN + dots * DOT_LEN + CHECKSUM_LEN);
+        token.push(version);
         let entries = u16::try_from(vv.len()).expect("a vector within its limit");
         token.extend_from_slice(&entries.to_be_bytes());
-        vv.iter().for_each(|dot| write_dot(dot, &mut token));
+        vv.iter().chain(put).for_each(|dot| write_dot(dot, &mut token));
         let checksum = checksum(&self.first, key, &token);
         token.extend_from_slice(&checksum.to_be_bytes());
         token.into()
@@ -98,18 +130,35 @@ impl ContextKeys {
 /// Parses a token without verifying its checksum, which only servers can do.
 #[must_use]
 pub fn read(token: &[u8]) -> Option<VersionVector> {
+    parse(token).map(|(vv, _)| vv)
+}
+
+/// Like [`read`], but with the put that has returned the token.
+#[must_use]
+pub fn known(token: &[u8]) -> Option<Known> {
+    let (mut events, put) = parse(token)?;
+    put.into_iter().for_each(|dot| events.add(dot));
+    Some(Known { events, is_hinted: token.first() == Some(&WITH_HINTED_PUT) })
+}
+
+fn parse(token: &[u8]) -> Option<(VersionVector, Option<Dot>)> {
     if token.is_empty() {
-        return Some(VersionVector::new());
+        return Some((VersionVector::new(), None));
     }
     let (body, _) = token.split_last_chunk::<CHECKSUM_LEN>()?;
     let mut reader = Reader(body);
     let version = reader.u8()?;
     let entries = usize::from(reader.u16()?);
-    if version != TOKEN_VERSION || !(1..=VERSION_VECTOR_LEN_MAX).contains(&entries) {
+    if entries > VERSION_VECTOR_LEN_MAX {
         return None;
     }
     let vv = read_vector(&mut reader, entries)?;
-    reader.0.is_empty().then_some(vv)
+    let put = match version {
+        PLAIN if entries > 0 => None,
+        WITH_PUT | WITH_HINTED_PUT => Some(read_dot(&mut reader)?),
+        _ => return None,
+    };
+    reader.0.is_empty().then_some((vv, put))
 }
 
 fn checksum(hasher: &SipHasher24, key: &[u8], body: &[u8]) -> u64 {

@@ -13,6 +13,7 @@ pub mod register;
 pub mod repair;
 pub mod replica;
 pub mod view;
+pub mod watch;
 
 use admin::{AboutView, AdminAnswer, AdminRequest};
 use client::{ClientAnswer, ClientRequest};
@@ -117,8 +118,13 @@ impl Request {
     pub fn takes_time(&self) -> bool {
         match self {
             Self::Client(
-                ClientRequest::Read(_) | ClientRequest::ReadMany(_) | ClientRequest::ReadRegisters(_),
+                ClientRequest::Read(_)
+                | ClientRequest::ReadMany(_)
+                | ClientRequest::ReadRegisters(_)
+                | ClientRequest::CheckContext { .. },
             ) => false,
+            // Its session handles retransmissions.
+            Self::Client(ClientRequest::Watch(_)) => false,
             Self::Client(
                 ClientRequest::Put(_)
                 | ClientRequest::Get(_)
@@ -182,6 +188,8 @@ impl Request {
                 | ClientRequest::List(_)
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
+                | ClientRequest::Watch(_)
+                | ClientRequest::CheckContext { .. }
                 | ClientRequest::ListRegisters { .. },
             )
             | Self::Replica(_)

@@ -107,6 +107,8 @@ impl World {
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Propose(_)
             | ClientRequest::FrontEnd(_)
+            | ClientRequest::Watch(_)
+            | ClientRequest::CheckContext { .. }
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }
     }

@@ -112,6 +112,8 @@ impl Reader {
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
             | ClientAnswer::FrontEnd(_)
+            | ClientAnswer::Watched(_)
+            | ClientAnswer::Checked(_)
             | ClientAnswer::Failed(_) => None,
         }
     }
@@ -134,6 +136,8 @@ impl Reader {
             | ClientAnswer::Held(_)
             | ClientAnswer::Proposed(_)
             | ClientAnswer::FrontEnd(_)
+            | ClientAnswer::Watched(_)
+            | ClientAnswer::Checked(_)
             | ClientAnswer::Failed(_) => None,
         }
     }

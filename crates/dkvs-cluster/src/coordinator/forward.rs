@@ -83,6 +83,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                         | ClientAnswer::Copies(_)
                         | ClientAnswer::Held(_)
                         | ClientAnswer::Proposed(_)
+                        | ClientAnswer::Watched(_)
+                        | ClientAnswer::Checked(_)
                         | ClientAnswer::FrontEnd(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
                     };
                     if route.heard(reply, maybe_done_before) {

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Body;
 use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
+use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_core::quorum::route::End;
 use dkvs_core::quorum::scope::{Quorums, Scoped};
 use dkvs_core::quorum::slots::{Needed, Slots};
@@ -419,12 +420,14 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             return ClientAnswer::Failed(missed(put.w, parts, stand_ins, *times));
         }
         let acked = write.answers().filter(|(_, part)| matches!(part, Part::Ok));
+        let acked: Vec<_> = acked.filter_map(|(server, _)| in_clients_ring(server)).collect();
         let contexts = self.owners.peers.endpoint.keys().contexts();
-        ClientAnswer::Put(PutDone {
-            acked: acked.filter_map(|(server, _)| in_clients_ring(server)).collect(),
-            context: Token(contexts.encode(&put.key, &made.event.seen)),
-            stand_ins,
-        })
+        let context = if put.ring.features().speaks(WATCH_PROTOCOL) {
+            contexts.encode_put(&put.key, &made.event.seen, made.event.dot, acked.is_empty())
+        } else {
+            contexts.encode(&put.key, &made.event.seen)
+        };
+        ClientAnswer::Put(PutDone { acked, context: Token(context), stand_ins })
     }
 
     /// Caches the entry that receives the put's events: the key's record, or the hint for an owner.

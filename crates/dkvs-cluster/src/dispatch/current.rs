@@ -89,7 +89,9 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,
         Request::Client(ClientRequest::Propose(propose)) => propose.ring,
         Request::Client(ClientRequest::List(list) | ClientRequest::ListRegisters { list, .. }) => list.ring,
-        Request::Client(ClientRequest::FrontEnd(_)) | Request::Admin(_) => return None,
+        Request::Client(ClientRequest::Watch(watch)) => watch.ring,
+        Request::Client(ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. })
+        | Request::Admin(_) => return None,
     };
     (arrived.role >= Role::Admin).then_some(ring)
 }

@@ -8,6 +8,7 @@
 //!                                 └─no──> a task loads the key from disk
 //!   put, get ───────────────────────────> the coordinator
 //!   propose, vote ──────────────────────> the registers
+//!   watch ──────────────────────────────> parked until a commit
 //!   publish ────────────────────────────> the Redis front end of this process
 //!   list, anti-entropy, GC, membership ─> a task
 //! ```
@@ -38,6 +39,7 @@ use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, NEEDS_DAT
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
 use dkvs_replica::anti_entropy::AntiEntropy;
@@ -52,11 +54,13 @@ use crate::peers::far::fetches_records;
 use crate::register::Registers;
 use crate::status::Status;
 use crate::tombstone_gc::take_step;
+use crate::watch::Watches;
 
 pub(crate) struct Dispatcher<S: Socket, T> {
     pub(crate) owners: Rc<Owners<S, T>>,
     pub(crate) coordinator: Rc<Coordinator<S, T>>,
     pub(crate) registers: Rc<Registers<S, T>>,
+    pub(crate) watches: Rc<Watches<S, T>>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
     pub(crate) membership: Rc<Membership<S, T>>,
     pub(crate) status: Status<S, T>,
@@ -97,6 +101,8 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::List(_)
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRegisters(_)
+            | ClientRequest::Watch(_)
+            | ClientRequest::CheckContext { .. }
             | ClientRequest::ListRegisters { .. },
         )
         | Request::Admin(
@@ -167,8 +173,8 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
         {
             *ring = self.owners.peers.ring.id();
         }
-        // Front ends probe each other all the time, which must not slow down background work.
-        if !matches!(request, ClientRequest::FrontEnd(_)) {
+        // Probes of front ends and idle watches come all the time, and must not slow down background work.
+        if !matches!(request, ClientRequest::FrontEnd(_) | ClientRequest::Watch(_)) {
             self.owners.replica.pieces.client_asked();
         }
         let reply = ClientReply::new(reply, &request, &self.metrics);
@@ -184,9 +190,10 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
                 self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
             }
             ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
+            | ClientRequest::Watch(Watch { ring, .. })
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),
-            ClientRequest::FrontEnd(_) => Ok(()),
+            ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
         };
         if let Err(refusal) = self.for_datacenters(&request, checked) {
             return refuse(reply, refusal);
@@ -201,6 +208,7 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             | ClientRequest::ReadMany(ReadMany { owner, .. })
             | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
             | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
+            | ClientRequest::Watch(Watch { owner, .. })
             | ClientRequest::Propose(Propose { owner, .. })
                 if owner != self.owners.peers.me =>
             {
@@ -209,6 +217,11 @@ impl<S: Socket, T: Store> Dispatcher<S, T> {
             ClientRequest::Read(read) => self.read(read, reply),
             ClientRequest::ReadMany(read) => self.read_many(read, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
+            ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
+            ClientRequest::CheckContext { key, context } => {
+                let contexts = self.owners.peers.endpoint.keys().contexts();
+                reply.send(ClientAnswer::Checked(contexts.decode(&key, &context.0).is_ok()));
+            }
             ClientRequest::List(list) => self.list(list, None, reply),
             ClientRequest::ListRegisters { list, db } => self.list(list, Some(db), reply),
             ClientRequest::ReadRegisters(read) => {

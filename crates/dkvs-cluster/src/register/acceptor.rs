@@ -148,7 +148,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
 
     /// The synced state of a cached register. `None` if only the proposer can tell: it is corrupt or may have expired,
     /// or this server does not know the time yet.
-    fn show(&self, name: &[u8], command: Option<&Command>, now: Option<WallMs>) -> Option<Held> {
+    pub(crate) fn show(&self, name: &[u8], command: Option<&Command>, now: Option<WallMs>) -> Option<Held> {
         let held = self.owners.replica.synced_register(name)?.ok()?;
         let head = held.as_ref().map(Accepted::head);
         let reply = match command {

@@ -63,6 +63,7 @@ use tokio_util::task::TaskTracker;
 
 use self::metrics::RegisterMetrics;
 use self::queue::Queue;
+pub(crate) use self::queue::decode;
 use self::rollback::DiskCheck;
 use self::votes::Outbox;
 use crate::cluster_clock::ClusterClock;
@@ -123,7 +124,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
     }
 
     /// The cluster's time. `None` while other servers have yet to tell their clocks.
-    fn confirmed_time(&self) -> Option<Time> {
+    pub(crate) fn confirmed_time(&self) -> Option<Time> {
         self.clock.confirmed_time(&self.owners.peers)
     }
 

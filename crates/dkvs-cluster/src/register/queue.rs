@@ -304,7 +304,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
 }
 
 /// Decodes a command that must be of this class.
-pub(super) fn decode(bytes: &[u8], class: Class) -> Result<Command, Refusal> {
+pub(crate) fn decode(bytes: &[u8], class: Class) -> Result<Command, Refusal> {
     let fits = |command: &Command| command.class() == class;
     let unknown =
         || Refusal::Invalid("the server does not know this command: is it of an older release?".into());

@@ -273,6 +273,8 @@ impl<S: Socket, T: Store> Server<S, T> {
         levels.push(coordinator.outbox.calls.level("relay_calls"));
         levels.push(self.parts.clock.level());
         levels.extend(self.metrics().registers.levels());
+        levels.push(self.metrics().watches.keys.level("watched_keys"));
+        levels.push(self.metrics().watches.bytes.level("watch_bytes"));
         levels
     }
 
@@ -282,6 +284,7 @@ impl<S: Socket, T: Store> Server<S, T> {
     /// # Errors
     /// When the store cannot guarantee that everything is on disk.
     pub async fn stop(&self, grace: Duration) -> Result<(), StoreError> {
+        self.net.service().dispatcher().watches.close();
         self.net.finish(Instant::now() + grace).await;
         // Stop following views and monitoring health. Group commit and the event loop are still needed.
         self.engine.iter().skip(2).for_each(AbortHandle::abort);
@@ -300,5 +303,6 @@ impl<S: Socket, T: Store> Drop for Server<S, T> {
         drop(self.background.take());
         self.engine.iter().for_each(AbortHandle::abort);
         self.net.close_now();
+        self.net.service().dispatcher().watches.close();
     }
 }

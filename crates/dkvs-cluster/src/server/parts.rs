@@ -31,6 +31,7 @@ use crate::owners::Owners;
 use crate::peers::Peers;
 use crate::register::Registers;
 use crate::status::Status;
+use crate::watch::Watches;
 use crate::{
     anti_entropy, clock_witness, corruption_repair, hinted_handoff, rollback_detection, tombstone_gc,
 };
@@ -119,7 +120,17 @@ impl<T: Store> Parts<T> {
             metrics: metrics.clone(),
         };
         let (coordinator, metrics) = (Rc::new(coordinator), metrics.clone());
-        Rc::new(Dispatcher { owners, coordinator, registers, anti_entropy, membership, status, metrics })
+        let watches = Watches::new(owners.clone(), registers.clone(), metrics.clone());
+        Rc::new(Dispatcher {
+            owners,
+            coordinator,
+            registers,
+            watches,
+            anti_entropy,
+            membership,
+            status,
+            metrics,
+        })
     }
 
     fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {

@@ -28,6 +28,9 @@ pub const NEIGHBORS_PROTOCOL: u16 = 4;
 /// The protocol with datacenters.
 pub const DATACENTERS_PROTOCOL: u16 = 5;
 
+/// The protocol with watches, locks that queue, and contexts that name their put.
+pub const WATCH_PROTOCOL: u16 = 6;
+
 const PROTOCOL: u16 = 0xff;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::register::{Held, Outcome, Propose, ReadRegisters};
+use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
 use crate::wire;
 
@@ -45,6 +46,16 @@ pub enum ClientRequest {
     ScopedPut(Put, Scoped),
     /// The same for a get.
     ScopedGet(Get, Scoped),
+    /// Wait until one owner's copies of some keys change.
+    Watch(Watch),
+    /// Ask any server whether it would accept a context. Needs protocol 6.
+    CheckContext {
+        /// The key.
+        #[serde(with = "wire::bytes")]
+        key: Bytes,
+        /// The context.
+        context: Token,
+    },
 }
 
 impl ClientRequest {
@@ -209,6 +220,10 @@ pub enum ClientAnswer {
     Proposed(#[serde(with = "wire::list")] Vec<Outcome>),
     /// From the server's Redis front end.
     FrontEnd(FrontEndAnswer),
+    /// One owner's changed copies. `None` if it has lost the session.
+    Watched(Option<Notices>),
+    /// Whether the context is valid.
+    Checked(bool),
 }
 
 /// A value of a key, as a get finds it.

@@ -3,6 +3,7 @@
 mod datacenters;
 mod front_ends;
 mod registers;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -677,6 +678,8 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         registers::layouts(),
         front_ends::messages(),
         datacenters::messages(),
+        watches::messages(),
+        watches::layouts(),
     ]
     .into_iter()
     .flatten()
@@ -700,6 +703,7 @@ fn the_vectors_read_back() {
         .chain(registers::messages())
         .chain(front_ends::messages())
         .chain(datacenters::messages())
+        .chain(watches::messages())
     {
         match golden {
             Golden::Request(name, request) => {
@@ -744,8 +748,8 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 11),
-        ("client_answer", Kind::ClientAnswer, "", 9),
+        ("client_request", Kind::ClientRequest, "", 13),
+        ("client_answer", Kind::ClientAnswer, "", 11),
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 20),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 7),
         ("replica_answer", Kind::ReplicaAnswer, "", 15),

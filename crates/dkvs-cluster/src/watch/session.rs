@@ -1,0 +1,170 @@
+//! The keys that one client watches at this owner, and what it has heard of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use dkvs_metrics::Permit;
+use dkvs_proto::message::watch::{PARKED_MAX, Watch};
+use tokio::time::Instant;
+
+use super::index::{Index, IndexEntry, Marks};
+use super::notice::{Look, Subject, Timer, TimerClock};
+use crate::metrics::WatchBudgets;
+
+/// About the memory of a session with its task, and that of a key beside its bytes.
+const SESSION_LEN: usize = 4_096;
+const KEY_LEN: usize = 768;
+
+pub(super) struct Session {
+    index: Rc<Index>,
+    budgets: WatchBudgets,
+    pub(super) marks: Rc<Marks>,
+    keys: BTreeMap<u64, Watched>,
+    timers: BTreeSet<(Timer, u64)>,
+    sequence: u64,
+    revision: u64,
+    /// When the last request must be answered.
+    pub(super) deadline: Instant,
+    /// The keys of that request which did not fit.
+    pub(super) refused: Vec<u64>,
+    /// The keys that were unmarked for its answer.
+    unheard: Vec<u64>,
+    /// The number of that answer, once it has left.
+    answer: Option<u64>,
+    _bytes: Permit,
+}
+
+struct Watched {
+    subject: Rc<Subject>,
+    /// The digest of the last notice, unless that was lost.
+    told: Option<u64>,
+    timer: Option<Timer>,
+    _entry: IndexEntry,
+    _permits: [Permit; 2],
+}
+
+/// How a request relates to the earlier ones of its session.
+pub(super) enum Arrival {
+    New,
+    /// A retransmission of the last one.
+    Repeated,
+    /// A later one has overtaken it.
+    Late,
+    /// The session lacks some of the client's keys: it had ended, and a late duplicate has begun it again.
+    Gap,
+}
+
+impl Session {
+    /// `None` if the budget is spent.
+    pub(super) fn new(index: Rc<Index>, budgets: &WatchBudgets) -> Option<Self> {
+        Some(Self {
+            _bytes: budgets.bytes.try_take(SESSION_LEN)?,
+            index,
+            budgets: budgets.clone(),
+            marks: Rc::default(),
+            keys: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            sequence: 0,
+            revision: 0,
+            deadline: Instant::now(),
+            refused: Vec::new(),
+            unheard: Vec::new(),
+            answer: None,
+        })
+    }
+
+    /// Applies a request, whose new keys are `added`.
+    pub(super) fn take(&mut self, watch: &Watch, added: Vec<(u64, Subject)>) -> Arrival {
+        let is_edit = !watch.add.is_empty() || !watch.remove.is_empty();
+        let is_new = watch.sequence > self.sequence || self.revision == 0;
+        if watch.sequence < self.sequence {
+            return Arrival::Late;
+        } else if watch.revision != self.revision + u64::from(is_new && is_edit) {
+            return Arrival::Gap;
+        }
+        self.hear(watch.heard);
+        if !is_new {
+            return Arrival::Repeated;
+        }
+        (self.sequence, self.revision) = (watch.sequence, watch.revision);
+        self.deadline = Instant::now() + if is_edit { Duration::ZERO } else { PARKED_MAX };
+        watch.remove.iter().for_each(|id| self.remove(*id));
+        self.refused = added
+            .into_iter()
+            .filter_map(|(id, subject)| self.add(id, subject).is_none().then_some(id))
+            .collect();
+        Arrival::New
+    }
+
+    pub(super) fn answered(&mut self, number: u64) {
+        self.answer = Some(number);
+    }
+
+    /// Marks the keys of the last answer again, unless the client has it.
+    fn hear(&mut self, heard: u64) {
+        let is_lost = self.answer.take() != Some(heard);
+        for id in self.unheard.drain(..).filter(|_| is_lost) {
+            if let Some(watched) = self.keys.get_mut(&id) {
+                watched.told = None;
+                self.marks.mark(id);
+            }
+        }
+    }
+
+    fn add(&mut self, id: u64, subject: Subject) -> Option<()> {
+        self.remove(id);
+        let _permits = [self.budgets.keys.try_take(1)?, self.budgets.bytes.try_take(KEY_LEN + subject.len)?];
+        let _entry = self.index.add(subject.keyspace(), subject.key.clone(), self.marks.clone(), id);
+        self.keys
+            .insert(id, Watched { subject: Rc::new(subject), told: None, timer: None, _entry, _permits });
+        self.marks.mark(id);
+        Some(())
+    }
+
+    fn remove(&mut self, id: u64) {
+        self.marks.unmark(id);
+        if let Some(timer) = self.keys.remove(&id).and_then(|watched| watched.timer) {
+            self.timers.remove(&(timer, id));
+        }
+    }
+
+    /// Unmarks a key, to look at its copy.
+    pub(super) fn next_marked(&mut self) -> Option<(u64, Rc<Subject>)> {
+        let id = self.marks.pop()?;
+        self.unheard.push(id);
+        Some((id, self.keys.get(&id)?.subject.clone()))
+    }
+
+    /// Takes the look at that key. Returns whether the client needs its notice.
+    pub(super) fn is_news(&mut self, id: u64, look: &Look) -> bool {
+        let Some(watched) = self.keys.get_mut(&id) else { return false };
+        if let Some(timer) = std::mem::replace(&mut watched.timer, look.again) {
+            self.timers.remove(&(timer, id));
+        }
+        self.timers.extend(look.again.map(|timer| (timer, id)));
+        let is_news = watched.told.replace(look.digest) != Some(look.digest);
+        if !is_news {
+            self.unheard.pop();
+        }
+        is_news
+    }
+
+    /// Marks the keys whose timers have run out. Returns the time until the next one does.
+    pub(super) fn mark_due(&mut self, now: impl Fn(TimerClock) -> u64) -> Duration {
+        let mut pause = Duration::MAX;
+        for clock in TimerClock::ALL {
+            while let Some(&(timer, id)) = self.timers.range((Timer { clock, at_ms: 0 }, 0)..).next()
+                && timer.clock == clock
+            {
+                if let left_ms @ 1.. = timer.at_ms.saturating_sub(now(clock)) {
+                    pause = pause.min(Duration::from_millis(left_ms));
+                    break;
+                }
+                self.timers.remove(&(timer, id));
+                self.marks.mark(id);
+            }
+        }
+        pause
+    }
+}
