@@ -9,6 +9,7 @@ use crate::bits::BitCommand;
 use crate::collections::CollectionCommand;
 use crate::error::{CommandError, ParseError};
 use crate::keys::KeyCommand;
+use crate::lock::LockCommand;
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
 use crate::strings::StringCommand;
@@ -53,6 +54,8 @@ pub enum Command {
     Bits(BitCommand),
     /// Replies with the whole value and the [time](Reply::Timed), for a transaction. Needs protocol 3.
     FetchTimed,
+    /// A command for a lock with a queue.
+    Lock(LockCommand),
 }
 
 impl Command {
@@ -115,6 +118,7 @@ impl Command {
             Self::String(command) => command.class(),
             Self::Collection(command) => command.class(),
             Self::Bits(command) => command.class(),
+            Self::Lock(command) => command.class(),
         }
     }
 
@@ -122,7 +126,7 @@ impl Command {
     #[must_use]
     pub fn needs_time(&self) -> bool {
         match self {
-            Self::FetchTimed => true,
+            Self::FetchTimed | Self::Lock(_) => true,
             Self::Store { ttl_ms, .. } | Self::Add { ttl_ms, .. } => ttl_ms.is_some(),
             Self::Key(command) => matches!(command, KeyCommand::Ttl(_) | KeyCommand::Expire(..)),
             Self::String(command) => command.needs_time(),
@@ -142,7 +146,12 @@ impl Command {
             Self::String(command) => command.carried_len(),
             Self::Collection(command) => command.carried_len(),
             Self::Bits(command) => command.carried_len(),
-            Self::Fetch | Self::FetchShort(_) | Self::FetchTimed | Self::Add { .. } | Self::Key(_) => 0,
+            Self::Fetch
+            | Self::FetchShort(_)
+            | Self::FetchTimed
+            | Self::Add { .. }
+            | Self::Key(_)
+            | Self::Lock(_) => 0,
         }
     }
 
@@ -173,6 +182,7 @@ impl Command {
             Self::String(command) => command.run(slot),
             Self::Collection(command) => command.run(slot),
             Self::Bits(command) => command.run(slot),
+            Self::Lock(command) => command.run(slot),
         };
         reply.unwrap_or_else(Reply::Error)
     }

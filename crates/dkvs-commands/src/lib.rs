@@ -21,6 +21,7 @@ mod bitfields;
 mod bits;
 mod collections;
 mod keys;
+mod lock;
 mod strings;
 
 mod double;
@@ -39,13 +40,14 @@ mod words;
 mod tests;
 
 pub use bits::BitCommand;
-pub use collections::{Collection, CollectionCommand, Combination, SeveralKeys};
+pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
 pub use command::Command;
 pub use double::{Double, double_text};
 pub use error::{CommandError, ParseError, TimedCommand};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
+pub use lock::{LockCommand, LockStanding};
 pub use readable::{Readable, plain_text};
 pub use reply::{Class, Reply, Shape};
 pub use slot::Slot;

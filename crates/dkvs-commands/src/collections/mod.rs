@@ -12,6 +12,7 @@ mod lists;
 mod sets;
 mod sorted_sets;
 
+mod blocking;
 mod combine;
 mod random;
 mod ranges;
@@ -27,6 +28,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;
 pub use plain::Collection;

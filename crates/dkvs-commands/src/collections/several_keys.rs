@@ -14,7 +14,7 @@ use crate::command::Command;
 use crate::error::ParseError;
 use crate::words::{at_least, is, number};
 
-const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
+pub(super) const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
 const NO_KEYS: &str = "numkeys should be greater than 0";
 
 /// What a command with several keys comes to.
@@ -111,7 +111,7 @@ fn sources<'a>(
 }
 
 /// The keys, the end and the count of `LMPOP` or `ZMPOP`.
-fn pop<'a>(
+pub(super) fn pop<'a>(
     count: &[u8],
     rest: &'a [Bytes],
     ends: [&str; 2],

@@ -1,0 +1,96 @@
+//! Blocking pops, as the commands on single keys that they consist of. The caller does the waiting.
+
+use bytes::Bytes;
+
+use super::lists::End;
+use super::several_keys::{SIDES, pop};
+use crate::command::Command;
+use crate::double::{self, double_text};
+use crate::error::ParseError;
+use crate::items::{Item, Items};
+
+/// `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX`, `BLMPOP` or `BZMPOP`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BlockingPop {
+    /// It takes from the first that has elements.
+    pub keys: Vec<Bytes>,
+    /// `None` waits for ever.
+    pub timeout_ms: Option<u64>,
+    /// The most elements that it takes. `None` for the commands that take one, and reply with a flat array.
+    pub count: Option<usize>,
+    /// Whether it is for sorted sets, and not for lists.
+    pub is_sorted: bool,
+    end: End,
+}
+
+impl BlockingPop {
+    /// Reads a Redis command from its name, in any case, and all its arguments.
+    ///
+    /// # Errors
+    /// Those that Redis gives before it looks at the keys.
+    pub fn parse(name: &[u8], arguments: &[Bytes]) -> Result<Self, ParseError> {
+        let name = &String::from_utf8_lossy(name).to_ascii_lowercase()[..];
+        let is_sorted = name.starts_with("bz");
+        let (keys, end, count, timeout) = match (name, arguments) {
+            ("blpop" | "bzpopmin", [keys @ .., timeout]) if !keys.is_empty() => {
+                (keys, End::First, None, timeout)
+            }
+            ("brpop" | "bzpopmax", [keys @ .., timeout]) if !keys.is_empty() => {
+                (keys, End::Last, None, timeout)
+            }
+            ("blmpop" | "bzmpop", [timeout, count, rest @ ..]) => {
+                let (keys, end, count) = pop(count, rest, if is_sorted { ["MIN", "MAX"] } else { SIDES })?;
+                (keys, end, Some(count), timeout)
+            }
+            _ => return Err(ParseError::arity(name)),
+        };
+        // Copies, because a slice would pin the request's buffer for as long as the command waits.
+        let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        Ok(Self { keys, timeout_ms: timeout_ms(timeout)?, count, is_sorted, end })
+    }
+
+    /// Takes its elements from one key, if that has any.
+    #[must_use]
+    pub fn pop(&self) -> Command {
+        let name = self.choose([["lpop", "rpop"], ["zpopmin", "zpopmax"]]);
+        Command::parse(name, &[self.count.unwrap_or(1).to_string().into()]).expect("a pop takes a count")
+    }
+
+    /// Counts the elements of one key.
+    #[must_use]
+    pub fn length(&self) -> Command {
+        Command::parse(self.choose([["llen"; 2], ["zcard"; 2]]), &[]).expect("it takes no argument")
+    }
+
+    /// Puts the elements of a pop back. A member that was added again keeps its new score.
+    ///
+    /// # Errors
+    /// If no such pop has returned them.
+    pub fn undo(&self, popped: &Items) -> Result<Command, ParseError> {
+        let word = |item| match item {
+            Item::Bulk(text) => popped.bytes().slice_ref(text),
+            Item::Double(score) => double_text(score).into(),
+            Item::Nil | Item::Integer(_) => Bytes::new(),
+        };
+        let mut words: Vec<_> = popped.iter().map(word).chain(self.is_sorted.then(|| "NX".into())).collect();
+        words.reverse();
+        Command::parse(self.choose([["lpush", "rpush"], ["zadd"; 2]]), &words)
+    }
+
+    fn choose(&self, names: [[&'static str; 2]; 2]) -> &'static [u8] {
+        names[usize::from(self.is_sorted)][usize::from(self.end == End::Last)].as_bytes()
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "it saturates, and the limit is checked")]
+fn timeout_ms(seconds: &[u8]) -> Result<Option<u64>, ParseError> {
+    let seconds =
+        double::exact(seconds).ok_or(ParseError::Other("timeout is not a float or out of range"))?;
+    match (seconds * 1_000.0).ceil() as i64 {
+        ..0 => Err(ParseError::Other("timeout is negative")),
+        0 => Ok(None),
+        i64::MAX => Err(ParseError::Other("timeout is out of range")),
+        ms => Ok(Some(ms.unsigned_abs())),
+    }
+}
