@@ -1,5 +1,6 @@
 //! The recipes of docs/registers.md, word for word.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs::register::CommandError;
@@ -13,31 +14,12 @@ async fn is_allowed(client: &Client, user: &str) -> Result<bool, RegisterError> 
     Ok(requests.add(1).ttl(Duration::from_secs(60)).await?.result <= 100)
 }
 
-/// Takes the lock for 30 s, and returns its fencing token. `None` if another has it.
-async fn lock(lock: &Register, holder: &str) -> Result<Option<u64>, RegisterError> {
-    match lock.set(&holder).if_absent().ttl(Duration::from_secs(30)).await {
-        Ok(taken) => Ok(Some(taken.version)),
-        Err(RegisterError::Conflict { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Frees the lock. A conflict means that it had expired.
-async fn unlock(lock: &Register, token: u64) -> Result<(), RegisterError> {
-    lock.delete().if_version(token).await.map(drop)
-}
-
-/// Becomes or stays the leader, and returns the lease's version. Call it every 3 s, with the last result.
-async fn lead(seat: &Register, me: &str, lease: Option<u64>) -> Result<Option<u64>, RegisterError> {
-    let claim = seat.set(&me).ttl(Duration::from_secs(10));
-    let claim = match lease {
-        Some(version) => claim.if_version(version),
-        None => claim.if_absent(),
-    };
-    match claim.await {
-        Ok(renewed) => Ok(Some(renewed.version)),
-        Err(RegisterError::Conflict { .. }) => Ok(None),
-        Err(error) => Err(error),
+/// Does `work` with the fencing token, and stops it if the lock is lost. Returns whether it has finished.
+async fn alone(lock: &Register, me: &str, work: impl AsyncFnOnce(u64)) -> Result<bool, RegisterError> {
+    let guard = lock.lock().label(me).await?;
+    tokio::select! {
+        () = work(guard.token()) => guard.release().await.map(|()| true),
+        () = guard.lost() => Ok(false),
     }
 }
 
@@ -69,7 +51,7 @@ async fn cluster() -> (Cluster, Client) {
 fn the_manual_has_these_recipes() {
     let blocks = include_str!("../../docs/registers.md").split("```rust\n").skip(1);
     let recipes: Vec<_> = blocks.filter_map(|block| block.split("```").next()).collect();
-    assert_eq!(recipes.len(), 4);
+    assert_eq!(recipes.len(), 3);
     for recipe in recipes {
         assert!(include_str!("recipes.rs").contains(recipe), "{recipe}");
     }
@@ -97,25 +79,21 @@ async fn a_rate_limit_is_exact_and_a_counter_keeps_its_value_after_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_and_a_seat_have_one_holder_and_their_tokens_grow() {
-    let (cluster, client) = cluster().await;
-    let (door, seat) = (client.register(1, "lock"), client.register(1, "leader"));
-    let tokens = try_join_all(["a", "b", "c"].map(|holder| lock(&door, holder))).await.unwrap();
-    let [first] = Vec::from_iter(tokens.into_iter().flatten())[..] else { panic!("one holder") };
-    let lease = lead(&seat, "a", None).await.unwrap();
-    let renewed = lead(&seat, "a", lease).await.unwrap();
-    assert!(lease.is_some() && renewed > lease);
-    assert_eq!(lead(&seat, "b", None).await.unwrap(), None);
-
-    cluster.advance_clocks(31_000);
-    let second = lock(&door, "d").await.unwrap().unwrap();
-    assert!(
-        matches!(unlock(&door, first).await, Err(RegisterError::Conflict { version }) if version == Some(second))
-    );
-    unlock(&door, second).await.unwrap();
-    assert!(first < second && Some(second) < lock(&door, "e").await.unwrap());
-    assert!(lead(&seat, "b", None).await.unwrap() > renewed);
-    assert_eq!(lead(&seat, "a", renewed).await.unwrap(), None);
+async fn a_lock_has_one_holder_whom_others_can_see_and_its_tokens_grow() {
+    let (_cluster, client) = cluster().await;
+    let (lock, highest) = (&client.register(1, "lock"), &AtomicU64::new(0));
+    let contend = |me| {
+        alone(lock, me, async move |token| {
+            assert!(highest.swap(token, Ordering::Relaxed) < token);
+            assert_eq!(lock.watch_holder().next().await.unwrap().unwrap().as_deref(), Some(me));
+        })
+    };
+    assert_eq!(try_join_all(["a", "b", "c"].map(contend)).await.unwrap(), [true; 3]);
+    let robbed = async |_| {
+        lock.delete().await.unwrap();
+        std::future::pending::<()>().await;
+    };
+    assert!(!alone(lock, "d", robbed).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

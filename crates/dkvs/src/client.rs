@@ -28,6 +28,7 @@ use crate::read::hedging::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
 use crate::snapshot::{Asked, Chosen, Snapshot};
+use crate::watch::shared::Watching;
 use crate::window::Window;
 
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
@@ -72,6 +73,7 @@ struct Inner<S: Socket> {
     hedges: HedgeBudget,
     waiting_gets: WaitingGets,
     registers: Shared,
+    watching: Watching,
     /// The servers of this process.
     local: OnceLock<Vec<ServerName>>,
     /// Whether some put has preferred one of them as its coordinator.
@@ -126,6 +128,7 @@ impl<S: Socket> Client<S> {
             hedges: HedgeBudget::default(),
             waiting_gets: WaitingGets::default(),
             registers: Shared::default(),
+            watching: Watching::default(),
             local: OnceLock::new(),
             puts_locally: AtomicBool::new(false),
             progress_limits: OnceLock::new(),
@@ -169,6 +172,7 @@ impl<S: Socket> Client<S> {
         levels.push(self.snapshot().suspects_level());
         levels.extend(self.inner.read_window.levels(["reads", "waiting_reads"]));
         levels.extend(self.inner.write_window.levels(["writes", "waiting_writes"]));
+        levels.push(self.inner.watching.watchers.level("watchers"));
         levels
     }
 
@@ -285,6 +289,15 @@ impl<S: Socket> Client<S> {
 
     pub(crate) fn registers(&self) -> &Shared {
         &self.inner.registers
+    }
+
+    pub(crate) fn watching(&self) -> &Watching {
+        &self.inner.watching
+    }
+
+    /// Runs a task on the client's own runtime.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.inner.read_window.runtime.spawn(task);
     }
 
     pub(crate) fn next_op(&self) -> OpId {

@@ -185,7 +185,7 @@ impl<S: Socket> Client<S> {
     ) -> Result<u64, Error> {
         if goal.as_ref().is_some_and(|goal| !goal.datacenters().is_empty()) {
             // An older server would drop the zones that it cannot read.
-            self.with_protocol(DATACENTERS_PROTOCOL).await?;
+            self.with_protocol(DATACENTERS_PROTOCOL, "datacenters").await?;
         }
         let change = Change { epoch, goal: goal.as_ref().map(LayoutReport::from), lost: reports(lost) };
         let is_done = |view: &View| {
@@ -204,14 +204,13 @@ impl<S: Socket> Client<S> {
         self.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
     }
 
-    async fn with_protocol(&self, protocol: u16) -> Result<(), Error> {
+    pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {
         let is_spoken = || self.snapshot().ring.features().speaks(protocol);
         if !is_spoken() {
             self.refresh().await?;
         }
-        let advice =
-            "datacenters need all servers to have met, and to run this release: start or upgrade the others";
-        if is_spoken() { Ok(()) } else { Err(Error::Usage(advice.into())) }
+        let advice = "need all servers to have met, and to run this release: start or upgrade the others";
+        if is_spoken() { Ok(()) } else { Err(Error::Usage(format!("{features} {advice}"))) }
     }
 
     /// Submits a command made for `epoch`. `is_done` tells from a later view whether the command took effect.

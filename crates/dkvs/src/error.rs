@@ -116,6 +116,13 @@ impl Error {
         !matches!(self, Self::Unknown(_))
     }
 
+    /// Whether a [`Watch`](crate::Watch) ends with this error: its arguments are wrong, or there are too many watchers.
+    #[must_use]
+    pub fn ends_watch(&self) -> bool {
+        matches!(self, Self::Usage(_))
+            || matches!(self, Self::Refused { reason, .. } | Self::Connect { reason, .. } if reason == TOO_MANY_WAITERS)
+    }
+
     /// The text of the error without the name of the server.
     pub(crate) fn reason(self) -> String {
         if let Self::Refused { reason, .. } = self { reason } else { self.to_string() }
@@ -298,9 +305,16 @@ const DISK_FULL: &str = "disk full";
 /// The reason of a server that sheds load.
 pub(crate) const OVERLOADED: &str = "overloaded";
 
+pub(crate) const TOO_MANY_WAITERS: &str = "overloaded: too many are waiting; try again later";
+
+/// For a limit that is no single server's.
+pub(crate) fn too_many_waiters(awaited: &str) -> Error {
+    Error::Connect { server: awaited.into(), reason: TOO_MANY_WAITERS.into() }
+}
+
 /// Reports carry their reasons as text.
 fn is_overload(reason: &str) -> bool {
-    reason == OVERLOADED || reason == CallError::Full.to_string()
+    reason == OVERLOADED || reason == TOO_MANY_WAITERS || reason == CallError::Full.to_string()
 }
 
 /// The reason that aborts a get whose answer exceeds a datagram. Callers never see it.

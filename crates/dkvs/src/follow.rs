@@ -331,7 +331,7 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
 }
 
 /// [`first_answer`] with a delay that leaves half of the time to the last server, or to number [`HEDGED_MAX`].
-async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
+pub(crate) async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
     servers: Vec<ServerIndex>,
     deadline: Instant,
     ask: impl Fn(ServerIndex) -> F,

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::client::{Client, check_key};
+use crate::context::Context;
 use crate::coordinate::{Done, Task};
 use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
 use crate::got::Got;
@@ -23,6 +24,8 @@ use crate::read::batching::BATCH_KEY_LEN_MAX;
 use crate::read::coalesce::{BATCH_KEYS_MAX, Batch};
 use crate::read::options::{ReadOptions, ReadOutcome, WaitingGet};
 use crate::snapshot::{Chosen, Terms};
+use crate::watch::key::WatchedKey;
+use crate::watch::{Cursor, Watch};
 
 /// A get. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]
@@ -33,6 +36,7 @@ pub struct Get<S: Socket = Port> {
     n: Option<usize>,
     r: Option<usize>,
     sloppy: Option<bool>,
+    after: Option<Box<Context>>,
     timeout: Duration,
 }
 
@@ -40,7 +44,15 @@ impl<S: Socket> Client<S> {
     /// Reads a key. Await the builder to send it. Gets that run at the same time share messages.
     pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get<S> {
         let key = key.into_bytes();
-        Get { client: self.clone(), key, n: None, r: None, sloppy: None, timeout: self.timeout() }
+        Get {
+            client: self.clone(),
+            key,
+            n: None,
+            r: None,
+            sloppy: None,
+            after: None,
+            timeout: self.timeout(),
+        }
     }
 
     /// Reads any number of keys with few messages. Returns a result for each key, in their order. Each is what
@@ -144,6 +156,42 @@ impl<S: Socket> Get<S> {
         self
     }
 
+    /// Waits until the result has the writes that `context` knows of, or newer ones. So a user reads their own write,
+    /// also after W = 1 or in another datacenter. If it does not arrive in time, the get fails as
+    /// [unavailable](ErrorKind::Unavailable).
+    pub fn after(mut self, context: &Context) -> Self {
+        self.after = Some(Box::new(context.clone()));
+        self
+    }
+
+    /// The key's present state, and then each later one. A watch uses this get's N and scope. Its quorum is strict, and
+    /// at least a majority. To begin at a context, use [`Get::watch_after`].
+    pub fn watch(self) -> Watch<Got> {
+        self.watched().watch(None)
+    }
+
+    /// The states after the one that the reader has: a [`Got::cursor`], or the context of a get or put.
+    pub fn watch_after(self, seen: impl Into<Cursor>) -> Watch<Got> {
+        self.watched().watch(Some(seen.into()))
+    }
+
+    fn watched(&self) -> WatchedKey<S> {
+        WatchedKey {
+            client: self.client.clone(),
+            key: self.key.clone(),
+            chosen: self.client.chosen(self.n, self.r, None),
+        }
+    }
+
+    pub(crate) fn with(self, Chosen { n, r, scope, .. }: Chosen) -> Self {
+        scope.into_iter().fold(Self { n, r, ..self }, Self::scope)
+    }
+
+    fn send_after(self, context: Context, is_short_only: bool) -> BoxFuture<'static, Result<Got, Error>> {
+        let (watched, timeout) = (self.watched(), self.timeout);
+        Box::pin(watched.get_after(context, Box::pin(self.send(is_short_only)), timeout))
+    }
+
     /// Does nothing: every get returns all siblings.
     #[deprecated(note = "every get returns all siblings: remove the call")]
     pub fn siblings(self) -> Self {
@@ -155,8 +203,12 @@ impl<S: Socket> Get<S> {
     ///
     /// # Errors
     /// As any get.
-    pub async fn if_short(self) -> Result<Option<Got>, Error> {
-        match self.send(true).await {
+    pub async fn if_short(mut self) -> Result<Option<Got>, Error> {
+        let got = match self.after.take() {
+            Some(context) => self.send_after(*context, true).await,
+            None => self.send(true).await,
+        };
+        match got {
             Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
             got => got.map(Some),
         }
@@ -234,7 +286,7 @@ impl<S: Socket> Get<S> {
 // A derived `Clone` would ask for a socket that can be cloned.
 impl<S: Socket> Clone for Get<S> {
     fn clone(&self) -> Self {
-        Self { client: self.client.clone(), key: self.key.clone(), ..*self }
+        Self { client: self.client.clone(), key: self.key.clone(), after: self.after.clone(), ..*self }
     }
 }
 
@@ -242,8 +294,11 @@ impl<S: Socket> IntoFuture for Get<S> {
     type Output = Result<Got, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send(false))
+    fn into_future(mut self) -> Self::IntoFuture {
+        match self.after.take() {
+            Some(context) => self.send_after(*context, false),
+            None => Box::pin(self.send(false)),
+        }
     }
 }
 

@@ -70,14 +70,28 @@ impl Got {
         versions.dedup_by(|copy, first| {
             copy.written == first.written && copy.value.is_some() && copy.value == first.value
         });
-        let shown = versions.iter().filter(|version| !version.has_expired());
         Self {
-            siblings: shown.map(|version| version.value.clone()).collect(),
+            siblings: shown(&versions),
             versions,
             context: context.map(|token| Context(token.0)).unwrap_or_default(),
             answered,
             stand_ins,
         }
+    }
+
+    /// The number of values that have not expired.
+    pub(crate) fn live(&self) -> usize {
+        self.siblings.iter().flatten().count()
+    }
+
+    /// Hides the values that an earlier get has found expired, perhaps by another server's clock.
+    pub(crate) fn keep_expired(&mut self, earlier: &Self) {
+        for expired in earlier.versions.iter().filter(|version| version.has_expired()) {
+            let is_same =
+                |own: &&mut Version| (own.written, own.expires) == (expired.written, expired.expires);
+            self.versions.iter_mut().filter(is_same).for_each(|own| own.value = None);
+        }
+        self.siblings = shown(&self.versions);
     }
 
     /// The key's only value; `None` if the key was never written, was deleted or has expired.
@@ -135,4 +149,8 @@ impl Got {
     pub fn stand_ins(&self) -> &[StandIn] {
         &self.stand_ins
     }
+}
+
+fn shown(versions: &[Version]) -> SmallVec<[Option<Bytes>; 1]> {
+    versions.iter().filter(|version| !version.has_expired()).map(|version| version.value.clone()).collect()
 }

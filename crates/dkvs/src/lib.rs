@@ -29,6 +29,19 @@
 //! # }
 //! ```
 //!
+//! # Waiting for a key
+//! A [`Watch`] is a stream of a key's states, and a [`Lock`](register::Lock) queues its contenders. Neither polls:
+//!
+//! ```no_run
+//! # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
+//! let mut colors = client.watch("color");
+//! while let Some(got) = colors.next().await {
+//!     println!("{:?}", got?.latest());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Read-modify-write
 //! If two clients read a quorum key, change the value and write it back concurrently, the key keeps both
 //! values as *siblings*, and the next get returns both. Merge them, apply your change, and put the result with the
@@ -117,6 +130,7 @@ mod scoped;
 mod snapshot;
 pub mod types;
 
+mod watch;
 mod window;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -137,6 +151,7 @@ pub use into_bytes::IntoBytes;
 pub use keys::KeyPage;
 pub use put::{Put, TTL_MAX, Written};
 pub use register::{Register, RegisterError};
+pub use watch::{Cursor, CursorParseError, Watch};
 // For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use read::coalesce::{Batch, Coalescer};

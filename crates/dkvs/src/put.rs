@@ -79,7 +79,8 @@ impl Written {
         self.is_repeated
     }
 
-    /// A context that covers this write, and all values that the client had seen before.
+    /// A context that covers this write, and all values that the client had seen before. A get can
+    /// [wait for it](crate::Get::after).
     #[must_use]
     pub fn context(&self) -> &Context {
         &self.context

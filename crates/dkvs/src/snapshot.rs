@@ -37,7 +37,7 @@ const SUSPICION: Duration = Duration::from_secs(5);
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
 /// N, R, W and scope as set by the request or the client's configuration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Chosen {
     pub(crate) n: Option<usize>,
     pub(crate) r: Option<usize>,

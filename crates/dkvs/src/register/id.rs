@@ -73,6 +73,13 @@ impl<S: Socket> Client<S> {
         OperationId { op: OpId { client: self.id(), sequence }, sent_ms: self.wall_ms() }
     }
 
+    /// An id for a place in a lock's queue. The client's own is random, so others have other ones.
+    pub(super) fn contender_id(&self) -> u64 {
+        let mut numbers = lock(&self.registers().numbers);
+        numbers.last += 1;
+        self.id().wrapping_add(numbers.last)
+    }
+
     /// The stamp of a change that begins now.
     pub(super) fn stamp(&self, id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
         let ids = &self.registers().numbers;

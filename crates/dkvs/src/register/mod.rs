@@ -3,13 +3,10 @@
 //! ```no_run
 //! # use dkvs::register::RegisterError;
 //! # async fn example(client: dkvs::Client) -> Result<(), RegisterError> {
-//! let lock = client.register(1, "lock");
-//! match lock.set("worker 7").if_absent().ttl(std::time::Duration::from_secs(30)).await {
-//!     // The version only grows, so it serves as a fencing token.
-//!     Ok(taken) => drop(lock.delete().if_version(taken.version).await?),
-//!     Err(RegisterError::Conflict { .. }) => println!("another worker has it"),
-//!     Err(error) => return Err(error),
-//! }
+//! let visits = client.register(1, "visits").add(1).await?.result;
+//! let guard = client.register(1, "report").lock().await?;
+//! println!("visit {visits} has the fencing token {}", guard.token());
+//! guard.release().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -21,6 +18,12 @@
 //! an [id](Change::id).
 
 mod change;
+
+mod watch;
+
+mod lock;
+
+mod lease;
 
 mod counts;
 
@@ -61,6 +64,8 @@ pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
 pub use self::admin::{RedisRefusal, RegisterStatus};
 pub use self::change::{Change, Changed};
 pub use self::id::OperationId;
+pub use self::lease::LockGuard;
+pub use self::lock::Lock;
 use self::shared::Hint;
 #[doc(hidden)]
 pub use self::transaction::{Basis, Forecast, Transaction};
@@ -91,6 +96,12 @@ pub struct Versioned {
 }
 
 impl Versioned {
+    /// From the reply to [`Command::Fetch`].
+    fn of(version: u64, reply: Reply) -> Result<Option<Self>, Error> {
+        let Reply::Whole(value) = reply else { return Err(nonsense()) };
+        Ok(value.map(|Value { kind, bytes, expires }| Self { value: bytes, kind, version, expires }))
+    }
+
     /// The elements of a hash, list, set or sorted set. `None` for any other type.
     #[must_use]
     pub fn collection(&self) -> Option<Collection> {
@@ -176,9 +187,7 @@ impl<S: Socket> Register<S> {
     /// [`RegisterError::Failed`] without a majority of the owners.
     pub async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
         let decided = self.read(&Command::Fetch).await?;
-        let Reply::Whole(value) = decided.reply()? else { return Err(nonsense().into()) };
-        let version = decided.version;
-        Ok(value.map(|Value { kind, bytes, expires }| Versioned { value: bytes, kind, version, expires }))
+        Ok(Versioned::of(decided.version, decided.reply()?)?)
     }
 
     /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.

@@ -57,9 +57,12 @@ struct Reading<'a> {
 
 impl<S: Socket> Register<S> {
     /// Runs a command that changes nothing.
-    pub(super) async fn read(&self, command: &Command) -> Result<Decided, Error> {
+    pub(super) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
+        self.read_encoded(command.encode())
+    }
+
+    pub(super) async fn read_encoded(&self, command: Bytes) -> Result<Decided, Error> {
         let client = &self.client;
-        let command = command.encode();
         self.check()?;
         let mut permit = client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
         let (start, deadline) = (permit.start, permit.start + self.timeout);

@@ -1,0 +1,196 @@
+//! Holds a lock: renews its lease, tells when it is lost, and releases it.
+//!
+//! A lease counts from the moment at which its request left, on the monotonic clock. The servers count from a later
+//! moment. So the holder gives up before anybody else can get the lock, unless its process is frozen.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
+use dkvs_net::Socket;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::{Register, RegisterError};
+use crate::error::Error;
+use crate::lock;
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A holder renews after a third of its lease, and gives up when a fifth is left.
+const RENEWAL_PART: u32 = 3;
+const MARGIN_PART: u32 = 5;
+
+/// A lock that is held. A task renews its lease until the guard is released or dropped.
+///
+/// A holder that is frozen cannot notice that its lease has ended. Only the [token](LockGuard::token) protects against it.
+#[must_use = "the lock is released when the guard is dropped"]
+#[derive(Debug)]
+pub struct LockGuard {
+    token: u64,
+    lease: Arc<Lease>,
+    /// Dropping it releases the lock.
+    hold: oneshot::Sender<()>,
+    released: oneshot::Receiver<Result<Position, Error>>,
+}
+
+#[derive(Debug)]
+struct Lease {
+    /// When the holder must give up. Once that has passed, it stays.
+    until: Mutex<Instant>,
+    shortened: Notify,
+}
+
+/// A place in a lock's queue. It is given up in the background if it is dropped.
+pub(super) struct Contender<S: Socket> {
+    register: Register<S>,
+    ttl: Duration,
+    pub(super) id: u64,
+    pub(super) has_left: bool,
+}
+
+/// The answer to a contender's command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    pub(super) standing: LockStanding,
+    pub(super) version: u64,
+    /// When the command left. The contender's lease begins later.
+    pub(super) asked: Instant,
+}
+
+impl LockGuard {
+    /// The fencing token, which is above those of all earlier holders. Send it with each write that the lock protects,
+    /// and let the receiver refuse a token below the highest that it has seen.
+    #[must_use]
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Whether the lock is [lost](LockGuard::lost).
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        *lock(&self.lease.until) <= Instant::now()
+    }
+
+    /// Completes when the lease could not be renewed, and only a fifth of it is left: stop the work then. It also
+    /// completes when a renewal finds that the lock was deleted.
+    pub async fn lost(&self) {
+        self.lease.ended().await;
+    }
+
+    /// Hands the lock to the next contender. A dropped guard does so too, but only while the runtime goes on.
+    ///
+    /// # Errors
+    /// [`RegisterError::Conflict`] if it was not held any more. After other errors it ends with its lease.
+    pub async fn release(self) -> Result<(), RegisterError> {
+        drop(self.hold);
+        let closed = |_| Error::Usage("the runtime of the client has ended".into());
+        let was_held = self.released.await.map_err(closed)??.standing == LockStanding::Holding;
+        if was_held { Ok(()) } else { Err(RegisterError::Conflict { version: None }) }
+    }
+}
+
+impl Lease {
+    async fn ended(&self) {
+        loop {
+            let shortened = self.shortened.notified();
+            let until = *lock(&self.until);
+            if until <= Instant::now() {
+                return;
+            }
+            let _ = timeout_at(until, shortened).await;
+        }
+    }
+
+    /// Returns false if it has ended.
+    fn set(&self, next: Instant) -> bool {
+        let mut until = lock(&self.until);
+        if *until > Instant::now() && std::mem::replace(&mut *until, next) > next {
+            self.shortened.notify_waiters();
+        }
+        *until > Instant::now()
+    }
+}
+
+impl<S: Socket> Contender<S> {
+    pub(super) fn new(register: Register<S>, ttl: Duration) -> Self {
+        Self { id: register.client.contender_id(), register, ttl, has_left: false }
+    }
+
+    pub(super) async fn run(&self, command: &LockCommand) -> Result<Position, Error> {
+        let asked = Instant::now();
+        let ran = Box::pin(self.register.run(&Command::Lock(command.clone()))).await?;
+        Ok(Position { standing: standing(&ran.result)?, version: ran.version, asked })
+    }
+
+    pub(super) async fn leave(mut self) -> Result<Position, Error> {
+        let left = self.run(&LockCommand::Leave(self.id)).await;
+        self.has_left = true;
+        left
+    }
+
+    pub(super) fn renewal_after(&self, asked: Instant) -> Instant {
+        asked + self.ttl / RENEWAL_PART
+    }
+
+    fn end_after(&self, asked: Instant) -> Instant {
+        asked + self.ttl - self.ttl / MARGIN_PART
+    }
+
+    pub(super) fn hold(self, turn: Position) -> LockGuard {
+        let lease =
+            Arc::new(Lease { until: Mutex::new(self.end_after(turn.asked)), shortened: Notify::new() });
+        let (hold, mut dropped) = oneshot::channel();
+        let (tell, released) = oneshot::channel();
+        let guard = LockGuard { token: turn.version, lease: lease.clone(), hold, released };
+        self.register.client.clone().spawn(async move {
+            tokio::select! {
+                biased;
+                _ = &mut dropped => {}
+                // The rest of the lease is the holder's time to stop.
+                () = lease.ended() => drop(dropped.await),
+                () = self.renew(&lease, turn.asked) => drop(dropped.await),
+            }
+            drop(tell.send(self.leave().await));
+        });
+        guard
+    }
+
+    /// Returns once the lock is lost.
+    async fn renew(&self, lease: &Lease, mut asked: Instant) {
+        loop {
+            sleep_until(self.renewal_after(asked)).await;
+            let until = match self.run(&LockCommand::Renew(self.id)).await {
+                Ok(renewed) if renewed.standing == LockStanding::Holding => {
+                    asked = renewed.asked;
+                    self.end_after(asked)
+                }
+                Ok(_) | Err(Error::Usage(_)) => Instant::now(),
+                Err(_) => {
+                    sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            };
+            if !lease.set(until) {
+                return;
+            }
+        }
+    }
+}
+
+impl<S: Socket> Drop for Contender<S> {
+    fn drop(&mut self) {
+        if !self.has_left {
+            let last = Self { register: self.register.clone(), has_left: true, ..*self };
+            self.register.client.spawn(async { drop(last.leave().await) });
+        }
+    }
+}
+
+pub(super) fn standing(reply: &Reply) -> Result<LockStanding, Error> {
+    LockStanding::of(reply).ok_or_else(not_a_lock)
+}
+
+pub(super) fn not_a_lock() -> Error {
+    Error::Usage("the register has a value that is no lock: choose another name, or delete it".into())
+}

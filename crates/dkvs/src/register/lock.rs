@@ -1,0 +1,200 @@
+//! Takes a lock: joins its queue, and watches the own standing in it. [`LockCommand`] has the rules of the queue.
+//!
+//! A release hands the lock to the next contender in the same change, and the owners tell only that one. So a handover
+//! takes one sync, however many wait.
+
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
+use dkvs_core::membership::features::WATCH_PROTOCOL;
+use dkvs_net::{Port, Socket};
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use super::lease::{Contender, LockGuard, Position, RETRY_PAUSE, not_a_lock, standing};
+use super::{Register, RegisterError, nonsense};
+use crate::error::{Error, too_many_waiters};
+use crate::watch::Watch;
+use crate::watch::state::{RegisterState, State};
+
+const TTL_DEFAULT: Duration = Duration::from_secs(10);
+const TTL_MIN: Duration = Duration::from_millis(100);
+const TTL_MAX: Duration = Duration::from_secs(86_400);
+
+/// A request for a lock. Await it to wait in the lock's queue, first come, first served. Drop it to leave the queue.
+///
+/// It fails if the cluster cannot take the request. Once it is in the queue, it outlasts outages.
+#[must_use = "a lock is requested when it is awaited"]
+#[derive(Debug)]
+pub struct Lock<S: Socket = Port> {
+    register: Register<S>,
+    ttl: Duration,
+    label: String,
+    waits: bool,
+}
+
+impl<S: Socket> Register<S> {
+    /// Uses this register as a lock, or as the seat of a leader. It must have no other value.
+    pub fn lock(&self) -> Lock<S> {
+        Lock { register: self.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true }
+    }
+
+    /// The [label](Lock::label) of the lock's holder, and then that of each later one. `None` while it is free.
+    pub fn watch_holder(&self) -> Watch<Option<String>> {
+        self.watch_as(&Command::Lock(LockCommand::Holder), true, None, |_, reply| {
+            if let Reply::Bulk(label) = reply {
+                return Ok(Some(String::from_utf8_lossy(&label).into_owned()));
+            }
+            if reply == Reply::Nil { Ok(None) } else { Err(not_a_lock()) }
+        })
+    }
+}
+
+impl<S: Socket> Lock<S> {
+    /// Sets the lease, from 100 ms to a day; by default 10 s. Others wait so long for a holder that has died.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl, ..self }
+    }
+
+    /// Tells [observers](Register::watch_holder) who holds the lock, such as a leader's address: a line of up to 256
+    /// bytes.
+    pub fn label(self, label: impl Into<String>) -> Self {
+        Self { label: label.into(), ..self }
+    }
+
+    /// Fails with [`RegisterError::Conflict`] if the lock is held, instead of waiting.
+    pub fn if_free(self) -> Self {
+        Self { waits: false, ..self }
+    }
+
+    /// Waits for the lock until `end` completes, and then returns `None`. Unlike a dropped request, it has left the queue
+    /// by then, so the program may exit.
+    ///
+    /// # Errors
+    /// As an awaited request.
+    pub async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
+        self.check().await?;
+        let mut end = pin!(end);
+        let mut since = 0;
+        loop {
+            let mut contender = Contender::new(self.register.clone(), self.ttl);
+            let join = self.join(&contender, since);
+            // The first attempt is not interrupted, or the departure could overtake it.
+            let first = contender.run(&join).await;
+            let turn = async {
+                let joined = match first {
+                    Err(error) if since > 0 && may_pass(&error) => persist(&contender, &join).await?,
+                    joined => joined?,
+                };
+                since = if since > 0 { since } else { joined.version };
+                self.await_lease(&contender, joined).await
+            };
+            let outcome = tokio::select! {
+                biased;
+                turn = turn => turn.map(Some),
+                () = &mut end => Ok(None),
+            };
+            match outcome {
+                Ok(Some(turn)) if turn.standing == LockStanding::Holding => {
+                    return Ok(Some(contender.hold(turn)));
+                }
+                // The queue has expired with its holder.
+                Ok(Some(_)) => contender.has_left = true,
+                Ok(None) | Err(_) => {
+                    // If that fails, its place holds up the others for one lease.
+                    let _ = contender.leave().await;
+                    return outcome.map(|_| None);
+                }
+            }
+        }
+    }
+
+    /// Returns when the contender holds the lock with a known lease, or is in the queue no more.
+    async fn await_lease(
+        &self,
+        contender: &Contender<S>,
+        mut last: Position,
+    ) -> Result<Position, RegisterError> {
+        if last.standing == LockStanding::Outside {
+            let conflict = RegisterError::Conflict { version: Some(last.version) };
+            return Err(if self.waits { too_many_waiters("the lock").into() } else { conflict });
+        }
+        loop {
+            if last.standing == LockStanding::Waiting {
+                (last.standing, last.version) = self.await_turn(contender, last.version).await?;
+            }
+            if last.standing == LockStanding::Holding && Instant::now() >= contender.renewal_after(last.asked)
+            {
+                last = persist(contender, &LockCommand::Renew(contender.id)).await?;
+            }
+            if last.standing != LockStanding::Waiting {
+                return Ok(last);
+            }
+        }
+    }
+
+    async fn check(&self) -> Result<(), Error> {
+        let usage = |text: String| Err(Error::Usage(text));
+        if !(TTL_MIN..=TTL_MAX).contains(&self.ttl) {
+            return usage(format!("the lease of a lock is from 100 ms to a day, not {:?}", self.ttl));
+        } else if !LockCommand::is_label(&self.label) {
+            return usage(format!(
+                "the label of a lock is one line of up to {} bytes",
+                LockCommand::LABEL_LEN_MAX
+            ));
+        }
+        self.register.check()?;
+        let client = &self.register.client;
+        client.with_registers(Instant::now() + self.register.timeout).await?;
+        client.with_protocol(WATCH_PROTOCOL, "locks").await
+    }
+
+    fn join(&self, contender: &Contender<S>, since: u64) -> LockCommand {
+        let ttl_ms = self.ttl.as_millis().try_into().unwrap_or(u64::MAX);
+        LockCommand::Join { id: contender.id, ttl_ms, since, label: self.label.clone(), waits: self.waits }
+    }
+
+    /// Returns when a contender that waited at `version` does so no more.
+    async fn await_turn(&self, contender: &Contender<S>, version: u64) -> Result<(LockStanding, u64), Error> {
+        let topic = self.register.topic(&Command::Lock(LockCommand::Standing(contender.id)), true);
+        let waiting =
+            State::Register(RegisterState { version, reply: LockStanding::Waiting.reply().encode() });
+        let mut subscription = self.register.client.subscribe(&topic, Some(waiting))?;
+        loop {
+            let state = match subscription.next().await {
+                Ok(state) => state,
+                Err(error) if error.ends_watch() => return Err(error),
+                Err(_) => continue,
+            };
+            let standing = standing(&Reply::decode(&state.register().reply).ok_or_else(nonsense)?)?;
+            if standing != LockStanding::Waiting {
+                return Ok((standing, state.register().version));
+            }
+        }
+    }
+}
+
+/// Repeats a command until an outage is over.
+async fn persist<S: Socket>(contender: &Contender<S>, command: &LockCommand) -> Result<Position, Error> {
+    loop {
+        match contender.run(command).await {
+            Err(error) if may_pass(&error) => sleep(RETRY_PAUSE).await,
+            ran => return ran,
+        }
+    }
+}
+
+fn may_pass(error: &Error) -> bool {
+    !matches!(error, Error::Usage(_) | Error::Refused { .. })
+}
+
+impl<S: Socket> IntoFuture for Lock<S> {
+    type Output = Result<LockGuard, RegisterError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async { Ok(self.until(pending()).await?.expect("only an end gives up")) })
+    }
+}

@@ -1,0 +1,127 @@
+//! Watchers of registers. Versions order their states, and a read is always current.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_commands::{Command, Reply, Slot};
+use dkvs_net::Socket;
+use dkvs_proto::message::watch::Interest;
+
+use super::{Decided, Register, Versioned, nonsense};
+use crate::error::Error;
+use crate::snapshot::Chosen;
+use crate::watch::shared::Topic;
+use crate::watch::state::{RegisterState, State};
+use crate::watch::subscription::Subscription;
+use crate::watch::{Watch, Watcher};
+
+/// Makes an item of a version and a reply.
+type Decode<T> = fn(u64, Reply) -> Result<T, Error>;
+
+struct RegisterWatcher<S: Socket, T> {
+    register: Register<S>,
+    topic: Topic,
+    decode: Decode<T>,
+    /// The reply without a value.
+    absent: Bytes,
+    subscription: Option<Subscription>,
+    /// Its reply is empty if the reader has only named its version.
+    shown: Option<RegisterState>,
+}
+
+impl<S: Socket> Register<S> {
+    /// The present value, and then each later one. `None` follows a deletion or an expiry.
+    pub fn watch(&self) -> Watch<Option<Versioned>> {
+        self.watch_as(&Command::Fetch, false, None, Versioned::of)
+    }
+
+    /// The states after the value with this version. With 0, the reader has seen that there is no value.
+    pub fn watch_after(&self, version: u64) -> Watch<Option<Versioned>> {
+        self.watch_as(&Command::Fetch, false, Some(version), Versioned::of)
+    }
+
+    /// The reply of a command that changes nothing: now, and for each later version.
+    #[doc(hidden)]
+    pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
+        self.watch_as(command, false, None, |_, reply| Ok(reply))
+    }
+
+    pub(super) fn watch_as<T: Send + 'static>(
+        &self,
+        command: &Command,
+        is_reply_only: bool,
+        after: Option<u64>,
+        decode: Decode<T>,
+    ) -> Watch<T> {
+        let absent = command.run(&mut Slot::new(None, 0)).encode();
+        let shown = after.map(|version| RegisterState {
+            version,
+            reply: if version == 0 { absent.clone() } else { Bytes::new() },
+        });
+        let topic = self.topic(command, is_reply_only);
+        Watch::of(RegisterWatcher {
+            register: self.clone(),
+            topic,
+            decode,
+            absent,
+            subscription: None,
+            shown,
+        })
+    }
+
+    pub(super) fn topic(&self, command: &Command, is_reply_only: bool) -> Topic {
+        let interest =
+            Interest::Register { name: self.name.clone(), command: command.encode(), is_reply_only };
+        Topic { interest, chosen: Chosen::default() }
+    }
+
+    pub(crate) async fn read_state(&self, command: Bytes) -> Result<RegisterState, Error> {
+        let Decided { version, reply, .. } = self.read_encoded(command).await?;
+        Ok(RegisterState { version, reply })
+    }
+}
+
+impl<S: Socket, T> RegisterWatcher<S, T> {
+    async fn begin(&mut self) -> Result<Arc<State>, Error> {
+        self.register.check()?;
+        let subscription = self.register.client.subscribe(&self.topic, None)?;
+        let named = self.shown.as_ref().map(|shown| shown.version);
+        let is_recent = |state: &Arc<State>| match named {
+            None => false,
+            Some(0) => state.register().reply == self.absent,
+            Some(version) => state.register().version >= version,
+        };
+        let state = match subscription.current().filter(is_recent) {
+            Some(state) => state,
+            None => subscription.fresh().await?,
+        };
+        let present = state.register().version;
+        if let Some(named) = named.filter(|named| (1..*named).contains(&present)) {
+            return Err(Error::Usage(format!(
+                "the register is at version {present}, and has never had {named}: name a version that a read has told"
+            )));
+        }
+        self.subscription = Some(subscription);
+        Ok(state)
+    }
+}
+
+impl<S: Socket, T: Send + 'static> Watcher for RegisterWatcher<S, T> {
+    type Item = T;
+
+    async fn step(&mut self) -> Result<Option<T>, Error> {
+        let state = match &mut self.subscription {
+            Some(subscription) => subscription.next().await?,
+            None => Box::pin(self.begin()).await?,
+        };
+        let next = state.register();
+        let ignores_version = self.topic.is_reply_only() || next.reply == self.absent;
+        let is_same = |shown: RegisterState| {
+            shown.version == next.version || ignores_version && shown.reply == next.reply
+        };
+        if self.shown.replace(next.clone()).is_some_and(is_same) {
+            return Ok(None);
+        }
+        (self.decode)(next.version, Reply::decode(&next.reply).ok_or_else(nonsense)?).map(Some)
+    }
+}

@@ -1,0 +1,240 @@
+//! The task that follows one key for all its watchers in this client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::membership::features::WATCH_PROTOCOL;
+use dkvs_core::quorum::scope::Quorums;
+use dkvs_core::quorum::slots::Slots;
+use dkvs_core::register::partition_of;
+use dkvs_core::ring::position::Partition;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::Socket;
+use dkvs_proto::message::watch::{Interest, Notice};
+use tokio::time::{Instant, timeout_at};
+
+use super::order::Order;
+use super::session::Enrolment;
+use super::shared::{Board, Feed};
+use super::state::{State, agree};
+use crate::client::Client;
+use crate::error::{Error, TOO_MANY_WAITERS};
+use crate::lock;
+use crate::snapshot::Snapshot;
+
+/// After one owner's notice, the others have this long to tell the same.
+const GRACE: Duration = Duration::from_millis(20);
+
+/// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls so.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Watchers hear of an outage after this time.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
+
+/// A feed outlives its last watcher by this, since long polls come back at once.
+const LINGER: Duration = Duration::from_secs(1);
+
+pub(super) struct FeedTask<S: Socket> {
+    client: Client<S>,
+    feed: Arc<Feed>,
+    placement: Option<Placement<S>>,
+    read_at: Option<Instant>,
+    pause: Duration,
+    failing_since: Option<Instant>,
+    ends_at: Option<Instant>,
+}
+
+/// A key's owners on one ring.
+struct Placement<S: Socket> {
+    snapshot: Arc<Snapshot>,
+    partition: Partition,
+    /// `None` for a register.
+    quorums: Option<Box<Quorums>>,
+    enrolment: Enrolment<S>,
+}
+
+/// What the notices say about a feed's state.
+enum Verdict {
+    Current,
+    Replaced(State),
+    /// A read must tell, unless further notices do within this time.
+    Doubtful(Duration),
+    Refused(Error),
+}
+
+impl<S: Socket> FeedTask<S> {
+    pub(super) fn new(client: Client<S>, feed: Arc<Feed>) -> Self {
+        Self {
+            client,
+            feed,
+            placement: None,
+            read_at: None,
+            pause: Duration::ZERO,
+            failing_since: None,
+            ends_at: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        while !self.has_ended() {
+            self.follow_ring();
+            self.take_notices();
+            if self.read_at.is_some_and(|at| at <= Instant::now()) {
+                // Boxed, to keep the task of an idle feed small.
+                Box::pin(self.read()).await;
+            } else if let Some(until) = self.read_at.into_iter().chain(self.ends_at).min() {
+                let _ = timeout_at(until, self.feed.work.notified()).await;
+            } else {
+                self.feed.work.notified().await;
+            }
+        }
+    }
+
+    /// Leaves the registry once no watcher is left.
+    fn has_ended(&mut self) -> bool {
+        let mut registry = lock(&self.client.watching().registry);
+        let board = lock(&self.feed.board);
+        let linger =
+            if self.feed.topic.is_reply_only() || board.outage.is_some() { Duration::ZERO } else { LINGER };
+        self.ends_at = (board.watchers == 0).then(|| self.ends_at.unwrap_or(Instant::now() + linger));
+        self.ends_at.is_some_and(|at| at <= Instant::now())
+            && registry.feeds.remove(&self.feed.topic).is_some()
+    }
+
+    fn follow_ring(&mut self) {
+        let snapshot = self.client.snapshot();
+        if self.placement.as_ref().is_none_or(|placement| !Arc::ptr_eq(&placement.snapshot, &snapshot)) {
+            // The old notices go before any new one comes.
+            self.placement = None;
+            self.placement = Placement::new(&self.client, &self.feed, snapshot);
+        }
+    }
+
+    /// Moves to the state that the notices tell, and decides when to read.
+    fn take_notices(&mut self) {
+        let board = &mut *lock(&self.feed.board);
+        if std::mem::take(&mut board.has_new_notices) && board.failure.is_none() {
+            self.pause = Duration::ZERO;
+        }
+        let doubt = loop {
+            let Some(current) = &board.current else { break None };
+            let judge = |placement: &Placement<S>| {
+                placement.judge(current, &board.notices, self.feed.topic.is_reply_only())
+            };
+            match self.placement.as_ref().map_or(Verdict::Doubtful(PAUSE_MAX), judge) {
+                Verdict::Doubtful(patience) => break Some(Instant::now() + patience.max(self.pause)),
+                Verdict::Replaced(next) => {
+                    self.read_at = None;
+                    publish(&self.feed, board, Some(next), None);
+                }
+                Verdict::Current => {
+                    self.failing_since = None;
+                    self.pause = Duration::ZERO;
+                    publish(&self.feed, board, None, None);
+                    break None;
+                }
+                Verdict::Refused(error) => {
+                    publish(&self.feed, board, None, Some(error));
+                    break None;
+                }
+            }
+        };
+        let doubt = doubt.map(|at| self.read_at.map_or(at, |earlier| earlier.min(at)));
+        self.read_at = board.is_read_wanted.then(Instant::now).or(doubt);
+    }
+
+    async fn read(&mut self) {
+        let current = {
+            let mut board = lock(&self.feed.board);
+            board.reads_begun += 1;
+            board.is_read_wanted = false;
+            board.current.clone()
+        };
+        let read = self.client.read_topic(&self.feed.topic, current.as_deref()).await;
+        let board = &mut *lock(&self.feed.board);
+        board.reads_ended += 1;
+        board.failure = read.as_ref().err().cloned().map(Box::new);
+        self.failing_since = read.is_err().then(|| self.failing_since.unwrap_or_else(Instant::now));
+        match read {
+            Ok(next) => publish(&self.feed, board, next, None),
+            Err(error) if self.failing_since.is_some_and(|since| since.elapsed() >= OUTAGE_MIN) => {
+                publish(&self.feed, board, None, Some(error));
+            }
+            Err(_) => {}
+        }
+        self.feed.news.notify_waiters();
+        self.read_at = None;
+        self.pause = (self.pause * 2).clamp(GRACE, PAUSE_MAX);
+    }
+}
+
+/// Tells the watchers of a new state, or of the start or the end of an outage.
+fn publish(feed: &Feed, board: &mut Board, next: Option<State>, outage: Option<Error>) {
+    if next.is_some()
+        || outage.as_ref().map(Error::ends_watch) != board.outage.as_deref().map(Error::ends_watch)
+    {
+        board.current = next.map(Arc::new).or(board.current.take());
+        board.outage = outage.map(Box::new);
+        board.edition += 1;
+        feed.news.notify_waiters();
+    }
+}
+
+impl<S: Socket> Placement<S> {
+    /// `None` if the servers are too old for watches, or the key's quorum is not known yet.
+    fn new(client: &Client<S>, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
+        let ring = Some(&snapshot.ring).filter(|ring| ring.features().speaks(WATCH_PROTOCOL))?;
+        let (partition, quorums) = match &feed.topic.interest {
+            Interest::Key(key) => {
+                let quorums = snapshot.read_quorums(snapshot.with_majority(feed.topic.chosen)).ok()?;
+                (Partition::of_key(key), Some(Box::new(quorums)))
+            }
+            Interest::Register { name, .. } => (partition_of(name), None),
+        };
+        let owners = match &quorums {
+            Some(quorums) => Slots::of(ring, partition, quorums, None).owners().collect(),
+            None => ring.group(partition).owners.clone(),
+        };
+        let enrolment = Enrolment::new(client, feed, ring.id(), owners);
+        Some(Self { snapshot, partition, quorums, enrolment })
+    }
+
+    fn judge(&self, current: &State, notices: &[(ServerIndex, Notice)], is_reply_only: bool) -> Verdict {
+        let tells = |owner, is_it: &dyn Fn(&Notice) -> bool| {
+            notices.iter().any(|(other, told)| *other == owner && is_it(told))
+        };
+        let is_full = |owner| tells(owner, &|notice| *notice == Notice::Full);
+        if let Some(&full) = self.enrolment.owners.iter().find(|owner| is_full(**owner))
+            && !self.is_quorum(|owner| !is_full(owner))
+        {
+            return Verdict::Refused(Error::Refused {
+                server: self.snapshot.name(full),
+                reason: TOO_MANY_WAITERS.into(),
+            });
+        }
+        let order = |notice: &Notice| current.order_of(notice, is_reply_only);
+        let is_current = self.is_quorum(|owner| tells(owner, &|notice| order(notice) == Some(Order::Same)));
+        let mut verdict = if is_current { Verdict::Current } else { Verdict::Doubtful(PAUSE_MAX) };
+        for (_, notice) in
+            notices.iter().filter(|(_, notice)| matches!(order(notice), Some(Order::Later | Order::Unproven)))
+        {
+            let agrees = |owner| tells(owner, &|other| agree(notice, other));
+            if self.is_quorum(agrees) {
+                let owners = self.enrolment.owners.iter().filter(|owner| agrees(**owner));
+                let next = current.successor(notice, owners.map(|owner| self.snapshot.name(*owner)));
+                return next.map_or(Verdict::Doubtful(Duration::ZERO), Verdict::Replaced);
+            }
+            verdict = Verdict::Doubtful(GRACE);
+        }
+        verdict
+    }
+
+    fn is_quorum(&self, counts: impl Fn(ServerIndex) -> bool) -> bool {
+        let ring = &self.snapshot.ring;
+        let Some(quorums) = &self.quorums else { return ring.group(self.partition).is_quorum(counts) };
+        let mut parts = quorums.counts().iter();
+        parts.all(|part| {
+            part.owners(ring, self.partition).filter(|owner| counts(*owner)).count() >= part.quorum.r()
+        })
+    }
+}

@@ -1,0 +1,229 @@
+//! Watchers of quorum keys, and gets that are no older than a context.
+//!
+//! Both must first *catch up* with what their reader has seen, perhaps in another datacenter. Usually the feed gets there
+//! by itself. A read of all owners runs beside it: that fetches a write which is stuck, or proves that it was deleted
+//! and its tombstone collected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::membership::features::WATCH_PROTOCOL;
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::context;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
+use dkvs_proto::message::watch::Interest;
+use dkvs_proto::message::{Answer, Refusal};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::cursor::Cursor;
+use super::order::{Order, Progress};
+use super::shared::Topic;
+use super::state::{KeyState, State};
+use super::subscription::Subscription;
+use super::{Watch, Watcher};
+use crate::client::{Client, NONSENSE, check_key, silent};
+use crate::context::Context;
+use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::follow::hedged;
+use crate::got::Got;
+use crate::into_bytes::IntoBytes;
+use crate::snapshot::Chosen;
+
+/// The pause before each read of all owners doubles between these. Most writes arrive within the first.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A quorum key with the numbers of its reads.
+pub(crate) struct WatchedKey<S: Socket> {
+    pub(crate) client: Client<S>,
+    pub(crate) key: Bytes,
+    pub(crate) chosen: Chosen,
+}
+
+struct KeyWatcher<S: Socket> {
+    watched: WatchedKey<S>,
+    after: Option<Cursor>,
+    /// Once it has caught up.
+    subscription: Option<Subscription>,
+    shown: Option<Progress>,
+}
+
+/// What a reader has seen.
+struct Seen {
+    context: Context,
+    /// Has as many values as possible, if the reader has not told their number.
+    progress: Progress,
+    /// Whether the last write may be in hints only, so that even all owners prove nothing.
+    is_hinted: bool,
+}
+
+impl<S: Socket> Client<S> {
+    /// The key's present state, and then each later one: after a write, a deletion or an expiry. It is short for
+    /// [`Get::watch`](crate::Get::watch).
+    pub fn watch<K>(&self, key: impl IntoBytes<K>) -> Watch<Got> {
+        self.get(key).watch()
+    }
+}
+
+impl<S: Socket> WatchedKey<S> {
+    pub(crate) fn watch(self, after: Option<Cursor>) -> Watch<Got> {
+        Watch::of(KeyWatcher { watched: self, after, subscription: None, shown: None })
+    }
+
+    /// The result of `get` if that is no older than `context`. Otherwise the first state that is not.
+    pub(crate) async fn get_after(
+        self,
+        context: Context,
+        get: impl Future<Output = Result<Got, Error>>,
+        time: Duration,
+    ) -> Result<Got, Error> {
+        let (seen, start) = (Seen::of(&context.into())?, Instant::now());
+        let got = get.await?;
+        if seen.is_reached_by(&got) {
+            return Ok(got);
+        }
+        let mut subscription = self.subscribe()?;
+        let caught_up =
+            timeout(time.saturating_sub(start.elapsed()), self.catch_up(&mut subscription, &seen)).await;
+        let state = caught_up.map_err(|_| Error::Connect {
+            server: "the write that the context names".into(),
+            reason: format!("it has not arrived within {time:?}; try again, or read without the context"),
+        })??;
+        Ok(state.key().got.clone())
+    }
+
+    fn subscribe(&self) -> Result<Subscription, Error> {
+        check_key(&self.key)?;
+        self.client.subscribe(&Topic { interest: Interest::Key(self.key.clone()), chosen: self.chosen }, None)
+    }
+
+    /// Waits until the feed is no older than what was seen.
+    async fn catch_up(&self, subscription: &mut Subscription, seen: &Seen) -> Result<Arc<State>, Error> {
+        let is_reached = |state: &Arc<State>| {
+            let own = &state.key().progress;
+            own.builds_on(&seen.progress) || own.events == seen.progress.events
+        };
+        if let Some(state) = subscription.current().filter(is_reached) {
+            return Ok(state);
+        }
+        let mut state = subscription.fresh().await?;
+        if !state.key().progress.events.descends_from(&seen.progress.events) {
+            self.check(&seen.context).await?;
+        }
+        let mut proof = Box::pin(self.ask_all_owners(seen));
+        while !seen.is_reached_by(&state.key().got) {
+            tokio::select! {
+                biased;
+                next = subscription.next() => state = next?,
+                () = &mut proof => return subscription.fresh().await,
+            }
+        }
+        Ok(state)
+    }
+
+    /// Returns once all owners hold a state that is no older than what was seen.
+    async fn ask_all_owners(&self, seen: &Seen) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            sleep(pause).await;
+            let got = self.client.read_all_owners(&self.key, self.chosen).await;
+            match got.map(|got| Progress::of(&got).against(&seen.progress)) {
+                Ok(Order::Same | Order::Later) => return,
+                Ok(Order::Unproven) if !seen.is_hinted => return,
+                Ok(Order::Unproven | Order::Earlier) | Err(_) => pause = (pause * 2).min(PAUSE_MAX),
+            }
+        }
+    }
+
+    /// Only servers can tell a context of another key from one whose events were collected.
+    async fn check(&self, context: &Context) -> Result<(), Error> {
+        let (snapshot, start) = (&self.client.snapshot(), Instant::now());
+        if !snapshot.ring.features().speaks(WATCH_PROTOCOL) {
+            return Ok(());
+        }
+        let deadline = start + self.client.timeout();
+        let ask = |server| async move {
+            let request =
+                ClientRequest::CheckContext { key: self.key.clone(), context: Token(context.0.clone()) };
+            let call = self.client.call_extended(
+                snapshot,
+                server,
+                request,
+                CallOptions::until(deadline),
+                false,
+                None,
+            );
+            let answer = call.await.map_err(|error| silent(&error))?.answer;
+            let Answer::Client(ClientAnswer::Checked(is_valid)) = answer else {
+                return Err(OwnerReport::Failed(NONSENSE.into()));
+            };
+            Ok(is_valid)
+        };
+        let is_valid = hedged(snapshot.best_first(), deadline, ask).await.map_err(|in_vain| {
+            let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
+            Error::Unavailable(no_server(in_vain.collect(), start))
+        })?;
+        if is_valid { Ok(()) } else { Err(bad_context()) }
+    }
+}
+
+impl<S: Socket> KeyWatcher<S> {
+    async fn begin(&mut self) -> Result<Arc<State>, Error> {
+        let seen = self.after.as_ref().map(Seen::of).transpose()?;
+        let mut subscription = self.watched.subscribe()?;
+        let state = match &seen {
+            Some(seen) => self.watched.catch_up(&mut subscription, seen).await?,
+            None => subscription.fresh().await?,
+        };
+        self.shown = seen.map(|seen| seen.counted_in(state.key()));
+        self.subscription = Some(subscription);
+        Ok(state)
+    }
+}
+
+impl<S: Socket> Watcher for KeyWatcher<S> {
+    type Item = Got;
+
+    async fn step(&mut self) -> Result<Option<Got>, Error> {
+        let state = match &mut self.subscription {
+            Some(subscription) => subscription.next().await?,
+            None => Box::pin(self.begin()).await?,
+        };
+        let KeyState { got, progress } = state.key();
+        if self
+            .shown
+            .as_ref()
+            .is_some_and(|shown| matches!(progress.against(shown), Order::Earlier | Order::Same))
+        {
+            return Ok(None);
+        }
+        let had_no_value = self.shown.replace(progress.clone()).is_some_and(|shown| shown.live == 0);
+        Ok((progress.live > 0 || !had_no_value).then(|| got.clone()))
+    }
+}
+
+impl Seen {
+    fn of(Cursor { context, live }: &Cursor) -> Result<Self, Error> {
+        let known = context::known(context.as_bytes()).ok_or_else(bad_context)?;
+        let progress = Progress { events: known.events, live: live.unwrap_or(usize::MAX) };
+        Ok(Self { context: context.clone(), progress, is_hinted: known.is_hinted })
+    }
+
+    fn is_reached_by(&self, got: &Got) -> bool {
+        matches!(Progress::of(got).against(&self.progress), Order::Same | Order::Later)
+    }
+
+    /// A reader whose context covers exactly this state has seen its values, but perhaps not their expiry.
+    fn counted_in(mut self, KeyState { got, progress }: &KeyState) -> Progress {
+        if context::read(self.context.as_bytes()).as_ref() == Some(&progress.events) {
+            let expired = got.versions().iter().filter(|version| version.has_expired()).count();
+            self.progress.live = self.progress.live.min(progress.live + expired);
+        }
+        self.progress
+    }
+}
+
+fn bad_context() -> Error {
+    Error::Usage(in_words(&Refusal::BadContext))
+}

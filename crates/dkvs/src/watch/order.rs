@@ -1,0 +1,93 @@
+//! Orders two states of a quorum key.
+//!
+//! Version vectors do that, with two exceptions. An expiry changes no vector, so of equal ones the state with fewer
+//! values is later. And tombstone GC erases a vector: a state that lacks some events may be later, or may not have got
+//! them yet. Only all owners together can tell which.
+
+use dkvs_core::causal::version::VersionVector;
+use dkvs_proto::context;
+
+use crate::got::Got;
+
+/// What orders a state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(super) events: VersionVector,
+    /// The values that have not expired.
+    pub(super) live: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    Earlier,
+    Same,
+    Later,
+    /// It is later if all owners hold it.
+    Unproven,
+}
+
+impl Progress {
+    pub(super) fn of(got: &Got) -> Self {
+        Self { events: context::read(got.context().as_bytes()).unwrap_or_default(), live: got.live() }
+    }
+
+    /// Orders the result of a read that began after `known` was seen.
+    pub(super) fn against(&self, known: &Self) -> Order {
+        let has_new_actors_only = || self.events.iter().all(|dot| known.events.counter(dot.actor) == 0);
+        if self.events == known.events {
+            if self.live < known.live { Order::Later } else { Order::Same }
+        } else if self.events.descends_from(&known.events) {
+            Order::Later
+        } else if self.events.is_empty() {
+            if known.live == 0 { Order::Same } else { Order::Unproven }
+        } else if known.events.descends_from(&self.events) {
+            Order::Earlier
+        } else if known.live == 0 && has_new_actors_only() {
+            // It loses no known value, and has none that was replaced.
+            Order::Later
+        } else {
+            Order::Unproven
+        }
+    }
+
+    /// Whether it has all events of `known`, which has some. Then it is not earlier, however old it is.
+    pub(super) fn builds_on(&self, known: &Self) -> bool {
+        !known.events.is_empty() && self.events.descends_from(&known.events)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_core::causal::version::{Actor, Dot};
+
+    use super::Order::{Earlier, Later, Same, Unproven};
+    use super::*;
+
+    fn progress(([a, b], live): ([u64; 2], usize)) -> Progress {
+        let dot = |(epoch, counter)| Dot { actor: Actor { incarnation: 1, epoch }, counter };
+        Progress {
+            events: [(1, a), (2, b)].into_iter().filter(|(_, counter)| *counter > 0).map(dot).collect(),
+            live,
+        }
+    }
+
+    #[test]
+    fn only_all_owners_can_tell_a_collected_tombstone_from_a_late_write() {
+        let (value, deleted) = (([2, 0], 1), ([2, 0], 0));
+        for (known, found, order) in [
+            (value, value, Same),
+            (value, deleted, Later),
+            (deleted, value, Same),
+            (value, ([2, 1], 2), Later),
+            (value, ([1, 0], 1), Earlier),
+            (deleted, ([1, 0], 1), Earlier),
+            (value, ([0, 0], 0), Unproven),
+            (deleted, ([0, 0], 0), Same),
+            (value, ([0, 1], 1), Unproven),
+            (deleted, ([0, 1], 1), Later),
+            (deleted, ([1, 1], 2), Unproven),
+        ] {
+            assert_eq!(progress(found).against(&progress(known)), order, "{found:?} after {known:?}");
+        }
+    }
+}

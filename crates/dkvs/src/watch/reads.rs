@@ -1,0 +1,94 @@
+//! The reads of feeds, for when notices cannot settle a state.
+
+use bytes::Bytes;
+use dkvs_core::quorum::scope::Scope;
+use dkvs_net::Socket;
+use dkvs_proto::message::watch::Interest;
+
+use super::order::Order;
+use super::shared::Topic;
+use super::state::{KeyState, State};
+use crate::client::Client;
+use crate::error::Error;
+use crate::got::Got;
+use crate::snapshot::{Chosen, Snapshot};
+
+impl Snapshot {
+    /// Raises R to a majority, so that any two reads meet.
+    pub(super) fn with_majority(&self, chosen: Chosen) -> Chosen {
+        let Ok(quorums) = self.read_quorums(chosen) else { return chosen };
+        let small = quorums.counts().iter().filter(|count| 2 * count.quorum.r() <= count.quorum.n());
+        Chosen { r: small.map(|count| count.quorum.n() / 2 + 1).max().or(chosen.r), ..chosen }
+    }
+
+    /// Asks all owners, in all datacenters.
+    fn with_all(&self, chosen: Chosen) -> Chosen {
+        let each = Chosen { scope: Some(Scope::Each), r: None, ..chosen };
+        let most = self
+            .read_quorums(each)
+            .ok()
+            .and_then(|all| all.counts().iter().map(|count| count.quorum.n()).max());
+        Chosen { r: most, ..each }
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// Reads a topic. `None` if that finds nothing later than `current`.
+    pub(super) async fn read_topic(
+        &self,
+        topic: &Topic,
+        current: Option<&State>,
+    ) -> Result<Option<State>, Error> {
+        let _turn = self.watching().reads.acquire().await;
+        if self.snapshot().view.is_none() {
+            // A list of servers does not tell their protocol.
+            self.refresh().await?;
+        }
+        match &topic.interest {
+            Interest::Key(key) => {
+                let next = self.read_later(key, topic.chosen, current.map(State::key)).await?;
+                Ok(next.map(|next| State::Key(next.into())))
+            }
+            Interest::Register { name, command, .. } => {
+                let next = self.register(name[0], name.slice(1..)).read_state(command.clone()).await?;
+                Ok((current.map(State::register) != Some(&next)).then_some(State::Register(next)))
+            }
+        }
+    }
+
+    async fn read_later(
+        &self,
+        key: &Bytes,
+        chosen: Chosen,
+        current: Option<&KeyState>,
+    ) -> Result<Option<KeyState>, Error> {
+        let order =
+            |next: &KeyState| current.map_or(Order::Later, |own| next.progress.against(&own.progress));
+        let mut next = KeyState::new(self.read_as(key, chosen, Snapshot::with_majority).await?, current);
+        if matches!(order(&next), Order::Earlier | Order::Unproven) {
+            next = KeyState::new(self.read_all_owners(key, chosen).await?, current);
+        }
+        Ok(matches!(order(&next), Order::Later | Order::Unproven).then_some(next))
+    }
+
+    /// Afterwards each owner has every write that any of them had.
+    pub(super) async fn read_all_owners(&self, key: &Bytes, chosen: Chosen) -> Result<Got, Error> {
+        self.read_as(key, chosen, Snapshot::with_all).await
+    }
+
+    /// A strict get. It is repeated if it has followed a new ring, on which `raise` gives other numbers.
+    async fn read_as(
+        &self,
+        key: &Bytes,
+        chosen: Chosen,
+        raise: fn(&Snapshot, Chosen) -> Chosen,
+    ) -> Result<Got, Error> {
+        loop {
+            let raised = raise(&self.snapshot(), chosen);
+            let got = self.get(key.clone()).with(raised).sloppy(false).await;
+            if raised == raise(&self.snapshot(), chosen) {
+                return got;
+            }
+        }
+    }
+}

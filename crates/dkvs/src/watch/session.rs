@@ -1,0 +1,219 @@
+//! The task that keeps one request parked at an owner, for all keys that this client watches there.
+//!
+//! After any failure it begins a new session, which adds all keys again. Their feeds do without the owner meanwhile.
+
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::{CallOptions, Socket};
+use dkvs_proto::codec::encoded_len;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
+use dkvs_proto::message::watch::{Notice, Notices, PARKED_MAX, Watch};
+use dkvs_proto::message::{Answer, Refusal};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::shared::{Feed, Owner, SessionKeys};
+use crate::client::Client;
+use crate::error::QuorumKind;
+use crate::lock;
+
+/// A session ends if its owner is silent for so long, or for the client's timeout if that is longer.
+const SILENCE_MIN: Duration = Duration::from_secs(1);
+
+/// The pause after a failure doubles between these.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A removal waits so long for a request that it can share.
+const REMOVAL_DELAY: Duration = Duration::from_millis(200);
+
+/// Keeps a feed in the sessions of some owners until it is dropped.
+pub(super) struct Enrolment<S: Socket> {
+    client: Client<S>,
+    ring: RingId,
+    pub(super) owners: Vec<ServerIndex>,
+    id: u64,
+}
+
+struct Session<S: Socket> {
+    client: Client<S>,
+    owner: Owner,
+    pause: Duration,
+}
+
+/// Why a session has ended.
+enum End {
+    /// It has no keys left.
+    Empty,
+    /// The owner has too many watchers.
+    Full,
+    Lost,
+}
+
+impl<S: Socket> Enrolment<S> {
+    pub(super) fn new(client: &Client<S>, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
+        let mut registry = lock(&client.watching().registry);
+        let id = registry.next_id();
+        for &server in &owners {
+            let keys = registry.sessions.entry((ring, server)).or_insert_with(|| {
+                client
+                    .spawn(Session { client: client.clone(), owner: (ring, server), pause: PAUSE_MIN }.run());
+                SessionKeys::default()
+            });
+            keys.feeds.insert(id, feed.clone());
+            keys.edited.notify_one();
+        }
+        Self { client: client.clone(), ring, owners, id }
+    }
+}
+
+impl<S: Socket> Drop for Enrolment<S> {
+    fn drop(&mut self) {
+        let mut registry = lock(&self.client.watching().registry);
+        for &server in &self.owners {
+            let Some(keys) = registry.sessions.get_mut(&(self.ring, server)) else { continue };
+            keys.feeds.remove(&self.id).inspect(|feed| lock(&feed.board).notices.clear());
+            keys.removed.extend((self.id < keys.unsent).then_some(self.id));
+            keys.edited.notify_one();
+        }
+    }
+}
+
+impl<S: Socket> Session<S> {
+    async fn run(mut self) {
+        loop {
+            let end = self.exchange().await;
+            let is_outdated = self.client.ring().id() != self.owner.0;
+            self.with_keys(|keys| {
+                let is_full = matches!(end, End::Full);
+                let affected = if is_full || is_outdated { u64::MAX } else { keys.unsent };
+                for (_, feed) in keys.feeds.range(..affected) {
+                    feed.hear(self.owner.1, is_full.then_some(Notice::Full));
+                }
+                keys.unsent = 0;
+                keys.removed.clear();
+            });
+            if !matches!(end, End::Empty) {
+                sleep(self.pause).await;
+                self.pause = (self.pause * 2).min(PAUSE_MAX);
+            }
+            if let Entry::Occupied(keys) = lock(&self.client.watching().registry).sessions.entry(self.owner)
+                && keys.get().feeds.is_empty()
+            {
+                return drop(keys.remove());
+            }
+        }
+    }
+
+    /// Runs one session at the owner.
+    async fn exchange(&mut self) -> End {
+        let (ring, owner) = self.owner;
+        let session = lock(&self.client.watching().registry).next_id();
+        let mut last = Watch {
+            ring,
+            owner,
+            session,
+            sequence: 0,
+            revision: 0,
+            heard: 0,
+            add: Vec::new(),
+            remove: Vec::new(),
+        };
+        loop {
+            last.sequence += 1;
+            let mut request = last.clone();
+            let is_edit = self.fill(&mut request);
+            if !is_edit && self.with_keys(|keys| keys.feeds.is_empty() && keys.removed.is_empty()) {
+                return End::Empty;
+            }
+            last.revision += u64::from(is_edit);
+            request.revision = last.revision;
+            let answered = tokio::select! {
+                biased;
+                answered = self.ask(request, is_edit) => answered,
+                () = self.until_edited(), if !is_edit => continue,
+            };
+            let Notices { number, notices } = match answered {
+                Ok(notices) => notices,
+                Err(end) => return end,
+            };
+            (last.heard, self.pause) = (number, PAUSE_MIN);
+            self.with_keys(|keys| {
+                for (id, notice) in notices {
+                    keys.feeds.get(&id).inspect(|feed| feed.hear(owner, Some(notice)));
+                }
+            });
+        }
+    }
+
+    /// Moves as many edits into a request as fit a datagram. Returns whether it has any.
+    fn fill(&self, request: &mut Watch) -> bool {
+        let mut left = self.client.endpoint().batch_capacity().bytes;
+        self.with_keys(|keys| {
+            request.remove =
+                keys.removed.split_off(keys.removed.len().saturating_sub(left / size_of::<u64>() / 2));
+            left -= encoded_len(&request.remove);
+            for (&id, feed) in keys.feeds.range(keys.unsent..) {
+                let len = encoded_len(&(id, &feed.topic.interest));
+                if len > left && !request.add.is_empty() {
+                    break;
+                }
+                left = left.saturating_sub(len);
+                request.add.push((id, feed.topic.interest.clone()));
+                keys.unsent = id + 1;
+            }
+        });
+        !request.add.is_empty() || !request.remove.is_empty()
+    }
+
+    async fn until_edited(&self) {
+        self.until(|keys| has_unsent(keys) || !keys.removed.is_empty()).await;
+        let _ = timeout(REMOVAL_DELAY, self.until(has_unsent)).await;
+    }
+
+    async fn until(&self, is_so: fn(&SessionKeys) -> bool) {
+        while let Some(edited) = self.with_keys(|keys| (!is_so(keys)).then(|| keys.edited.clone())) {
+            edited.notified().await;
+        }
+    }
+
+    async fn ask(&self, request: Watch, is_edit: bool) -> Result<Notices, End> {
+        let (client, snapshot, server) = (&self.client, self.client.snapshot(), self.owner.1);
+        if snapshot.ring.id() != request.ring {
+            return Err(End::Lost);
+        }
+        let silence = client.timeout().max(SILENCE_MIN);
+        let options = CallOptions {
+            silence: Some(silence),
+            ..CallOptions::until(Instant::now() + PARKED_MAX + 2 * silence)
+        };
+        let call = client
+            .call(&snapshot, server, ClientRequest::Watch(request), options, true)
+            .map_err(|_| End::Lost)?;
+        match call.parked(!is_edit).await.map(|answered| answered.answer) {
+            Ok(Answer::Client(ClientAnswer::Watched(notices))) => return notices.ok_or(End::Lost),
+            Ok(Answer::Client(ClientAnswer::Failed(Failure::Refused(Refusal::Overloaded)))) => {
+                return Err(End::Full);
+            }
+            Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
+                let (_, error) = snapshot.failed(server, QuorumKind::Read, failure);
+                // If that fails, so do the reads of the feeds, and they tell it.
+                let _ = Box::pin(client.follow(&snapshot, error, Instant::now() + silence)).await;
+            }
+            Ok(_) | Err(_) => snapshot.look_again(server),
+        }
+        Err(End::Lost)
+    }
+
+    fn with_keys<A>(&self, work: impl FnOnce(&mut SessionKeys) -> A) -> A {
+        let mut registry = lock(&self.client.watching().registry);
+        work(registry.sessions.get_mut(&self.owner).expect("only its task removes a session"))
+    }
+}
+
+fn has_unsent(keys: &SessionKeys) -> bool {
+    keys.feeds.range(keys.unsent..).next().is_some()
+}

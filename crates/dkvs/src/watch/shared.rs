@@ -1,0 +1,119 @@
+//! What the watchers, feeds and sessions of one client share.
+//!
+//! Whoever takes two locks takes that of the [`Registry`] first.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Budget;
+use dkvs_proto::message::watch::{Interest, Notice};
+use tokio::sync::{Notify, Semaphore};
+
+use super::state::State;
+use crate::error::Error;
+use crate::lock;
+use crate::snapshot::Chosen;
+
+const WATCHERS_MAX: usize = 131_072;
+
+/// Reads of all feeds at once. When thousands begin together, they must leave the window to other gets.
+const READS_MAX: usize = 128;
+
+pub(crate) struct Watching {
+    pub(super) registry: Mutex<Registry>,
+    pub(crate) watchers: Budget,
+    pub(super) reads: Semaphore,
+}
+
+/// Each feed and each session in it has a task.
+#[derive(Default)]
+pub(super) struct Registry {
+    pub(super) feeds: HashMap<Topic, Arc<Feed>>,
+    pub(super) sessions: HashMap<Owner, SessionKeys>,
+    /// Numbers sessions and their keys.
+    pub(super) last_id: u64,
+}
+
+pub(super) type Owner = (RingId, ServerIndex);
+
+/// The watchers of one topic share a feed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Topic {
+    pub(crate) interest: Interest,
+    pub(crate) chosen: Chosen,
+}
+
+pub(super) struct Feed {
+    pub(super) topic: Topic,
+    pub(super) board: Mutex<Board>,
+    /// Wakes its task.
+    pub(super) work: Notify,
+    /// Wakes its watchers.
+    pub(super) news: Notify,
+}
+
+/// What a feed's task, its watchers and its sessions tell each other.
+#[derive(Default)]
+pub(super) struct Board {
+    pub(super) watchers: usize,
+    pub(super) current: Option<Arc<State>>,
+    /// The reason why `current` may be stale.
+    pub(super) outage: Option<Box<Error>>,
+    /// Counts the changes of these two.
+    pub(super) edition: u64,
+    pub(super) reads_begun: u64,
+    pub(super) reads_ended: u64,
+    pub(super) is_read_wanted: bool,
+    /// Why the last read has failed.
+    pub(super) failure: Option<Box<Error>>,
+    /// The last notice of each owner whose session is alive.
+    pub(super) notices: Vec<(ServerIndex, Notice)>,
+    pub(super) has_new_notices: bool,
+}
+
+/// The keys that are watched at one owner.
+#[derive(Default)]
+pub(super) struct SessionKeys {
+    pub(super) feeds: BTreeMap<u64, Arc<Feed>>,
+    /// The owner was sent the keys with lower numbers.
+    pub(super) unsent: u64,
+    /// Those that it has yet to remove.
+    pub(super) removed: Vec<u64>,
+    pub(super) edited: Arc<Notify>,
+}
+
+impl Default for Watching {
+    fn default() -> Self {
+        Self {
+            registry: Mutex::default(),
+            watchers: Budget::new(WATCHERS_MAX),
+            reads: Semaphore::new(READS_MAX),
+        }
+    }
+}
+
+impl Registry {
+    pub(super) fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+}
+
+impl Topic {
+    pub(crate) fn is_reply_only(&self) -> bool {
+        matches!(self.interest, Interest::Register { is_reply_only: true, .. })
+    }
+}
+
+impl Feed {
+    /// Takes an owner's notice. `None` if its session is lost.
+    pub(super) fn hear(&self, owner: ServerIndex, notice: Option<Notice>) {
+        let mut board = lock(&self.board);
+        board.has_new_notices |= notice.is_some();
+        board.notices.retain(|(other, _)| *other != owner);
+        board.notices.extend(notice.map(|notice| (owner, notice)));
+        self.work.notify_one();
+    }
+}

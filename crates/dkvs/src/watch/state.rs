@@ -1,0 +1,105 @@
+//! A watched key's state, and how an owner's notice relates to it.
+
+use bytes::Bytes;
+use dkvs_core::ring::servers::ServerName;
+use dkvs_proto::context;
+use dkvs_proto::message::watch::Notice;
+
+use super::order::{Order, Progress};
+use crate::got::Got;
+
+#[derive(Clone, Debug)]
+pub(crate) enum State {
+    Key(Box<KeyState>),
+    Register(RegisterState),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct KeyState {
+    pub(super) got: Got,
+    pub(super) progress: Progress,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RegisterState {
+    /// 0 if it was never written, or its tombstone was collected.
+    pub(crate) version: u64,
+    /// Encoded.
+    pub(crate) reply: Bytes,
+}
+
+impl KeyState {
+    pub(super) fn new(mut got: Got, before: Option<&Self>) -> Self {
+        before.inspect(|before| got.keep_expired(&before.got));
+        Self { progress: Progress::of(&got), got }
+    }
+}
+
+impl State {
+    pub(super) fn key(&self) -> &KeyState {
+        let Self::Key(state) = self else { unreachable!("a quorum key's feed has no register") };
+        state
+    }
+
+    pub(crate) fn register(&self) -> &RegisterState {
+        let Self::Register(state) = self else { unreachable!("a register's feed has no quorum key") };
+        state
+    }
+
+    /// Orders an owner's copy against this state. `None` if the notice has no copy.
+    pub(super) fn order_of(&self, notice: &Notice, is_reply_only: bool) -> Option<Order> {
+        match (self, notice) {
+            (Self::Key(own), Notice::Key { .. }) => {
+                let told = progress(notice)?;
+                let lacks_key = told.events.is_empty() && own.progress.live > 0;
+                Some(if lacks_key { Order::Earlier } else { told.against(&own.progress) })
+            }
+            (Self::Register(own), Notice::Register(held)) => {
+                let has_same_reply = held.reply == own.reply && (is_reply_only || held.version == 0);
+                Some(match held.version.cmp(&own.version) {
+                    order if order.is_eq() || has_same_reply => Order::Same,
+                    order if order.is_gt() => Order::Later,
+                    _ => Order::Earlier,
+                })
+            }
+            (_, Notice::Unread) => Some(Order::Unproven),
+            (_, Notice::Key { .. } | Notice::Register(_) | Notice::Unusable | Notice::Full) => None,
+        }
+    }
+
+    /// The state that a quorum of `owners` has told, if it is whole and surely later. A notice may be older than
+    /// this state, so only a read can follow one without a record.
+    pub(super) fn successor(
+        &self,
+        notice: &Notice,
+        owners: impl Iterator<Item = ServerName>,
+    ) -> Option<Self> {
+        match (self, notice) {
+            (Self::Key(own), Notice::Key { context, values, .. }) if !values.is_empty() => {
+                let got = Got::of(values.clone(), Some(context.clone()), owners.collect(), Vec::new());
+                let next = KeyState::new(got, Some(own));
+                let is_later = next.progress.against(&own.progress) == Order::Later;
+                (is_later && next.progress.builds_on(&own.progress)).then(|| Self::Key(next.into()))
+            }
+            (Self::Register(own), Notice::Register(held)) if !held.reply.is_empty() => {
+                let next = RegisterState { version: held.version, reply: held.reply.clone() };
+                (own.version > 0 && next.version > own.version).then_some(Self::Register(next))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Whether two owners have told the same copy.
+pub(super) fn agree(one: &Notice, other: &Notice) -> bool {
+    match (one, other) {
+        (Notice::Key { .. }, Notice::Key { .. }) => progress(one) == progress(other),
+        (Notice::Register(one), Notice::Register(other)) => one.ballot == other.ballot,
+        _ => matches!((one, other), (Notice::Unread, Notice::Unread)),
+    }
+}
+
+fn progress(notice: &Notice) -> Option<Progress> {
+    let Notice::Key { context, live, .. } = notice else { return None };
+    Some(Progress { events: context::read(&context.0)?, live: usize::try_from(*live).ok()? })
+}

@@ -1,0 +1,97 @@
+//! One watcher's hold on a feed.
+
+use std::sync::{Arc, Mutex};
+
+use dkvs_metrics::Permit;
+use dkvs_net::Socket;
+use tokio::sync::Notify;
+
+use super::feed::FeedTask;
+use super::shared::{Board, Feed, Topic};
+use super::state::State;
+use crate::client::Client;
+use crate::error::{Error, too_many_waiters};
+use crate::lock;
+
+pub(crate) struct Subscription {
+    feed: Arc<Feed>,
+    /// The last one that [`Subscription::next`] has returned.
+    edition: u64,
+    _permit: Permit,
+}
+
+impl<S: Socket> Client<S> {
+    /// Joins the topic's feed. A new feed begins with `known`, or else has no state until it is asked for a
+    /// [fresh](Subscription::fresh) one.
+    pub(crate) fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
+        let _permit = self.watching().watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
+        let mut registry = lock(&self.watching().registry);
+        let feed = registry.feeds.entry(topic.clone()).or_insert_with(|| {
+            let board = Mutex::new(Board { current: known.map(Arc::new), ..Board::default() });
+            let feed =
+                Arc::new(Feed { topic: topic.clone(), board, work: Notify::new(), news: Notify::new() });
+            self.spawn(FeedTask::new(self.clone(), feed.clone()).run());
+            feed
+        });
+        let mut board = lock(&feed.board);
+        board.watchers += 1;
+        if board.watchers == 1 {
+            feed.work.notify_one();
+        }
+        Ok(Subscription { feed: feed.clone(), edition: 0, _permit })
+    }
+}
+
+impl Subscription {
+    /// The feed's state, which may be a moment old.
+    pub(crate) fn current(&self) -> Option<Arc<State>> {
+        lock(&self.feed.board).current.clone()
+    }
+
+    /// The state after a read that begins now. Concurrent callers share it.
+    pub(crate) async fn fresh(&self) -> Result<Arc<State>, Error> {
+        let begun = {
+            let mut board = lock(&self.feed.board);
+            board.is_read_wanted = true;
+            board.reads_begun
+        };
+        self.feed.work.notify_one();
+        self.until(|board| outcome(board, board.failure.as_deref()).filter(|_| board.reads_ended > begun))
+            .await
+    }
+
+    /// Waits for news since the last call. The state may be the same, as at the end of an outage.
+    pub(crate) async fn next(&mut self) -> Result<Arc<State>, Error> {
+        let news = |board: &Board| {
+            let news = outcome(board, board.outage.as_deref()).filter(|_| board.edition > self.edition);
+            news.map(|news| (board.edition, news))
+        };
+        let (edition, news) = self.until(news).await;
+        self.edition = edition;
+        news
+    }
+
+    async fn until<A>(&self, find: impl Fn(&Board) -> Option<A>) -> A {
+        loop {
+            let news = self.feed.news.notified();
+            if let Some(found) = find(&lock(&self.feed.board)) {
+                return found;
+            }
+            news.await;
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut board = lock(&self.feed.board);
+        board.watchers -= 1;
+        if board.watchers == 0 {
+            self.feed.work.notify_one();
+        }
+    }
+}
+
+fn outcome(board: &Board, error: Option<&Error>) -> Option<Result<Arc<State>, Error>> {
+    error.cloned().map(Err).or_else(|| board.current.clone().map(Ok))
+}
