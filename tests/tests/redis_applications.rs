@@ -2,6 +2,7 @@
 //!
 //! `clients/` has the programs, which pass against Redis too. Without a library its test prints `SKIPPED`.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -41,18 +42,23 @@ pub(crate) fn client_program(program: &str, modules: &[&str]) -> Option<Command>
     Some(command)
 }
 
-/// Runs a program that needs these modules against a new cluster.
-async fn passes(program: &str, modules: &[&str]) {
-    let Some(mut command) = client_program(program, modules) else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "");
+/// Three servers whose registers are ready, and the addresses of their Redis front ends.
+pub(crate) async fn servers(directory: &Path) -> (Fleet, Vec<SocketAddr>) {
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "");
     let front_ends = fleet.configure_redis();
     fleet.start(&fleet.all());
     let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
     let client = Client::connect_with(&fleet.address(0).to_string(), config).await.unwrap();
     client.register(1, "ready").set("yes").await.unwrap();
     fleet.wait_for_votes(&client).await;
+    (fleet, front_ends)
+}
 
+/// Runs a program that needs these modules against a new cluster.
+async fn passes(program: &str, modules: &[&str]) {
+    let Some(mut command) = client_program(program, modules) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let (_fleet, front_ends) = servers(directory.path()).await;
     command.args(front_ends.iter().map(ToString::to_string));
     let ended = Process::spawn(&mut command, Stdio::piped()).wait();
     assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dkvs::register::{Basis, Changed, Db0, Forecast, Register, RegisterError, Transaction};
 use dkvs::{
     Client, Context, Error, Get, Got, Hlc, KeyPage, KeyReport, KeyWalk, Put, Quorum, Ring, Scope, ServerName,
-    Socket, Status, TTL_MAX, WallMs, Written,
+    Socket, Status, TTL_MAX, WallMs, Watch, Written,
 };
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
@@ -70,7 +70,7 @@ impl Change {
 }
 
 /// A register's database and key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RegisterName {
     pub(crate) db: u8,
     pub(crate) key: Bytes,
@@ -124,6 +124,7 @@ pub(crate) trait Cluster: Send + Sync + 'static {
         name: &RegisterName,
         version: u64,
     ) -> BoxFuture<'static, Result<Changed<bool>, RegisterError>>;
+    fn watch(&self, name: &RegisterName, command: &Command) -> Watch<Reply>;
 
     fn remote_servers(&self) -> (Vec<ServerName>, usize);
     fn own_servers(&self) -> Vec<ServerName>;
@@ -265,6 +266,10 @@ impl<S: Socket> Cluster for Client<S> {
         version: u64,
     ) -> BoxFuture<'static, Result<Changed<bool>, RegisterError>> {
         register(self, name, None).delete().if_version(version).into_future()
+    }
+
+    fn watch(&self, name: &RegisterName, command: &Command) -> Watch<Reply> {
+        register(self, name, None).watch_reply(command)
     }
 
     fn remote_servers(&self) -> (Vec<ServerName>, usize) {

@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
 use crate::keyspace::backpressure::Backpressure;
+use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::quorum::{Reads, Writes};
 use crate::machine::workers::Workers;
@@ -39,6 +40,7 @@ pub(crate) struct FrontEnd {
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) registers: Arc<Registers>,
+    pub(crate) blocked: Arc<Blocked>,
     pub(crate) databases: Arc<Databases>,
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) workers: Arc<Workers>,
@@ -82,6 +84,7 @@ impl FrontEnd {
             databases: Databases::new(cluster.clone(), config.db0).into(),
             cluster,
             registers,
+            blocked: Arc::default(),
             scripts: Arc::default(),
             workers,
             subscriptions,

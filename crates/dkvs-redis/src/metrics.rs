@@ -19,6 +19,8 @@ const FRONT_END: &str = "redis";
 pub struct Metrics {
     requests: Requests,
     connections: Budget,
+    /// Those that wait in a blocking pop.
+    pub(crate) blocked: Budget,
     /// Set when the front end starts.
     pub(crate) reply_bytes: OnceLock<Budget>,
     evicted: AtomicU64,
@@ -34,6 +36,7 @@ impl Default for Metrics {
         Self {
             requests: Requests::new(FRONT_END, operations),
             connections: Budget::new(usize::MAX),
+            blocked: Budget::new(usize::MAX),
             reply_bytes: OnceLock::new(),
             evicted: AtomicU64::new(0),
             is_draining: AtomicBool::new(false),
@@ -96,6 +99,11 @@ impl Source for Metrics {
         let connections = Metric::new("connections", "Open connections of clients.", connections);
         let mut metrics = self.requests.metrics();
         metrics.push(connections.label("door", FRONT_END));
+        let blocked = Value::Gauge(to_f64(self.blocked.level("blocked").now));
+        metrics.push(
+            Metric::new("waiters", "Clients that wait for a key to change.", blocked)
+                .label("door", FRONT_END),
+        );
         let reply_bytes =
             Value::Gauge(to_f64(self.reply_bytes.get().map_or(0, |budget| budget.level("replies").now)));
         metrics.push(Metric::new(

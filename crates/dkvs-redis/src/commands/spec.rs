@@ -38,6 +38,8 @@ pub(crate) struct Spec {
     pub(crate) runs_while_listening: bool,
     /// Whether `MULTI` queues it.
     pub(crate) is_queued: bool,
+    /// Whether it is a pop that may wait. Its handler is then only for scripts and transactions.
+    pub(crate) is_blocking: bool,
     pub(crate) while_draining: WhileDraining,
     /// `None` if it follows from the handler.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test records it for dkvs-commands"))]
@@ -141,6 +143,7 @@ pub(super) const fn row(
         runs_before_auth: false,
         runs_while_listening: false,
         is_queued: !matches!(run, Run::Multi | Run::Exec | Run::Discard),
+        is_blocking: false,
         while_draining: WhileDraining::Runs,
         support: None,
     }
@@ -209,6 +212,10 @@ impl Spec {
 
     pub(super) const fn while_listening(self) -> Self {
         Self { runs_while_listening: true, ..self }
+    }
+
+    pub(super) const fn blocks(self) -> Self {
+        Self { is_blocking: true, ..self }
     }
 
     pub(super) const fn never_queued(self) -> Self {

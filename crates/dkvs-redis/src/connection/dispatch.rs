@@ -74,7 +74,8 @@ impl Connection {
         match self.keyspace_of(spec, db).await {
             Ok(Keyspace::Quorum) if spec.needs_register() => {
                 // Another database would not cure what the plan refuses.
-                let failure = spec.planner().and_then(|plan| plan(&arguments).err());
+                let failure =
+                    spec.planner().filter(|_| !spec.is_blocking).and_then(|plan| plan(&arguments).err());
                 let failure =
                     failure.unwrap_or_else(|| self.session.front_end().refuse(&spec.name.to_uppercase()));
                 return self.reject(Some(spec), failure).await;
@@ -137,6 +138,7 @@ impl Connection {
 
     pub(super) async fn execute(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         match spec.run {
+            Run::Keys(..) if spec.is_blocking => Box::pin(self.blocking_pop(spec, arguments)).await,
             Run::Keys(access, handler) => self.start(spec, access, handler, arguments).await,
             // Boxed, to keep the future of other commands small.
             Run::Script => Box::pin(self.start_script(spec, &arguments)).await,

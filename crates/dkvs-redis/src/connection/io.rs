@@ -11,9 +11,9 @@ use std::task::Poll;
 use bytes::BytesMut;
 use dkvs_resp::ProtocolError;
 use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::{Connection, End};
 use crate::clients::Activity;
 use crate::reply_budget::STALL_MAX;
@@ -44,7 +44,7 @@ enum Progress {
 
 impl Connection {
     /// Waits for more bytes, or for a message to deliver. An idle connection has no buffers.
-    pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<(), End> {
+    pub(super) async fn read(&mut self) -> Result<(), End> {
         if self.input.is_empty() {
             self.input = BytesMut::new();
         }
@@ -59,7 +59,7 @@ impl Connection {
             tokio::task::yield_now().await;
             return Ok(());
         }
-        let Self { stream, input, session, .. } = self;
+        let Self { stream, input, session, stop, .. } = self;
         let has_message = async {
             match &session.subscriber {
                 Some(subscriber) => subscriber.has_message().await,
@@ -82,6 +82,23 @@ impl Connection {
         };
         self.session.client.enter(Activity::Busy);
         if is_open { Ok(()) } else { Err(End::Closed) }
+    }
+
+    /// Returns when the client sends no more, or the front end stops. Requests that arrive meanwhile join the backlog.
+    pub(super) async fn until_gone(&mut self) {
+        let Self { stream, backlog, session, stop, .. } = self;
+        let budget = &session.front_end().budget;
+        let gone = async {
+            while backlog.len() < READ_LEN_LONG && !budget.is_overdrawn() {
+                if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
+                    return;
+                }
+            }
+            while matches!(is_read_closed(stream.get_ref()), Ok(false)) {
+                sleep(GONE_CHECK_INTERVAL).await;
+            }
+        };
+        stop.run_until_cancelled(gone).await;
     }
 
     /// Grows or releases the permit for the incoming request. Returns how many bytes to read.

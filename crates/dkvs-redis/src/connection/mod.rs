@@ -4,7 +4,7 @@
 //!   socket ──> io ──> dispatch ──> pipeline ──> io ──> socket
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
-//! [`transaction`] runs `WATCH` and `EXEC`, and [`subscribe`] the commands of subscribers.
+//! [`transaction`] runs `WATCH` and `EXEC`, [`subscribe`] the commands of subscribers, and [`blocking`] pops that wait.
 
 mod dispatch;
 
@@ -17,6 +17,8 @@ mod held;
 mod under_way;
 
 mod subscribe;
+
+mod blocking;
 
 mod transaction;
 
@@ -69,6 +71,7 @@ pub(crate) struct Connection {
     value_len: usize,
     /// Covers a long request, and the commands queued for `EXEC`.
     request_bytes: Permit,
+    stop: CancellationToken,
 }
 
 /// Why a connection ends.
@@ -88,7 +91,7 @@ impl From<std::io::Error> for End {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Stream<Transport>, session: Session) -> Self {
+    pub(crate) fn new(stream: Stream<Transport>, session: Session, stop: CancellationToken) -> Self {
         Self {
             stream,
             decoder: Decoder::default(),
@@ -97,6 +100,7 @@ impl Connection {
             output: Output::default(),
             request_bytes: session.front_end().request_bytes.empty_permit(),
             session,
+            stop,
             queue: None,
             db0: None,
             under_way: VecDeque::new(),
@@ -105,13 +109,13 @@ impl Connection {
     }
 
     /// Serves the client until either side closes. After `stop`, it still answers the requests that have arrived.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self) {
         let end = loop {
             // Boxed, to keep the task of an idle connection small.
             if let Err(end) = Box::pin(self.run_arrived()).await {
                 break end;
             }
-            if let Err(end) = self.read(&stop).await {
+            if let Err(end) = self.read().await {
                 break end;
             }
         };
@@ -174,7 +178,7 @@ pub(crate) async fn serve(stream: Transport, session: Session, stop: Cancellatio
     let serving = async {
         client.enter(Activity::Stalled);
         match Stream::open(stream, front_end.config.tls.as_ref()).await {
-            Ok(stream) => Connection::new(stream, session).run(stop).await,
+            Ok(stream) => Connection::new(stream, session, stop).run().await,
             Err(error) => {
                 tracing::debug!(client = %client.address, %error, "no encryption with a Redis client");
             }

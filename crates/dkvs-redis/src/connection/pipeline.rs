@@ -4,14 +4,12 @@
 //! order ([`Footprint`]), and are [held](super::held) until then. Replies leave in request order, batched into as few
 //! socket writes as possible.
 
-use std::time::Duration;
-
 use dkvs_metrics::Outcome;
 use dkvs_resp::Reply;
 use tokio::time::timeout;
 
 use super::io::WRITE_LEN;
-use super::transport::is_read_closed;
+use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::{Answer, Running};
@@ -21,9 +19,6 @@ use crate::connection::footprint::Footprint;
 const COMMANDS_MAX: usize = 256;
 /// Approximate limit on the total bytes that they return.
 pub(super) const VALUES_LEN: usize = 16 * 1024 * 1024;
-
-/// How often a blocked `WAIT` checks whether its client has disconnected.
-const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Connection {
     /// Waits for all commands in flight.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
+use dkvs_commands::{BlockingPop, Command};
 use dkvs_resp::Reply;
 use tokio::time::Instant;
 
@@ -139,6 +139,12 @@ impl Connection {
                     Ok([step]) => (step.key, Job::Command(step.command, step.count), Some(finish)),
                     Err(_) => return Part::Alone,
                 },
+                // It tries several keys one after the other.
+                Some(Err(_))
+                    if spec.is_blocking && BlockingPop::parse(&arguments[0], &arguments[1..]).is_ok() =>
+                {
+                    return Part::Alone;
+                }
                 Some(Err(failure)) => return Part::Wrong(failure),
                 None => return if spec.operation().is_some() { Part::Alone } else { Part::Keyless },
             }

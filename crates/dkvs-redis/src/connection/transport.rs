@@ -1,11 +1,15 @@
 //! The bytes of a connection: TCP, or any stream that a simulation provides.
 
 use std::io;
+use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, Ready};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
+
+/// How often a blocked connection that is not read checks whether its client has disconnected.
+pub(super) const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection of a simulated network.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}

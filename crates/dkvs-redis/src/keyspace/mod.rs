@@ -2,5 +2,6 @@
 
 pub(crate) mod atomic;
 pub(crate) mod backpressure;
+pub(crate) mod blocked;
 pub(crate) mod databases;
 pub(crate) mod quorum;

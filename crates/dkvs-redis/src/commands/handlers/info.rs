@@ -52,6 +52,7 @@ fn add(info: &mut String, section: &str, lines: &str) {
 fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
     let uptime = front_end.started.elapsed().as_secs();
     let topics = |kind| front_end.subscriptions.count(kind);
+    let blocked = front_end.config.metrics.blocked.taken();
     let (memory, clients, clients_max) =
         (resident(), front_end.clients.len(), front_end.config.connections_max);
     [
@@ -67,7 +68,10 @@ fn sections(front_end: &FrontEnd) -> [(&'static str, String); 9] {
                 uptime / (24 * 60 * 60),
             ),
         ),
-        ("Clients", format!("connected_clients:{clients} maxclients:{clients_max} blocked_clients:0")),
+        (
+            "Clients",
+            format!("connected_clients:{clients} maxclients:{clients_max} blocked_clients:{blocked}"),
+        ),
         (
             "Memory",
             format!(

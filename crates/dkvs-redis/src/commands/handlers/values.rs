@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{
-    Command, CommandError, KeyCommand, Reply as StepReply, SeveralKeys, StringCommand, integer, is,
+    BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SeveralKeys,
+    StringCommand, integer, is,
 };
 use dkvs_resp::Reply;
 
@@ -43,33 +44,46 @@ pub(crate) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
 /// `LMPOP` and `ZMPOP`: a pop whose reply names the key.
 pub(crate) fn mpop(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let Plan { steps, finish } = several(arguments)?;
-    let key = Reply::Bulk(steps[0].key.clone());
-    let named = move |replies: &[StepReply]| {
-        let popped = finish(replies)?;
-        let popped = if let Reply::Pairs(pairs) = popped {
-            // These pairs are nested in RESP2 too.
-            pairs.into_iter().map(|(member, score)| Reply::Array(vec![member, score])).collect()
-        } else if let Reply::Array(elements) = popped {
-            elements
-        } else {
-            Vec::new()
-        };
-        Ok(if popped.is_empty() { Reply::NullArray } else { Reply::Array(vec![key, Reply::Array(popped)]) })
-    };
+    let key = steps[0].key.clone();
+    let named = move |replies: &[StepReply]| Ok(with_key(key, finish(replies)?, true));
     Ok(Plan { steps, finish: Box::new(named) })
 }
 
-/// `BLPOP` and its kin.
-pub(crate) fn blocking(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
-    let advice = match &*name {
-        "BLMOVE" | "BRPOPLPUSH" => {
-            "LPOP or RPOP, and then push the element. A crash between these two steps loses it".into()
-        }
-        name => format!("{}, one key at a time", name.strip_prefix('B').unwrap_or(name)),
+/// `BLPOP` and its kin in a script or a transaction, where they do not block.
+pub(crate) fn blocking_pop(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
+    let key = pop.keys[0].clone();
+    if pop.keys.iter().any(|other| *other != key) {
+        return Err(ParseError::SeveralKeys(String::from_utf8_lossy(&arguments[0]).to_uppercase()).into());
+    }
+    let is_nested = pop.count.is_some();
+    Ok(Plan::one(&pop.keys[0], pop.pop(), move |popped| Ok(with_key(key, answer(popped)?, is_nested))))
+}
+
+/// Adds its key to the reply of a pop with a count.
+pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
+    let group = |replies| if is_nested { vec![Reply::Array(replies)] } else { replies };
+    let popped = if let Reply::Pairs(pairs) = popped {
+        // These pairs are nested in RESP2 too.
+        pairs.into_iter().flat_map(|(member, score)| group(vec![member, score])).collect()
+    } else if let Reply::Array(elements) = popped {
+        elements
+    } else {
+        Vec::new()
     };
+    if popped.is_empty() {
+        Reply::NullArray
+    } else {
+        Reply::Array([vec![Reply::Bulk(key)], group(popped)].concat())
+    }
+}
+
+/// `BLMOVE` and `BRPOPLPUSH`
+pub(crate) fn blocking_move(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
     Err(Failure::other(format_args!(
-        "{name} is not supported: DKVS cannot wait for a key to change. Poll with {advice}"
+        "{name} is not supported: DKVS cannot move an element between keys. Use BLPOP or BRPOP, and then push the \
+         element. A crash between these two steps loses it"
     )))
 }
 
@@ -82,7 +96,7 @@ pub(crate) fn bitop(_: &[Bytes]) -> Result<Plan, Failure> {
 pub(crate) fn stream(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let name = String::from_utf8_lossy(&arguments[0]).to_uppercase();
     Err(Failure::other(format_args!(
-        "{name} is not supported: DKVS has no streams, because a value has at most 1 MiB and nobody can wait for it"
+        "{name} is not supported: DKVS has no streams, because a value has at most 1 MiB"
     )))
 }
 

@@ -27,11 +27,14 @@ pub(super) const HASH: &[Spec] = &[
 
 #[rustfmt::skip]
 pub(super) const LIST: &[Spec] = &[
-    blocking("blmove", "source destination LEFT|RIGHT LEFT|RIGHT timeout", WRITE_NEW),
-    blocking("blmpop", "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]", WRITE),
-    blocking("blpop", "key [key ...] timeout", WRITE),
-    blocking("brpop", "key [key ...] timeout", WRITE),
-    blocking("brpoplpush", "source destination timeout", WRITE_NEW),
+    blocking_move("blmove", "source destination LEFT|RIGHT LEFT|RIGHT timeout"),
+    row("blmpop", "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]", BLOCKING_COUNTED, NONE, POPS,
+        "Takes elements from the first list that has any, or waits for them").blocks(),
+    row("blpop", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
+        "Takes the head of the first list that has one, or waits for it").blocks(),
+    row("brpop", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
+        "Takes the tail of the first list that has one, or waits for it").blocks(),
+    blocking_move("brpoplpush", "source destination timeout"),
     row("lindex", "key index", READ_ALL, FIRST, READS, "Gets an element. Negative indexes count from the tail"),
     row("linsert", "key BEFORE|AFTER pivot element", WRITE_NEW, FIRST, CHANGES, "Inserts an element beside another"),
     row("llen", "key", READ, FIRST, READS, "Counts the elements"),
@@ -88,9 +91,12 @@ pub(super) const SET: &[Spec] = &[
 
 #[rustfmt::skip]
 pub(super) const SORTED_SET: &[Spec] = &[
-    blocking("bzmpop", "timeout numkeys key [key ...] MIN|MAX [COUNT count]", WRITE),
-    blocking("bzpopmax", "key [key ...] timeout", WRITE),
-    blocking("bzpopmin", "key [key ...] timeout", WRITE),
+    row("bzmpop", "timeout numkeys key [key ...] MIN|MAX [COUNT count]", BLOCKING_COUNTED, NONE, POPS,
+        "Takes members from the first set that has any, or waits for them").blocks(),
+    row("bzpopmax", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
+        "Takes the highest member of the first set that has one, or waits for it").blocks(),
+    row("bzpopmin", "key [key ...] timeout", BLOCKING, BUT_LAST, POPS,
+        "Takes the lowest member of the first set that has one, or waits for it").blocks(),
     row("zadd", "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", WRITE_NEW, FIRST, CHANGES,
         "Sets the scores of members, and counts the new ones"),
     row("zcard", "key", READ, FIRST, READS, "Counts the members"),
@@ -160,10 +166,10 @@ pub(super) const STREAM: &[Spec] = &[
     stream("xtrim", "key MAXLEN|MINID threshold [option ...]", WRITE),
 ];
 
-const fn blocking(name: &'static str, usage: &'static str, flags: Flags) -> Spec {
-    let help = "Is refused: DKVS cannot wait for a key to change";
-    row(name, usage, flags, NONE, Keys(All, Atomic(values::blocking)), help)
-        .refused("DKVS has no blocking pops")
+const fn blocking_move(name: &'static str, usage: &'static str) -> Spec {
+    let help = "Is refused: DKVS cannot move an element between keys";
+    row(name, usage, WRITE_NEW, NONE, Keys(All, Atomic(values::blocking_move)), help)
+        .refused("DKVS has no blocking moves")
 }
 
 const fn stream(name: &'static str, usage: &'static str, flags: Flags) -> Spec {

@@ -21,6 +21,8 @@ pub(super) const READ_COUNTED: Flags = Flags::reads(&["readonly", "movablekeys"]
 pub(super) const WRITE: Flags = Flags::writes(&["write", "fast"]);
 pub(super) const WRITE_NEW: Flags = Flags::writes(&["write", "denyoom"]);
 pub(super) const WRITE_COUNTED: Flags = Flags::writes(&["write", "movablekeys"]);
+pub(super) const BLOCKING: Flags = Flags::writes(&["write", "blocking"]);
+pub(super) const BLOCKING_COUNTED: Flags = Flags::writes(&["write", "blocking", "movablekeys"]);
 pub(super) const EVAL_RO: Flags = Flags::reads(&["readonly", "noscript", "stale", "movablekeys"]);
 /// The role is checked for each command that the script calls.
 pub(super) const EVAL: Flags =
@@ -38,6 +40,7 @@ pub(super) const FIRST: KeyPositions = KeyPositions { first: 1, last: 1, step: 1
 pub(super) const SECOND: KeyPositions = KeyPositions { first: 2, last: 2, step: 1 };
 pub(super) const TWO: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
 pub(super) const EACH: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+pub(super) const BUT_LAST: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 pub(super) const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
 // Handlers for commands that `dkvs-commands` parses and runs. All but the first need a register.
@@ -45,6 +48,7 @@ pub(super) const READS_ANY: Run = Keys(Read, Reads(values::one));
 pub(super) const READS: Run = Keys(Read, Atomic(values::one));
 pub(super) const CHANGES: Run = Keys(Change, Atomic(values::one));
 pub(super) const CHANGES_SEVERAL: Run = Keys(Change, Atomic(values::several));
+pub(super) const POPS: Run = Keys(All, Atomic(values::blocking_pop));
 /// A `numkeys` tells where the keys are, so the pipeline does not know them.
 pub(super) const COUNTED: Run = Keys(All, Atomic(values::several));
 

@@ -1,0 +1,174 @@
+//! The clients that wait for elements of a key, longest first.
+//!
+//! A key's queue has one watch, of the number of its elements. It calls as many clients as there are elements for, so a
+//! push wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use dkvs::Watch;
+use dkvs_commands::{BlockingPop, Reply};
+use dkvs_metrics::{Budget, Permit};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+
+use crate::cluster::{Cluster, RegisterName};
+use crate::failure::Failure;
+use crate::lock;
+
+/// The memory for all places in queues, and about that of one beside its key.
+const PLACE_BYTES_MAX: usize = 64 << 20;
+const PLACE_LEN: usize = 512;
+
+pub(crate) struct Blocked {
+    queues: Mutex<BTreeMap<QueueName, Queue>>,
+    tickets: AtomicU64,
+    place_bytes: Budget,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueName {
+    register: RegisterName,
+    is_sorted: bool,
+}
+
+struct Queue {
+    /// By ticket.
+    places: BTreeMap<u64, Place>,
+    /// The elements of the key, or why the watch cannot tell.
+    len: Result<usize, Failure>,
+    watch: AbortHandle,
+}
+
+struct Place {
+    count: usize,
+    is_called: bool,
+    bell: Arc<Notify>,
+}
+
+/// One client's places, until it is dropped.
+pub(crate) struct Waiter {
+    blocked: Arc<Blocked>,
+    names: Vec<QueueName>,
+    ticket: u64,
+    bell: Arc<Notify>,
+    _bytes: Permit,
+}
+
+impl Default for Blocked {
+    fn default() -> Self {
+        Self {
+            queues: Mutex::default(),
+            tickets: AtomicU64::new(0),
+            place_bytes: Budget::new(PLACE_BYTES_MAX),
+        }
+    }
+}
+
+impl Blocked {
+    /// Orders a command that arrives now.
+    pub(crate) fn ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// How many clients wait for such elements of a key.
+    pub(crate) fn claimed(&self, register: &RegisterName, pop: &BlockingPop) -> usize {
+        let name = QueueName { register: register.clone(), is_sorted: pop.is_sorted };
+        lock(&self.queues).get(&name).map_or(0, |queue| queue.places.len())
+    }
+
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        cluster: &dyn Cluster,
+        pop: &BlockingPop,
+        db: u8,
+        ticket: u64,
+    ) -> Result<Waiter, Failure> {
+        let _bytes = self.place_bytes.try_take(pop.keys.iter().map(|key| PLACE_LEN + key.len()).sum());
+        let _bytes =
+            _bytes.ok_or(Failure::fixed("TRYAGAIN overloaded: too many are waiting; try again later"))?;
+        let name = |key| QueueName { register: RegisterName { db, key }, is_sorted: pop.is_sorted };
+        let names: Vec<_> = pop.keys.iter().cloned().map(name).collect();
+        let bell = Arc::<Notify>::default();
+        let mut queues = lock(&self.queues);
+        for name in &names {
+            let queue = queues.entry(name.clone()).or_insert_with(|| {
+                let lengths = cluster.watch(&name.register, &pop.length());
+                let watch = tokio::spawn(self.clone().follow(name.clone(), lengths)).abort_handle();
+                Queue { places: BTreeMap::new(), len: Ok(0), watch }
+            });
+            queue.places.insert(
+                ticket,
+                Place { count: pop.count.unwrap_or(1), is_called: false, bell: bell.clone() },
+            );
+            queue.call();
+        }
+        Ok(Waiter { blocked: self.clone(), names, ticket, bell, _bytes })
+    }
+
+    async fn follow(self: Arc<Self>, name: QueueName, mut lengths: Watch<Reply>) {
+        while let Some(reply) = lengths.next().await {
+            let mut queues = lock(&self.queues);
+            // On another thread, an aborted task may still finish its step.
+            let Some(queue) = queues.get_mut(&name).filter(|queue| queue.watch.id() == tokio::task::id())
+            else {
+                return;
+            };
+            queue.len = match reply {
+                Ok(Reply::Integer(len)) => Ok(usize::try_from(len).unwrap_or(0)),
+                Ok(_) => Ok(0),
+                Err(error) => Err(error.into()),
+            };
+            queue.call();
+        }
+    }
+}
+
+impl Queue {
+    /// Calls the clients for which there are elements. After a failure, each that leaves calls the next one.
+    fn call(&mut self) {
+        let mut left = *self.len.as_ref().unwrap_or(&1);
+        for place in self.places.values_mut() {
+            if left == 0 {
+                break;
+            }
+            left = left.saturating_sub(place.count);
+            place.is_called = true;
+            place.bell.notify_one();
+        }
+    }
+}
+
+impl Waiter {
+    /// Waits until some key should have elements for this client, and returns the first such key.
+    pub(crate) async fn turn(&self) -> Result<RegisterName, Failure> {
+        loop {
+            let called = |name: &QueueName| {
+                let mut queues = lock(&self.blocked.queues);
+                let Queue { places, len, .. } = queues.get_mut(name)?;
+                let is_called = std::mem::take(&mut places.get_mut(&self.ticket)?.is_called) && *len != Ok(0);
+                is_called.then(|| len.clone().map(|_| name.register.clone()))
+            };
+            if let Some(turn) = self.names.iter().find_map(called) {
+                return turn;
+            }
+            self.bell.notified().await;
+        }
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.blocked.queues);
+        for name in &self.names {
+            let Some(queue) = queues.get_mut(name) else { continue };
+            queue.places.remove(&self.ticket);
+            queue.call();
+            if queue.places.is_empty() {
+                queue.watch.abort();
+                queues.remove(name);
+            }
+        }
+    }
+}
