@@ -419,7 +419,7 @@ fn front_ends_with_a_certificate_encrypt_everything() {
 // ------------------------------------------------------------------------------- changes while servers run
 
 /// Has all servers read their keys again, and waits until they have. Returns the new lines of their logs.
-async fn reload(fleet: &Fleet) -> String {
+pub(crate) async fn reload(fleet: &Fleet) -> String {
     let before: Vec<u64> = fleet.all().into_iter().map(|server| fleet.log_len(server)).collect();
     fleet.all().into_iter().for_each(|server| fleet.signal(server, "HUP"));
     let mut logs = String::new();
@@ -435,7 +435,7 @@ async fn reload(fleet: &Fleet) -> String {
 }
 
 /// A client with a credential of this name, from the secret in use.
-async fn client(fleet: &Fleet, secrets: &Secrets, name: &str) -> Client {
+pub(crate) async fn client(fleet: &Fleet, secrets: &Secrets, name: &str) -> Client {
     let keys = Keys::client(secrets.credential(Role::Admin, name));
     let endpoint = EndpointConfig { keys, ..EndpointConfig::default() };
     fleet.client(dkvs::ClientConfig { timeout: PATIENCE, endpoint, ..dkvs::ClientConfig::default() }).await

@@ -96,6 +96,16 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     assert_eq!(page.value("location.search + location.hash"), "?db=3#color");
     page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
 
+    // While the page's rounds hang, only an event can bring the new value.
+    page.value(
+        "{ const real = fetch; fetch = (path, options) => !path.includes('status') ? real(path, options) \
+         : new Promise(go => window.resume = () => go((fetch = real)(path))); 0 }",
+    );
+    page.wait_for("window.resume");
+    client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("magenta").await.unwrap();
+    page.wait_for("document.getElementById('owners').textContent.includes('string of 7')");
+    page.value("resume()");
+
     let killed = fleet.address(2);
     let row = format!(
         "[...document.querySelectorAll('.servers li')].find(row => row.textContent.includes('{killed}'))"

@@ -4,7 +4,7 @@
 //! a user's credential.
 
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use dkvs_auth::{Credential, Keys, Role};
 
@@ -35,11 +35,7 @@ pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>>
     let Some(needed) = needed(request.method(), request.uri().path(), is_on_this_machine) else {
         return Ok(());
     };
-    let shown = request.headers().get(header::AUTHORIZATION).and_then(|shown| shown.to_str().ok());
-    let shown = shown.and_then(|shown| shown.split_once(' '));
-    let shown = shown.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME));
-    let credential = shown.and_then(|(_, line)| line.parse::<Credential>().ok());
-    match credential.filter(|credential| keys.accepts(credential)) {
+    match accepted(keys, request.headers()) {
         None if keys.is_open() => {
             keys.shown(&Credential::open());
             Ok(())
@@ -49,9 +45,7 @@ pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>>
                 "this takes a credential with the role {needed}: send the header \"Authorization: {SCHEME} \
                  CREDENTIAL\", with a line that dkvs-server keygen has printed"
             );
-            let mut refusal = failed(StatusCode::UNAUTHORIZED, "unauthorized", &reason);
-            refusal.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(SCHEME));
-            Err(Box::new(refusal))
+            Err(Box::new(unauthorized(&reason)))
         }
         Some(credential) if credential.role() < needed => {
             let role = credential.role();
@@ -60,6 +54,18 @@ pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>>
         }
         Some(_) => Ok(()),
     }
+}
+
+/// The request's credential, if it is valid.
+pub(crate) fn accepted(keys: &Keys, headers: &HeaderMap) -> Option<Credential> {
+    let (scheme, line) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    line.parse().ok().filter(|credential| scheme.eq_ignore_ascii_case(SCHEME) && keys.accepts(credential))
+}
+
+pub(crate) fn unauthorized(reason: &str) -> Response {
+    let mut refusal = failed(StatusCode::UNAUTHORIZED, "unauthorized", reason);
+    refusal.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(SCHEME));
+    refusal
 }
 
 #[cfg(test)]

@@ -79,6 +79,15 @@ pub(crate) fn add_context(answer: &mut Response, context: &dkvs::Context) {
     }
 }
 
+/// A value as `dkvs-client --json` shows it.
+pub(crate) fn value_json(value: &[u8], expires_ms: Option<u64>) -> Json_ {
+    if let Ok(text) = str::from_utf8(value) {
+        return json!({ "value": text, "encoding": "utf8", "expires_ms": expires_ms });
+    }
+    let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+    json!({ "value_hex": hex, "encoding": "hex", "expires_ms": expires_ms })
+}
+
 /// A 200 with a stored value.
 pub(crate) fn with_value(value: Bytes, budget: &Budget) -> Result<Early, Early> {
     with_body("application/octet-stream", value, budget)

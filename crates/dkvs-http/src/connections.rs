@@ -27,8 +27,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The default limit on concurrent connections. A browser opens six, and Prometheus one.
-pub const CONNECTIONS_MAX: usize = 1_024;
+/// The default limit on concurrent connections. Seven eighths of them may wait for a key.
+pub const CONNECTIONS_MAX: usize = 4_096;
 
 /// The response to a connection over the limit.
 const NO_CAPACITY: &[u8] =
@@ -60,6 +60,16 @@ pub(crate) struct Caller(IpAddr);
 impl Caller {
     pub(crate) fn is_on_this_machine(&self) -> bool {
         self.0.to_canonical().is_loopback()
+    }
+}
+
+/// Counts the bytes that a connection has moved. A long poll adds to it, since it stands still by right.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress(Arc<AtomicU64>);
+
+impl Progress {
+    pub(crate) fn count(&self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -115,7 +125,7 @@ async fn connection(
     place: Permit,
     stop: CancellationToken,
 ) {
-    let moved = Arc::new(AtomicU64::new(0));
+    let moved = Progress::default();
     let stream = Watched { stream, moved: moved.clone() };
     let opened = timeout(HEAD_TIME_MAX, Stream::open(stream, tls.as_ref()));
     let stream = match stop.run_until_cancelled(opened).await {
@@ -126,8 +136,10 @@ async fn connection(
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_LEN_MAX);
     let router = TowerToHyperService::new(router);
+    let progress = moved.clone();
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(progress.clone());
         router.call(request)
     });
     let serving = builder.serve_connection(TokioIo::new(stream), service);
@@ -149,7 +161,7 @@ async fn connection(
 }
 
 /// Returns once no bytes have moved for a whole [`STILL_MAX`].
-async fn still(moved: &AtomicU64) {
+async fn still(Progress(moved): &Progress) {
     loop {
         let before = moved.load(Ordering::Relaxed);
         sleep(STILL_MAX).await;
@@ -162,13 +174,7 @@ async fn still(moved: &AtomicU64) {
 /// A TCP connection that counts the bytes read and written.
 struct Watched {
     stream: TcpStream,
-    moved: Arc<AtomicU64>,
-}
-
-impl Watched {
-    fn count(&self, bytes: usize) {
-        self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
+    moved: Progress,
 }
 
 impl AsyncRead for Watched {
@@ -179,7 +185,7 @@ impl AsyncRead for Watched {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, into);
-        self.count(into.filled().len() - before);
+        self.moved.count(into.filled().len() - before);
         read
     }
 }
@@ -188,7 +194,7 @@ impl AsyncWrite for Watched {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         if let Poll::Ready(Ok(len)) = written {
-            self.count(len);
+            self.moved.count(len);
         }
         written
     }
@@ -200,7 +206,7 @@ impl AsyncWrite for Watched {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         if let Poll::Ready(Ok(len)) = written {
-            self.count(len);
+            self.moved.count(len);
         }
         written
     }

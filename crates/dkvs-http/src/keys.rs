@@ -8,24 +8,27 @@
 //!   400, 409, 413 change the request                            503 nothing was written, try again
 //! ```
 //!
-//! Values have no entity tags, and a quorum cannot compare and set. So a get evaluates its preconditions as RFC 9110
-//! says for a resource without tags, and a conditional or partial write is refused.
+//! The entity tag is the key's [`Cursor`], and only for gets. A quorum cannot compare and set, so a conditional or
+//! partial write is refused.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use dkvs::{Context, Got, Operation, Put, Scope, StandIn};
+use dkvs::{Bytes, Context, Cursor, Get, Got, Operation, Put, Scope, StandIn};
 use dkvs_metrics::Outcome;
 use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 
 use crate::FrontEnd;
-use crate::answer::{CONTEXT, Early, add_context, error, no_value, refused, usage, with_value};
+use crate::answer::{CONTEXT, Early, add_context, error, no_value, refused, usage, value_json, with_value};
+use crate::preconditions::add_etag;
 use crate::request::{self, check_whole, key_in, settings};
+use crate::watch::{self, Event};
 
 const PREFIX: &str = "/v1/keys/";
 
@@ -41,6 +44,10 @@ pub(crate) struct Reading {
     sloppy: Option<bool>,
     /// If present, return the latest sibling instead of a 300.
     latest: Option<String>,
+    /// A context that the answer must be no older than.
+    after: Option<String>,
+    /// The seconds of a long poll.
+    wait: Option<f64>,
 }
 
 /// Query parameters of a put or a delete.
@@ -71,68 +78,96 @@ fn add_stand_ins(answer: &mut Response, stand_ins: &[StandIn]) {
 
 pub(crate) async fn get(
     State(front_end): State<Arc<FrontEnd>>,
-    uri: Uri,
     query: Result<Query<Reading>, QueryRejection>,
-    headers: HeaderMap,
+    head: Parts,
 ) -> Response {
+    let wants_events = watch::wants_events(&head.headers);
+    let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
-        let key = key_in(&uri, PREFIX)?;
+        let key = key_in(&head.uri, PREFIX)?;
         let settings = settings(query)?;
-        let mut get = front_end.client.get(key);
-        if let Some(n) = settings.n {
-            get = get.n(n);
-        }
-        if let Some(r) = settings.r {
-            get = get.r(r);
-        }
-        if let Some(name) = &settings.scope {
-            get = get.scope(scope(name)?);
-        }
-        if let Some(sloppy) = settings.sloppy {
-            get = get.sloppy(sloppy);
-        }
-        let got = get.await.map_err(|failure| error(&failure))?;
-        let value = if settings.latest.is_some() { Ok(got.latest()) } else { got.value() };
-        let (outcome, mut answer) = match value {
-            Ok(Some(_)) if is_any(&headers, header::IF_MATCH) == Some(false) => refused(
-                StatusCode::PRECONDITION_FAILED,
-                "usage",
-                "If-Match names an entity tag, and values have none: leave it out",
-            ),
-            Ok(Some(_)) if is_any(&headers, header::IF_NONE_MATCH) == Some(true) => {
-                (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
-            }
-            Ok(Some(value)) => with_value(value.clone(), &front_end.value_bytes)?,
-            Ok(None) => no_value(),
-            Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(&got))).into_response()),
+        let after = settings
+            .after
+            .as_deref()
+            .map(|text| checked_context(&front_end, &key, "after", text))
+            .transpose()?;
+        let get = settings.apply(front_end.client.get(key))?;
+        let got = if wants_events {
+            let states = match watch::last_event_id::<Cursor>(&head.headers)?.or(after.map(Cursor::from)) {
+                Some(seen) => get.watch_after(seen),
+                None => get.watch(),
+            };
+            return watch::events(&front_end, &head, states).await;
+        } else if let Some((seen, time)) = watch::long_poll_of::<Cursor>(settings.wait, &head.headers)? {
+            watch::long_poll(&front_end, &head, get.watch_after(seen), time).await?
+        } else {
+            after.iter().fold(get, Get::after).await.map_err(|failure| error(&failure))?
         };
-        add_context(&mut answer, got.context());
-        add_stand_ins(&mut answer, got.stand_ins());
-        Ok((outcome, answer))
+        show(&front_end, &got, &settings, &head.headers)
     };
-    front_end.count(Operation::Get, answer).await
+    front_end.count_get(waits, answer).await
 }
 
-/// Whether a precondition header is `*`, which matches any value. `None` if the header is absent.
-fn is_any(headers: &HeaderMap, precondition: HeaderName) -> Option<bool> {
-    headers.get(precondition).map(|tags| tags == "*")
+impl Reading {
+    fn apply(&self, get: Get) -> Result<Get, Early> {
+        let get = self.r.into_iter().fold(self.n.into_iter().fold(get, Get::n), Get::r);
+        let get = self.scope.as_deref().map(scope).transpose()?.into_iter().fold(get, Get::scope);
+        Ok(self.sloppy.into_iter().fold(get, Get::sloppy))
+    }
+}
+
+fn show(front_end: &FrontEnd, got: &Got, settings: &Reading, headers: &HeaderMap) -> Result<Early, Early> {
+    let value = if settings.latest.is_some() { Ok(got.latest()) } else { got.value() };
+    let tag = got.id();
+    let (outcome, mut answer) = match value {
+        Ok(Some(_)) if names(headers, header::IF_MATCH, &tag) == Some(false) => {
+            refused(StatusCode::PRECONDITION_FAILED, "usage", "If-Match does not name the ETag of the value")
+        }
+        Ok(Some(_)) if names(headers, header::IF_NONE_MATCH, &tag) == Some(true) => {
+            (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
+        }
+        Ok(Some(value)) => with_value(value.clone(), &front_end.value_bytes)?,
+        Ok(None) => no_value(),
+        Err(_) => (Outcome::Ok, (StatusCode::MULTIPLE_CHOICES, Json(siblings(got))).into_response()),
+    };
+    add_etag(&mut answer, tag);
+    add_context(&mut answer, got.context());
+    add_stand_ins(&mut answer, got.stand_ins());
+    Ok((outcome, answer))
+}
+
+/// Whether a precondition header lists this tag, or is `*`. `None` if the header is absent.
+fn names(headers: &HeaderMap, precondition: HeaderName, tag: &str) -> Option<bool> {
+    let tags = headers.get(precondition)?.to_str().unwrap_or_default();
+    Some(tags == "*" || tags.contains(&format!("\"{tag}\"")))
+}
+
+impl Event for Got {
+    fn id(&self) -> String {
+        self.cursor().to_string()
+    }
+
+    fn data(&self) -> Json_ {
+        let mut data = siblings(self);
+        data["found"] = self.siblings().iter().any(Option::is_some).into();
+        data
+    }
+
+    fn values_len(&self) -> usize {
+        self.siblings().iter().flatten().map(Bytes::len).sum()
+    }
 }
 
 /// All siblings, as `dkvs-client --json` shows them.
 fn siblings(got: &Got) -> Json_ {
     let shown = got.versions().iter().filter(|version| !version.has_expired());
     let sibling = |version: &dkvs::Version| {
-        let (written_ms, expires_ms) = (version.written.wall_ms(), version.expires);
-        match version.value.as_deref().map(|value| (str::from_utf8(value), value)) {
-            None => json!({ "deleted": true, "written_ms": written_ms }),
-            Some((Ok(text), _)) => {
-                json!({ "value": text, "encoding": "utf8", "written_ms": written_ms, "expires_ms": expires_ms })
-            }
-            Some((Err(_), value)) => {
-                let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-                json!({ "value_hex": hex, "encoding": "hex", "written_ms": written_ms, "expires_ms": expires_ms })
-            }
-        }
+        let mut sibling = version
+            .value
+            .as_ref()
+            .map_or_else(|| json!({ "deleted": true }), |value| value_json(value, version.expires));
+        sibling["written_ms"] = version.written.wall_ms().into();
+        sibling
     };
     let values: Vec<Json_> = shown.map(sibling).collect();
     json!({ "ok": true, "siblings": values.len(), "values": values, "context": got.context().to_string() })
@@ -220,14 +255,16 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
 /// The request's causal context. An empty context means that the client has seen no value. Without the header, the
 /// write replaces all values.
 fn context(front_end: &FrontEnd, key: &[u8], headers: &HeaderMap) -> Result<Option<Context>, Early> {
-    let Some(header) = headers.get(CONTEXT) else { return Ok(None) };
-    let context: Option<Context> = header.to_str().ok().and_then(|text| text.parse().ok());
+    let text = headers.get(CONTEXT).map(|header| String::from_utf8_lossy(header.as_bytes()));
+    text.map(|text| checked_context(front_end, key, "DKVS-Context", &text)).transpose()
+}
+
+fn checked_context(front_end: &FrontEnd, key: &[u8], source: &str, text: &str) -> Result<Context, Early> {
     let contexts = front_end.credentials.contexts();
-    match context.filter(|context| contexts.decode(key, context.as_bytes()).is_ok()) {
-        Some(context) => Ok(Some(context)),
-        None => Err(usage(
-            "DKVS-Context is corrupt, too old, or of another key: get the key again, and send the context of that \
-             answer unchanged",
-        )),
-    }
+    text.parse().ok().filter(|context: &Context| contexts.decode(key, context.as_bytes()).is_ok()).ok_or_else(|| {
+        usage(&format!(
+            "{source} is corrupt, too old, or of another key: get the key again, and send the context of that answer \
+             unchanged"
+        ))
+    })
 }

@@ -10,10 +10,10 @@
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key.
-//! - `keys` and `registers` map outcomes to status codes.
+//! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
-//! Invariants: every request ends in bounded time, values in flight count against a memory budget, and no input crashes
-//! the process.
+//! Invariants: every request but a stream of events ends in bounded time, values in flight count against a memory
+//! budget, and no input crashes the process.
 //!
 //! The front end is an ordinary client of the cluster. It uses the servers of its own process only for their
 //! [metrics](dkvs_metrics) and for the probes.
@@ -31,6 +31,8 @@ mod request;
 mod keys;
 
 mod registers;
+
+mod watch;
 
 mod preconditions;
 
@@ -102,6 +104,9 @@ struct FrontEnd {
     credentials: Keys,
     value_bytes: Budget,
     connections: Budget,
+    /// The connections that wait for a key.
+    waiters: Budget,
+    stop: CancellationToken,
     requests: Arc<Requests>,
     page_policy: String,
     /// Caches the response to `/v1/ring`, which takes milliseconds to build.
@@ -109,6 +114,15 @@ struct FrontEnd {
 }
 
 impl FrontEnd {
+    /// Like [`FrontEnd::count`] for a get. The time of one that `waits` is no latency, so it is not counted.
+    async fn count_get(&self, waits: bool, answer: impl Future<Output = Result<Early, Early>>) -> Response {
+        if waits {
+            answer.await.unwrap_or_else(|early| early).1
+        } else {
+            self.count(Operation::Get, answer).await
+        }
+    }
+
     /// Awaits the answer to a request on keys, and counts it in the metrics.
     async fn count(
         &self,
@@ -145,6 +159,8 @@ pub async fn serve_on(
         credentials,
         value_bytes: Budget::new(VALUE_BYTES_MAX.max(2 * value_len_max)),
         connections: Budget::new(connections_max),
+        waiters: Budget::new(connections_max - connections_max.div_ceil(8)),
+        stop: stop.clone(),
         requests: Arc::new(Requests::new(
             "http",
             &[Operation::Get, Operation::Put, Operation::Delete, Operation::List],

@@ -71,6 +71,9 @@ impl Families {
         let connections = front_end.connections.level("connections").now;
         let connections = gauge("connections", "Open connections of clients.", to_f64(connections));
         families.add(connections.label("door", "http"));
+        let waiters = to_f64(front_end.waiters.level("waiters").now);
+        families
+            .add(gauge("waiters", "Clients that wait for a key to change.", waiters).label("door", "http"));
         let build = gauge("build_info", "The version of this process.", 1.0);
         families.add(build.label("version", env!("CARGO_PKG_VERSION")));
         let front_ends = front_end.front_ends.iter().flat_map(|source| source.metrics());

@@ -66,8 +66,8 @@ impl Tags {
     }
 }
 
-pub(crate) fn add_etag(answer: &mut Response, version: u64) {
-    // Digits and quotes are always valid in a header.
+pub(crate) fn add_etag(answer: &mut Response, version: impl std::fmt::Display) {
+    // Digits, dots and quotes are always valid in a header.
     if let Ok(tag) = HeaderValue::try_from(format!("\"{version}\"")) {
         answer.headers_mut().insert(header::ETAG, tag);
     }

@@ -15,7 +15,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -31,9 +31,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::FrontEnd;
-use crate::answer::{Early, error, failure, no_value, refused, usage, with_body, with_value};
+use crate::answer::{Early, error, failure, no_value, refused, usage, value_json, with_body, with_value};
 use crate::preconditions::{Preconditions, Tags, add_etag};
 use crate::request::{self, check_whole, database, settings};
+use crate::watch::{self, Event};
 
 const PREFIX: &str = "/v1/registers/";
 
@@ -43,10 +44,17 @@ const OPERATION: HeaderName = HeaderName::from_static("dkvs-operation");
 /// About so many records of each server make one page of a listing.
 const PAGE_RECORDS: usize = 1_000;
 
-/// The query of a get or a delete. Unknown parameters are errors, so that a typo cannot go unnoticed.
+/// The query of a delete. Unknown parameters are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NoSettings {}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Reading {
+    /// The seconds of a long poll.
+    wait: Option<f64>,
+}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -91,14 +99,28 @@ struct Writing<'a> {
 
 pub(crate) async fn get(
     State(front_end): State<Arc<FrontEnd>>,
-    uri: Uri,
-    query: Result<Query<NoSettings>, QueryRejection>,
-    headers: HeaderMap,
+    query: Result<Query<Reading>, QueryRejection>,
+    head: Parts,
 ) -> Response {
+    let wants_events = watch::wants_events(&head.headers);
+    let waits = wants_events || query.as_ref().is_ok_and(|query| query.wait.is_some());
     let answer = async {
-        let (register, NoSettings {}) = (register(&front_end, &uri)?, settings(query)?);
-        let Preconditions { if_match, if_none_match } = Preconditions::parse(&headers)?;
-        let found = register.get().await.map_err(|failed| not_done(&failed))?.ok_or_else(no_value)?;
+        let (register, Reading { wait }) = (register(&front_end, &head.uri)?, settings(query)?);
+        let Preconditions { if_match, if_none_match } = Preconditions::parse(&head.headers)?;
+        let found = if wants_events {
+            let seen = watch::last_event_id(&head.headers)?;
+            let states = seen.map_or_else(|| register.watch(), |seen| register.watch_after(seen));
+            return watch::events(&front_end, &head, states).await;
+        } else if let Some((seen, time)) = watch::long_poll_of(wait, &head.headers)? {
+            watch::long_poll(&front_end, &head, register.watch_after(seen), time).await?
+        } else {
+            register.get().await.map_err(|failed| not_done(&failed))?
+        };
+        let Some(found) = found else {
+            let (outcome, mut answer) = no_value();
+            wait.inspect(|_| add_etag(&mut answer, 0));
+            return Ok((outcome, answer));
+        };
         let (outcome, mut answer) = if if_match.is_some_and(|tags| !tags.contain(found.version)) {
             conflict(Some(found.version))
         } else if if_none_match.is_some_and(|tags| tags.contain(found.version)) {
@@ -111,7 +133,30 @@ pub(crate) async fn get(
         add_etag(&mut answer, found.version);
         Ok((outcome, answer))
     };
-    front_end.count(Operation::Get, answer).await
+    front_end.count_get(waits, answer).await
+}
+
+impl Event for Option<Versioned> {
+    fn id(&self) -> String {
+        self.as_ref().map_or(0, |found| found.version).to_string()
+    }
+
+    fn data(&self) -> serde_json::Value {
+        let Some(found) = self else { return json!({ "ok": true, "found": false }) };
+        let mut data = match found.collection() {
+            Some(collection) => json!({ "elements": Readable(&collection), "expires_ms": found.expires }),
+            None => value_json(&found.value, found.expires),
+        };
+        data["ok"] = true.into();
+        data["found"] = true.into();
+        data["type"] = found.kind.name().into();
+        data["version"] = found.version.into();
+        data
+    }
+
+    fn values_len(&self) -> usize {
+        self.as_ref().map_or(0, |found| found.value.len())
+    }
 }
 
 /// The body for a collection.

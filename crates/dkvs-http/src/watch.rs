@@ -1,0 +1,196 @@
+//! Requests that wait for a key: long polls, and streams of server-sent events.
+//!
+//! Either ends when its client leaves, when its credential is revoked, or when the server stops.
+
+use std::convert::Infallible;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use dkvs::{Error, Watch};
+use dkvs_auth::Credential;
+use dkvs_metrics::{Outcome, Permit};
+use futures::{StreamExt, stream};
+use serde_json::{Value as Json, json};
+use tokio::time::{Instant, sleep};
+
+use crate::answer::{Early, error, refused, usage};
+use crate::connections::Progress;
+use crate::{FrontEnd, access};
+
+const EVENT_STREAM: &str = "text/event-stream";
+
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// An idle stream sends a comment this often, so that proxies keep it open.
+const HEARTBEAT: Duration = Duration::from_secs(25);
+
+/// A stream that resumes holds back its status for this long, in case its id is wrong.
+const STATUS_DELAY: Duration = Duration::from_millis(250);
+
+/// A state of a key, as an event.
+pub(crate) trait Event: Send + 'static {
+    /// Its entity tag, without the quotes.
+    fn id(&self) -> String;
+    fn data(&self) -> Json;
+    /// The bytes of its values.
+    fn values_len(&self) -> usize;
+}
+
+struct Waiter<T> {
+    front_end: Arc<FrontEnd>,
+    credential: Credential,
+    states: Watch<T>,
+    _place: Permit,
+}
+
+enum Wake<T> {
+    State(Result<T, Error>),
+    Quiet,
+    Revoked,
+    Ended,
+}
+
+/// The text of an event, which counts against the budget for values until it is sent.
+struct Charged {
+    text: String,
+    _permit: Permit,
+}
+
+pub(crate) fn wants_events(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::ACCEPT)
+        .and_then(|kinds| kinds.to_str().ok())
+        .is_some_and(|kinds| kinds.contains(EVENT_STREAM))
+}
+
+/// The state from which a stream resumes.
+pub(crate) fn last_event_id<A: FromStr>(headers: &HeaderMap) -> Result<Option<A>, Early> {
+    let Some(id) = headers.get("last-event-id") else { return Ok(None) };
+    let id = id.to_str().ok().and_then(|id| id.parse().ok());
+    id.map(Some).ok_or_else(|| usage("Last-Event-ID must be the id of an event of this key, unchanged"))
+}
+
+/// The state that a long poll has, and how long it waits for another. `None` for a request that does not wait.
+pub(crate) fn long_poll_of<A: FromStr>(
+    seconds: Option<f64>,
+    headers: &HeaderMap,
+) -> Result<Option<(A, Duration)>, Early> {
+    let Some(seconds) = seconds else { return Ok(None) };
+    let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| *time <= WAIT_MAX);
+    let time =
+        time.ok_or_else(|| usage("wait must be a number of seconds from 0 to 600, such as 30 or 0.5"))?;
+    let Some(tag) = headers.get(header::IF_NONE_MATCH).filter(|_| !time.is_zero()) else { return Ok(None) };
+    let tag = tag
+        .to_str()
+        .ok()
+        .and_then(|tag| tag.trim_start_matches("W/").strip_prefix('"')?.strip_suffix('"')?.parse().ok());
+    let reason = "with wait, If-None-Match must be one ETag of this key, with its double quotes";
+    Ok(Some((tag.ok_or_else(|| usage(reason))?, time)))
+}
+
+/// The next state. Without one, the answer is a 304.
+pub(crate) async fn long_poll<T: Event>(
+    front_end: &Arc<FrontEnd>,
+    head: &Parts,
+    states: Watch<T>,
+    time: Duration,
+) -> Result<T, Early> {
+    let (mut waiter, start) = (Waiter::new(front_end, head, states)?, Instant::now());
+    while let Some(left) = time.checked_sub(start.elapsed()).filter(|left| !left.is_zero()) {
+        if let Some(state) = waiter.next(left.min(HEARTBEAT)).await.before_status()? {
+            return Ok(state);
+        }
+        head.extensions.get().inspect(|progress| Progress::count(progress, 1));
+    }
+    let tag = head.headers.get(header::IF_NONE_MATCH).map(|tag| [(header::ETAG, tag.clone())]);
+    Err((Outcome::Ok, (StatusCode::NOT_MODIFIED, tag, ()).into_response()))
+}
+
+/// A response with an event for each state.
+pub(crate) async fn events<T: Event>(
+    front_end: &Arc<FrontEnd>,
+    head: &Parts,
+    states: Watch<T>,
+) -> Result<Early, Early> {
+    let mut waiter = Waiter::new(front_end, head, states)?;
+    let first = waiter.next(STATUS_DELAY).await.before_status()?;
+    let first = first.map_or(Wake::Quiet, |state| Wake::State(Ok(state)));
+    let texts = stream::unfold((waiter, Some(first)), |(mut waiter, first)| async move {
+        let wake = match first {
+            Some(first) => first,
+            None => waiter.next(HEARTBEAT).await,
+        };
+        let text = match wake {
+            Wake::State(Ok(state)) => {
+                let budget = &waiter.front_end.value_bytes;
+                let _permit = budget.take((2 * state.values_len()).min(budget.limit())).await;
+                Bytes::from_owner(Charged {
+                    text: format!("id: {}\ndata: {}\n\n", state.id(), state.data()),
+                    _permit,
+                })
+            }
+            Wake::State(Err(error)) => {
+                format!("event: failure\ndata: {}\n\n", json!({ "ok": false, "error": error.to_string() }))
+                    .into()
+            }
+            Wake::Quiet => ":\n\n".into(),
+            Wake::Revoked | Wake::Ended => return None,
+        };
+        Some((text, (waiter, None)))
+    });
+    let body = Body::from_stream(texts.map(Ok::<_, Infallible>));
+    Ok((Outcome::Ok, ([(header::CONTENT_TYPE, EVENT_STREAM)], body).into_response()))
+}
+
+impl<T: Event> Waiter<T> {
+    fn new(front_end: &Arc<FrontEnd>, head: &Parts, states: Watch<T>) -> Result<Self, Early> {
+        let reason = "overloaded: too many are waiting at this server; try again later, or ask another one";
+        let _place = front_end
+            .waiters
+            .try_take(1)
+            .ok_or_else(|| refused(StatusCode::SERVICE_UNAVAILABLE, "refused", reason))?;
+        let credential =
+            access::accepted(&front_end.credentials, &head.headers).unwrap_or_else(Credential::open);
+        Ok(Self { front_end: front_end.clone(), credential, states, _place })
+    }
+
+    async fn next(&mut self, time_max: Duration) -> Wake<T> {
+        tokio::select! {
+            biased;
+            () = self.front_end.credentials.until_refused(&self.credential) => Wake::Revoked,
+            () = self.front_end.stop.cancelled() => Wake::Ended,
+            state = self.states.next() => state.map_or(Wake::Ended, Wake::State),
+            () = sleep(time_max) => Wake::Quiet,
+        }
+    }
+}
+
+impl<T> Wake<T> {
+    /// For a request that has no response yet.
+    fn before_status(self) -> Result<Option<T>, Early> {
+        match self {
+            Self::State(state) => state.map(Some).map_err(|failure| error(&failure)),
+            Self::Quiet => Ok(None),
+            Self::Revoked => {
+                Err((Outcome::Refused, access::unauthorized("the credential is no longer accepted")))
+            }
+            Self::Ended => Err(refused(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "refused",
+                "the server is stopping; ask another one",
+            )),
+        }
+    }
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}
