@@ -1,5 +1,6 @@
 //! The ways in which an operation can fail, each with a message and an exit status.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,23 +15,43 @@ use crate::printable::{counted, escaped};
 /// Exit status of the program. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    Success = 0,
-    NotFound = 1,
-    Usage = 2,
+    Success,
+    NotFound,
+    Usage,
     /// No quorum, no server answered, or the cluster is unhealthy.
-    Unavailable = 3,
-    Other = 4,
+    Unavailable,
+    Other,
     /// The condition of a register's change does not hold.
-    Conflict = 5,
+    Conflict,
     /// A register's change may have been made. Repeating it is safe only with its id.
-    Unknown = 6,
+    Unknown,
+    LockLost,
+    /// That of another program.
+    Program(u8),
     /// Ctrl-C, as shells report it.
-    Interrupted = 130,
+    Interrupted,
+}
+
+impl Exit {
+    pub(crate) fn status(self) -> u8 {
+        match self {
+            Self::Success => 0,
+            Self::NotFound => 1,
+            Self::Usage => 2,
+            Self::Unavailable => 3,
+            Self::Other => 4,
+            Self::Conflict => 5,
+            Self::Unknown => 6,
+            Self::LockLost => 7,
+            Self::Program(status) => status,
+            Self::Interrupted => 130,
+        }
+    }
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(exit.status())
     }
 }
 
@@ -61,6 +82,20 @@ pub(crate) enum Failure {
     /// A register's change may have been made.
     #[error("{reason}. The outcome is unknown: repeat the command with --id {id}, and it counts once")]
     UnknownOutcome { reason: String, id: OperationId },
+    /// `lock` has given up waiting.
+    #[error("another holds the lock, so the program has not run")]
+    LockHeld,
+    /// The lease has ended before the program did.
+    #[error(
+        "the lock was lost before the program had finished: it was deleted, or its lease was not renewed in time"
+    )]
+    LockLost,
+    /// A program could not be started.
+    #[error("cannot run {}: {error}", escaped(program.as_encoded_bytes()))]
+    NotRun { program: OsString, error: io::Error },
+    /// A program has failed, and has told why.
+    #[error("exit status {0}")]
+    Exited(u8),
     /// The requested part lies outside the value. Nothing was written.
     #[error("POS {pos}, LEN {len} is not inside the value, which has {value_len} bytes")]
     OutOfRange { pos: i64, len: u64, value_len: usize },
@@ -264,7 +299,12 @@ impl Failure {
             Self::NotFound(_) | Self::SourceNotFound { .. } | Self::NoRegister => {
                 ("not_found", Exit::NotFound)
             }
-            Self::Conflict { .. } => ("conflict", Exit::Conflict),
+            Self::Conflict { .. } | Self::LockHeld => ("conflict", Exit::Conflict),
+            Self::LockLost => ("lock_lost", Exit::LockLost),
+            Self::NotRun { error, .. } => {
+                ("io", Exit::Program(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }))
+            }
+            Self::Exited(status) => ("program", Exit::Program(*status)),
             Self::Rejected(_) => ("rejected", Exit::Other),
             Self::UnknownOutcome { .. } => ("unknown", Exit::Unknown),
             Self::WrongValues(_) => ("wrong_value", Exit::Other),

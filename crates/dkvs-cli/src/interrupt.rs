@@ -14,7 +14,7 @@ static IS_PENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let is_pending = Arc::new(AtomicBool::new(false));
     // Handlers run in this order, so a signal sees only the flag of an earlier one.
     let _only_the_first_counts =
-        flag::register_conditional_shutdown(SIGINT, Exit::Interrupted as i32, is_pending.clone())
+        flag::register_conditional_shutdown(SIGINT, Exit::Interrupted.status().into(), is_pending.clone())
             .and_then(|_| flag::register(SIGINT, is_pending.clone()));
     is_pending
 });

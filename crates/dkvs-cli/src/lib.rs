@@ -20,6 +20,11 @@ mod ops;
 
 mod register;
 
+mod watch;
+
+#[cfg(unix)]
+mod lock;
+
 mod inspect;
 
 mod bulk;
@@ -90,6 +95,18 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
         match &args.op {
             Op::Data(op) => ops::run(op, common, out).await,
             Op::Register(op) => register::run(op, common, out).await,
+            Op::Watch(op) => watch::run(op, common, out).await,
+            Op::Lock(_) if is_at_prompt => {
+                Err(Failure::Usage("lock takes over signals: run it from a shell".into()))
+            }
+            #[cfg(not(unix))]
+            Op::Lock(_) => Err(Failure::Usage("lock needs the signals of Unix".into())),
+            #[cfg(unix)]
+            Op::Lock(op) => {
+                // Stdout belongs to the program.
+                out.begin_list();
+                lock::run(op, common).await
+            }
             Op::Inspect(op) => inspect::run(op, common, out).await,
             Op::Bulk(op) => bulk::run(op, common, out).await,
             Op::Cluster(op) => cluster::run(op, common, out).await,

@@ -7,7 +7,7 @@
 use std::io::Write;
 
 use bytes::{Bytes, BytesMut};
-use dkvs::Got;
+use dkvs::{Get, Got};
 
 use crate::args::{Common, DataOp};
 use crate::connect::{Cluster, config, with_context};
@@ -37,8 +37,8 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
             let written = with_context(cluster.delete(key), context.as_ref()).await?;
             out.written(&written)
         }
-        DataOp::Get { key, siblings } => {
-            let got = Cluster::open(common).await?.get(key).await?;
+        DataOp::Get { key, siblings, after } => {
+            let got = after.iter().fold(Cluster::open(common).await?.get(key), Get::after).await?;
             if *siblings { show_siblings(got, out) } else { show_latest(got, out) }
         }
         DataOp::Cat { keys } => {

@@ -99,7 +99,7 @@ impl<W: Write> Output<W> {
                 self.bytes(value)
             }
             Format::Json => {
-                self.json(&GotJson { ok: true, found: ValueJson::of(value), seen: SeenJson::of(got) })
+                self.json(&GotJson { ok: true, found: Some(ValueJson::of(value)), seen: SeenJson::of(got) })
             }
         }
     }
@@ -122,7 +122,7 @@ impl<W: Write> Output<W> {
                 }
                 Ok(())
             }
-            Format::Json => self.json(&SiblingsJson { ok: true, seen: SeenJson::of(got) }),
+            Format::Json => self.json(&GotJson { ok: true, found: None, seen: SeenJson::of(got) }),
         }
     }
 
@@ -150,7 +150,7 @@ impl<W: Write> Output<W> {
             Failure::Usage(reason) => return usage(op, reason),
             Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
             // The answer has the verdict.
-            Failure::DoesNotFit => {}
+            Failure::DoesNotFit | Failure::Exited(_) => {}
             // In JSON the answer has the reason already.
             Failure::NobodyAnswered
             | Failure::Unhealthy(_)
@@ -170,6 +170,9 @@ impl<W: Write> Output<W> {
             }
             Failure::SourceNotFound { .. }
             | Failure::NoRegister
+            | Failure::LockHeld
+            | Failure::LockLost
+            | Failure::NotRun { .. }
             | Failure::Conflict { .. }
             | Failure::Rejected(_)
             | Failure::NoMajority(_)
@@ -293,6 +296,15 @@ impl<W: Write> Output<W> {
             note(&format!("context: {context}"));
         }
     }
+}
+
+/// A key as `get` shows it, whether or not it has a value.
+pub(crate) fn state_json(got: &Got) -> serde_json::Value {
+    serde_json::json!(GotJson {
+        ok: true,
+        found: got.latest().map(|value| ValueJson::of(value)),
+        seen: SeenJson::of(got)
+    })
 }
 
 /// Mentions that the key has siblings. `of` names the key if the answer is about several keys.
@@ -431,14 +443,7 @@ impl HeldJson {
 struct GotJson<'a> {
     ok: bool,
     #[serde(flatten)]
-    found: ValueJson<'a>,
-    #[serde(flatten)]
-    seen: SeenJson<'a>,
-}
-
-#[derive(Serialize)]
-struct SiblingsJson<'a> {
-    ok: bool,
+    found: Option<ValueJson<'a>>,
     #[serde(flatten)]
     seen: SeenJson<'a>,
 }

@@ -32,7 +32,7 @@ const LONE_START_LOOK: Duration = Duration::from_millis(20);
 const LONE_ANSWER_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
-struct GotJson<'a> {
+pub(crate) struct GotJson<'a> {
     ok: bool,
     #[serde(flatten)]
     found: Option<ValueJson<'a>>,
@@ -42,6 +42,19 @@ struct GotJson<'a> {
     kind: &'a str,
     version: u64,
     expires_ms: Option<u64>,
+}
+
+impl<'a> GotJson<'a> {
+    pub(crate) fn of(got: &'a Versioned, collection: Option<&'a Collection>) -> Self {
+        Self {
+            ok: true,
+            found: collection.is_none().then(|| ValueJson::of(&got.value)),
+            elements: collection.map(Readable),
+            kind: got.kind.name(),
+            version: got.version,
+            expires_ms: got.expires,
+        }
+    }
 }
 
 pub(crate) async fn run(
@@ -60,7 +73,7 @@ pub(crate) async fn run(
 
 /// A lone server on a new disk votes only after a wait that is longer than the default timeout. A command that is
 /// started together with it waits too. Any failure here is left to the command.
-async fn await_lone_server(client: &Client) {
+pub(crate) async fn await_lone_server(client: &Client) {
     let ring = client.ring();
     let Some(server) = ring.servers().indices().next().filter(|_| ring.servers().len() == 1) else { return };
     let is_checking = async || {
@@ -84,14 +97,7 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
             let (register, _) = open().await?;
             let got = register.get().await?.ok_or(Failure::NoRegister)?;
             let collection = collection_of(key, &got)?;
-            let json = GotJson {
-                ok: true,
-                found: collection.is_none().then(|| ValueJson::of(&got.value)),
-                elements: collection.as_ref().map(Readable),
-                kind: got.kind.name(),
-                version: got.version,
-                expires_ms: got.expires,
-            };
+            let json = GotJson::of(&got, collection.as_ref());
             let version = with_version.then_some(got.version);
             match &collection {
                 Some(collection) => show_collection(out, version, collection, &json),

@@ -26,6 +26,8 @@ mod registers;
 
 mod collections;
 
+mod waiting;
+
 mod redis;
 
 mod redis_check;

@@ -62,21 +62,7 @@ fn a_lock_has_one_holder_and_its_tokens_grow() {
     assert_eq!(cluster.run("register get --raw lock").stdout, b"\0\xff");
     cluster.file("long", &vec![0; (1 << 20) + 1]);
     cluster.run("register set lock @long").is_usage_error("at most 1048576 bytes");
-
-    #[cfg(unix)]
-    {
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md")).unwrap();
-        let script =
-            page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("the lock");
-        let program = format!("'{}' --timeout 30s --servers servers.txt", env!("CARGO_BIN_EXE_dkvs-client"));
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", &script.replace("dkvs-client", &program)]).current_dir(cluster.directory.path());
-        assert_eq!(crate::cluster::ran(&mut shell).code, 5, "the lock is held");
-        assert_eq!(cluster.run("register delete --json lock").json()["existed"], true);
-        let free = crate::cluster::ran(&mut shell);
-        assert!(free.code == 0 && free.text().starts_with("working with token 1"), "{free:?}");
-    }
+    assert_eq!(cluster.run("register delete --json lock").json()["existed"], true);
 }
 
 #[test]

@@ -39,6 +39,9 @@ pub(crate) enum DataOp {
         /// Show all siblings (values written at the same time), latest first, each as OK VALUE or DELETED
         #[arg(long)]
         siblings: bool,
+        /// Wait until the answer is no older than this context of a put or get, at most for --timeout
+        #[arg(long, value_name = "HEX")]
+        after: Option<Context>,
     },
     /// Delete a key, whether it exists or not
     #[command(visible_aliases = ["del", "rm"])]

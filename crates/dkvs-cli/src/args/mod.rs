@@ -11,6 +11,8 @@ mod data;
 
 pub(crate) mod register;
 
+pub(crate) mod wait;
+
 pub(crate) mod bulk;
 
 pub(crate) mod backup;
@@ -35,6 +37,7 @@ use self::cluster::ClusterOp;
 pub(crate) use self::data::DataOp;
 use self::numbers::{count, database, timeout};
 use self::register::RegisterOp;
+use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
 use crate::input;
 
@@ -184,7 +187,11 @@ impl From<DurabilityLevel> for Durability {
 pub(crate) enum Op {
     #[command(flatten)]
     Data(DataOp),
-    /// Count, lock, or compare and set: read and change a register, a key that is atomic
+    /// Print each new state of a key, or run a command for it
+    Watch(WatchOp),
+    /// Run a program under a lock
+    Lock(LockOp),
+    /// Count, or compare and set: read and change a register, a key that is atomic
     Register(RegisterOp),
     #[command(flatten)]
     Bulk(BulkOp),
@@ -262,7 +269,8 @@ fn has_effect(op: &str, option: &str) -> bool {
         "put" | "delete" => option != "r",
         "get" | "find" => !is_among(&["w", "durability"]),
         "register" => !is_about_quorums,
-        "keys" => !is_among(&["w", "durability", "sloppy", "strict"]),
+        "lock" => is_among(&["servers", "connect", "credential_file", "timeout"]),
+        "keys" | "watch" => !is_among(&["w", "durability", "sloppy", "strict"]),
         "export" | "backup" => !is_among(&["w", "durability", "sloppy", "strict", "raw"]),
         "restore" => !is_among(&["sloppy", "strict", "raw"]),
         "import" | "bench" => option != "raw",
@@ -307,7 +315,8 @@ impl Args {
         if sloppy && strict {
             return usage("--sloppy and --strict cannot be used together".into());
         }
-        let has_raw = matches!(&self.op, Op::Data(_) | Op::Register(_) | Op::Bulk(BulkOp::Keys { .. }));
+        let has_raw =
+            matches!(&self.op, Op::Data(_) | Op::Register(_) | Op::Watch(_) | Op::Bulk(BulkOp::Keys { .. }));
         if raw && !has_raw {
             return usage(format!("--raw does not apply to {}", self.op.name()));
         }
@@ -326,6 +335,8 @@ impl Args {
             }
             Op::Inspect(InspectOp::Explain { key, db: Some(_) }) => Ok(register::check_key(key)?),
             Op::Register(op) => Ok(register::check_key(op.command.key())?),
+            Op::Watch(WatchOp { key, db: None, .. }) => Ok(dkvs::check_key(key)?),
+            Op::Watch(WatchOp { key, .. }) | Op::Lock(LockOp { key, .. }) => Ok(register::check_key(key)?),
             Op::Bench(op) => op.check(),
             Op::Cluster(op) => op.check(),
             Op::Bulk(op) => op.check(),
@@ -374,6 +385,8 @@ impl Op {
             Self::Bulk(BulkOp::Verify { .. }) => "verify",
             Self::Bulk(BulkOp::Restore(_)) => "restore",
             Self::Register(_) => "register",
+            Self::Watch(_) => "watch",
+            Self::Lock(_) => "lock",
             Self::Bench(_) => "bench",
             Self::Cluster(_) => "cluster",
             Self::Manual(ManualOp::Completions { .. }) => "completions",

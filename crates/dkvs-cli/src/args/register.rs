@@ -23,8 +23,8 @@ Exit status, besides those of 'dkvs-client --help':
 
 Examples:
   dkvs-client register add visits
-  token=$(dkvs-client register set --raw --if-absent --ttl 30s lock me)
-  dkvs-client register delete --if-version $token lock";
+  version=$(dkvs-client register set --raw --if-absent user:ada taken)
+  dkvs-client register delete --if-version $version user:ada";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = REGISTER_HELP, subcommand_value_name = "COMMAND", subcommand_help_heading = "Commands")]

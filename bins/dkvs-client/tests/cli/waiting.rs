@@ -1,0 +1,104 @@
+//! `watch`, `get --after` and `lock`.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use dkvs_tests::processes::Process;
+
+use crate::cluster::{Cluster, client, ran};
+use crate::registers::{until, version};
+
+/// The client with these words, and then `last` as one argument.
+fn command(cluster: &Cluster, words: &str, last: &str) -> Command {
+    let mut command = client(cluster.directory.path());
+    command.env("PATH", "/usr/bin:/bin").args(["--timeout", "30s"]).args(words.split(' ')).arg(last);
+    command
+}
+
+/// Holds the lock `nightly` with a shell that has run `first`.
+fn holder(cluster: &Cluster, ttl: &str, first: &str) -> Process {
+    let script = format!("{first}; echo holds >&2; while sleep 0.1; do :; done");
+    let holder = Process::spawn(
+        &mut command(cluster, &format!("lock --ttl {ttl} nightly -- sh -c"), &script),
+        Stdio::piped(),
+    );
+    holder.wait_for_log("holds");
+    holder
+}
+
+#[test]
+fn a_watch_prints_a_line_for_each_state() {
+    let cluster = Cluster::start();
+    for (watch, put, delete) in
+        [("watch", "put", "delete k"), ("watch --db 1", "register set", "register delete k")]
+    {
+        let mut watcher =
+            command(&cluster, &format!("{watch} --count 3"), "k").stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(watcher.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert_eq!(lines.next().unwrap(), "NONE");
+        cluster.run_all(&[&format!("{put} k a\x1bb")]);
+        assert_eq!(lines.next().unwrap(), r"OK a\x1bb");
+        cluster.run_all(&[delete]);
+        assert_eq!(Vec::from_iter(lines), ["NONE"]);
+        assert!(watcher.wait().unwrap().success());
+    }
+}
+
+#[test]
+fn a_watch_goes_on_from_its_cursor_and_hands_the_value_to_a_command_as_text() {
+    let cluster = Cluster::start();
+    cluster.run_all(&["put k old"]);
+    let old = cluster.run("watch --json --count 1 k").json();
+    let written = cluster.run("put --json -w 1 k $(false)").json();
+    let (cursor, context) = (old["cursor"].as_str().unwrap(), written["context"].as_str().unwrap());
+    cluster.run(&format!("get -r 1 --after {context} k")).is(0, "OK $(false)\n", "");
+    let watch = format!("watch k --count 1 --after {cursor} --exec");
+    ran(&mut command(&cluster, &watch, "echo $DKVS_FOUND; cat")).is(0, "1\n$(false)", "");
+
+    cluster.run(&format!("get --after {context} other")).is_usage_error("get the key again");
+    cluster.run("watch --after soon k").is_usage_error("--after must be a cursor");
+    let future = version(&cluster.run("register set k v")) + 1;
+    cluster.run(&format!("watch --db 1 --after {future} k")).is_usage_error("has never had");
+}
+
+#[test]
+fn a_program_under_a_lock_runs_alone_and_gets_its_signals() {
+    let cluster = Cluster::start();
+    let script =
+        include_str!("../../../../docs/cli.md").split("```sh\n").nth(1).unwrap().lines().next().unwrap();
+    let program = format!("'{}' --timeout 30s --servers servers.txt", env!("CARGO_BIN_EXE_dkvs-client"));
+    let mut manual = Command::new("sh");
+    manual.args(["-c", &script.replace("dkvs-client", &program)]).current_dir(cluster.directory.path());
+
+    let first = holder(&cluster, "1h", "trap 'echo first >log; exit 42' HUP");
+    ran(&mut manual).says(5, "another holds the lock");
+    cluster.run("lock --wait 50ms nightly -- true").says(5, "another holds the lock");
+    let [quitter, second] = ["quitter", "second"].map(|name| {
+        let mut waiter = command(
+            &cluster,
+            &format!("lock --ttl 1h --label {name} nightly -- sh -c"),
+            &format!("echo {name} >>log"),
+        );
+        let waiter = Process::spawn(&mut waiter, Stdio::piped());
+        until(&cluster, "register get nightly", |queue| queue.text().contains(name));
+        waiter
+    });
+    assert_eq!(quitter.end_with("TERM").status, Some(143));
+    assert_eq!((first.end_with("HUP").status, second.wait().status), (Some(42), Some(0)));
+    assert_eq!(cluster.read("log"), b"first\nsecond\n");
+
+    cluster.run("lock nightly -- ./missing").says(127, "cannot run ./missing");
+    cluster.run("lock --ttl 1ms nightly -- true").is_usage_error("from 100 ms to a day");
+    let free = ran(&mut manual);
+    assert!(free.code == 0 && free.text().starts_with("working with token 1"), "{free:?}");
+}
+
+#[test]
+fn a_program_is_ended_when_its_lease_cannot_be_renewed_even_if_it_ignores_term() {
+    let mut cluster = Cluster::start();
+    let holder = holder(&cluster, "5s", "trap '' TERM");
+    cluster.stop(1);
+    cluster.stop(2);
+    let ended = holder.wait();
+    assert!(ended.status == Some(7) && ended.stderr.contains("the lock was lost"), "{ended:?}");
+}

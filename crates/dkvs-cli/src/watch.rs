@@ -1,0 +1,139 @@
+//! `watch`: prints each state of a key, or runs a command for it.
+//!
+//! ```text
+//!            a value                                  none
+//!   text     OK VALUE, escaped to one line            NONE
+//!   --raw    VALUE and a newline                      a newline
+//!   --json   as get, with "found" and "cursor"
+//! ```
+
+use std::ffi::OsStr;
+use std::io::Write;
+use std::process::Stdio;
+use std::str::FromStr;
+
+use dkvs::register::Versioned;
+use dkvs::{Bytes, Cursor, Got, Watch};
+use dkvs_commands::Readable;
+use serde_json::{Value as Json, json};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+use crate::args::Common;
+use crate::args::wait::WatchOp;
+use crate::connect::Cluster;
+use crate::failure::Failure;
+use crate::output::{Format, Output, note, note_siblings, state_json};
+use crate::printable::escaped;
+use crate::register::{GotJson, await_lone_server, collection_of};
+
+/// A state of either kind of key.
+struct State {
+    /// The latest sibling. The elements of a collection are JSON.
+    value: Option<Bytes>,
+    cursor: String,
+    json: Json,
+}
+
+pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    let Some(db) = op.db else {
+        let after =
+            after::<Cursor>(op, "a cursor as 'watch --json' prints it, or the context of a get or put")?;
+        let get = Cluster::open(common).await?.get(&op.key);
+        let states = after.map_or_else(|| get.clone().watch(), |after| get.clone().watch_after(after));
+        return follow(op, states, |got| Ok(of_key(&got, common)), out).await;
+    };
+    let after = after(op, "a version as 'register get --with-version' prints it, or 0 for no value")?;
+    let client = Cluster::open_for(common, Some(db)).await?.client;
+    await_lone_server(&client).await;
+    let register = client.register(db, op.key.clone());
+    let states = after.map_or_else(|| register.watch(), |after| register.watch_after(after));
+    follow(op, states, |found| of_register(&op.key, found), out).await
+}
+
+fn after<A: FromStr>(op: &WatchOp, expected: &str) -> Result<Option<A>, Failure> {
+    let after = op.after.as_deref().map(str::parse).transpose();
+    after.map_err(|_| Failure::Usage(format!("--after must be {expected}")))
+}
+
+async fn follow<T: Send + 'static>(
+    op: &WatchOp,
+    mut states: Watch<T>,
+    describe: impl Fn(T) -> Result<State, Failure>,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let mut count = 0;
+    while Some(count) != op.count
+        && let Some(state) = states.next().await
+    {
+        let state = match state {
+            Ok(state) => describe(state)?,
+            Err(error) if error.ends_watch() || count == 0 && op.after.is_none() => return Err(error.into()),
+            Err(error) => {
+                note(&format!("{error}; the watch goes on"));
+                continue;
+            }
+        };
+        count += 1;
+        out.begin_list();
+        let is_found = state.value.is_some();
+        let text = state.text(out.format(), op.exec.is_some());
+        match &op.exec {
+            Some(command) => execute(command, &state.cursor, is_found, &text).await?,
+            None => out.bytes(&text).and_then(|()| out.finish())?,
+        }
+    }
+    Ok(())
+}
+
+fn of_key(got: &Got, common: &Common) -> State {
+    if !common.json {
+        note_siblings("", got);
+    }
+    State { value: got.latest().cloned(), cursor: got.cursor().to_string(), json: state_json(got) }
+}
+
+fn of_register(key: &[u8], found: Option<Versioned>) -> Result<State, Failure> {
+    let Some(found) = found else {
+        return Ok(State { value: None, cursor: "0".into(), json: json!({"ok": true}) });
+    };
+    let collection = collection_of(key, &found)?;
+    let json = json!(GotJson::of(&found, collection.as_ref()));
+    let value = collection.map_or(found.value, |collection| json!(Readable(&collection)).to_string().into());
+    Ok(State { value: Some(value), cursor: found.version.to_string(), json })
+}
+
+impl State {
+    fn text(&self, format: Format, is_for_command: bool) -> Vec<u8> {
+        let bytes = self.value.as_deref().unwrap_or_default();
+        match format {
+            Format::Json => {
+                let mut json = self.json.clone();
+                json["found"] = self.value.is_some().into();
+                json["cursor"] = self.cursor.clone().into();
+                format!("{json}\n").into()
+            }
+            Format::Text | Format::Raw if is_for_command => bytes.into(),
+            Format::Raw => [bytes, b"\n"].concat(),
+            Format::Text if self.value.is_some() => format!("OK {}\n", escaped(bytes)).into(),
+            Format::Text => "NONE\n".into(),
+        }
+    }
+}
+
+/// The value never becomes a part of the command line.
+async fn execute(command: &OsStr, cursor: &str, is_found: bool, input: &[u8]) -> Result<(), Failure> {
+    let not_run = |error| Failure::NotRun { program: "sh".into(), error };
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(command).env("DKVS_CURSOR", cursor).env("DKVS_FOUND", u8::from(is_found).to_string());
+    let mut child = shell.stdin(Stdio::piped()).kill_on_drop(true).spawn().map_err(not_run)?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // The command need not read it.
+        let _ = stdin.write_all(input).await;
+    }
+    let status = child.wait().await.map_err(not_run)?;
+    if !status.success() {
+        note(&format!("the command has failed ({status}); the watch goes on"));
+    }
+    Ok(())
+}
