@@ -21,6 +21,9 @@ use crate::shared::Shared;
 use crate::socket::SimSocket;
 use crate::trace::{micros, now};
 
+/// Clients for watches are numbered from here on.
+const FIRST_FOR_WATCHES: u64 = 1 << 24;
+
 /// The contents of a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NewValue {
@@ -55,6 +58,15 @@ impl Recorded {
         Self::with_clock(shared, host, number, clock).await
     }
 
+    /// Starts a client beside that of the machine's workers.
+    pub(crate) async fn for_watches(
+        shared: Arc<Shared>,
+        host: Host,
+        number: u64,
+    ) -> Result<Arc<Self>, Error> {
+        Self::start(shared, host, FIRST_FOR_WATCHES + number).await
+    }
+
     /// Starts a client that dates its changes by `clock`.
     pub(crate) async fn with_clock(
         shared: Arc<Shared>,
@@ -64,12 +76,13 @@ impl Recorded {
     ) -> Result<Arc<Self>, Error> {
         let (network_faults, trace) = (shared.network_faults.clone(), shared.trace.clone());
         let socket = SimSocket::for_calls(shared.ips[host], network_faults, trace).await?;
-        // With small limits, a front end would use them up for the probes of its peers.
-        let is_front_end = host < shared.servers.len();
+        // With small limits, a front end would use them up for the probes of its peers, and watches for their
+        // parked calls.
+        let needs_more = host < shared.servers.len() || number >= FIRST_FOR_WATCHES;
         let config = ClientConfig {
             timeout: shared.plan.timeout,
             silence_max: shared.plan.silence_max(),
-            endpoint: if is_front_end { shared.plan.endpoint.clone() } else { shared.plan.client_endpoint() },
+            endpoint: if needs_more { shared.plan.endpoint.clone() } else { shared.plan.client_endpoint() },
             seed: Some(seed::derive(shared.plan.seed, "client", host as u64 + (number << 32))),
             ..ClientConfig::default()
         };
@@ -264,6 +277,7 @@ impl Worker {
         }
         shared.recorder.returned(id, now(), outcome);
         if let Ok(written) = written {
+            shared.last_puts().insert(key.name.clone(), (write, written.context().clone()));
             self.counted(id, written.acked(), written.stand_ins());
             self.seen.insert(key.name.clone(), written.context().clone());
         }
@@ -369,6 +383,6 @@ pub(crate) fn value_id(value: &Bytes) -> ValueId {
     }
 }
 
-fn open(context: &Context) -> VersionVector {
+pub(crate) fn open(context: &Context) -> VersionVector {
     dkvs_proto::context::read(context.as_bytes()).expect("a context that servers made")
 }

@@ -8,6 +8,7 @@ pub mod redis;
 mod register_name;
 pub mod register_operation;
 pub mod registers;
+pub mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use dkvs_metrics::Level;
 use dkvs_replica::Target;
 
 use self::registers::Registers;
+use self::watches::Watches;
 
 /// Pause after the faults. It starts when the last operation from the time of the faults has ended, and after
 /// it every operation must succeed. Clients pass over silent servers for 5 s; no other effect lasts longer.
@@ -241,6 +243,8 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// All that happened to registers.
     pub registers: Registers,
+    /// All that has waited for keys.
+    pub watches: Watches,
     /// The initial values.
     pub given: Vec<Given>,
     /// Whether the run had a byzantine peer. Its keys are not in any operation, and nothing is promised for them.
@@ -312,6 +316,19 @@ pub struct History {
     pub damaged: BTreeSet<(ServerIndex, String)>,
     /// The owners of each key in order of preference, for each n used.
     pub owners: BTreeMap<(String, usize), Vec<ServerIndex>>,
+}
+
+impl History {
+    /// Whether a disk has lost records by this time, without its server knowing which.
+    #[must_use]
+    pub fn has_silent_loss(&self, by: Micros) -> bool {
+        self.damage.iter().any(|damage| match damage {
+            Damage::Wiped { at, .. } | Damage::Restored { at, .. } | Damage::Unflushed { at, .. } => {
+                *at <= by
+            }
+            Damage::Flipped { .. } => false,
+        })
+    }
 }
 
 /// A broken claim. The text names the operations.

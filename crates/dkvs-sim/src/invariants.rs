@@ -35,6 +35,11 @@ mod redis_locks_never_end_early;
 mod redis_queues_are_linearizable;
 mod redis_times_lie_within_their_calls;
 
+mod gets_are_no_older_than_their_context;
+mod locks_have_one_holder;
+mod watchers_end_on_the_final_state;
+mod watchers_never_go_back;
+
 use crate::checkers::evidence::Evidence;
 use crate::checkers::memory::remembered;
 use crate::history::registers::{Census, Copies};
@@ -46,7 +51,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 27] = [
+const ALL: [Invariant; 31] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -74,6 +79,10 @@ const ALL: [Invariant; 27] = [
     ("redis_locks_never_end_early", redis_locks_never_end_early::check),
     ("redis_times_lie_within_their_calls", redis_times_lie_within_their_calls::check),
     ("redis_calls_get_proper_replies", redis_calls_get_proper_replies::check),
+    ("watchers_never_go_back", watchers_never_go_back::check),
+    ("watchers_end_on_the_final_state", watchers_end_on_the_final_state::check),
+    ("gets_are_no_older_than_their_context", gets_are_no_older_than_their_context::check),
+    ("locks_have_one_holder", locks_have_one_holder::check),
 ];
 
 /// The result of one invariant in one run.

@@ -33,6 +33,8 @@ mod registers;
 
 mod redis;
 
+mod watches;
+
 mod server;
 
 mod byzantine;

@@ -25,6 +25,7 @@ pub(crate) use self::keys::KEY_PREFIX;
 pub use self::keys::{KeyPlan, QuorumPlan, Rests};
 pub(crate) use self::redis::DB as REDIS_DB;
 pub use self::redis::{Form, RedisPlan};
+pub(crate) use self::registers::lock_name;
 pub use self::registers::{RegisterPlan, Work};
 use crate::faults::Strike;
 use crate::history::ValueId;
@@ -94,6 +95,8 @@ pub struct Wishes {
     pub registers: bool,
     /// Whether there are two or three datacenters. They decide the number of servers.
     pub datacenters: bool,
+    /// Whether clients also wait for keys: with watches, locks and blocking pops.
+    pub watches: bool,
 }
 
 /// Frequencies of the clients' operations, relative to each other.
@@ -156,6 +159,8 @@ pub struct Scarcity {
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
+    /// As in [`Wishes`].
+    pub watches: bool,
     /// The seed of the plan.
     pub seed: u64,
     /// Servers.
@@ -306,6 +311,7 @@ impl Plan {
         let per_worker = steps.div_ceil(workers).max(1);
         let mut plan = Self {
             seed,
+            watches: wishes.watches,
             servers,
             datacenters: None,
             client_hosts,

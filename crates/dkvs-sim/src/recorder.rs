@@ -150,7 +150,8 @@ impl Recorder {
         let mut state = self.state();
         let registers = std::mem::take(&mut state.history.registers);
         let lives = std::mem::take(&mut state.history.lives);
-        let open = History { registers, lives, ..History::default() };
+        let watches = std::mem::take(&mut state.history.watches);
+        let open = History { registers, watches, lives, ..History::default() };
         state.closed = Some(std::mem::replace(&mut state.history, open));
     }
 
@@ -163,7 +164,12 @@ impl Recorder {
     pub(crate) fn take(&self) -> History {
         let State { history, closed, .. } = std::mem::take(&mut *self.state());
         match closed {
-            Some(closed) => History { registers: history.registers, lives: history.lives, ..closed },
+            Some(closed) => History {
+                registers: history.registers,
+                lives: history.lives,
+                watches: history.watches,
+                ..closed
+            },
             None => history,
         }
     }

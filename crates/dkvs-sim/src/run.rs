@@ -171,7 +171,7 @@ impl Run {
     }
 
     fn finish(mut self) -> (Duration, Vec<Violation>) {
-        let is_quiet = self.chaos() && self.calm() && self.damage_goes();
+        let is_quiet = self.chaos() && self.calm() && self.audit_watches() && self.damage_goes();
         if is_quiet {
             self.census();
             self.audit_registers();
@@ -278,6 +278,15 @@ impl Run {
         let is_swept = move |shared: &Shared| shared.sweeps_done.load(Ordering::Relaxed) >= sweep;
         let asked = self.shared.plan.patience(WIND_UP);
         self.wait("every key can be read with R = N", asked, is_swept)
+    }
+
+    /// Lets the watchers of the next kind of keys reach their final states.
+    fn audit_watches(&mut self) -> bool {
+        let audits = self.shared.watch_audits_wanted.fetch_add(1, Ordering::Relaxed) + 1;
+        let wanted =
+            if self.shared.plan.watches { audits * usize::from(self.shared.plan.client_hosts) } else { 0 };
+        let is_done = |shared: &Shared| shared.watch_audits_done.load(Ordering::Relaxed) >= wanted;
+        self.wait("watchers finish", self.shared.plan.patience(WIND_UP), is_done)
     }
 
     fn wait(&mut self, what: &str, longest: Duration, is_done: impl Fn(&Shared) -> bool) -> bool {
@@ -508,6 +517,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
     recorder.with(|history| history.targets = ring.servers().indices().map(named).collect());
     recorder.with(|history| history.servers_change = plan.members.is_some());
     recorder.with(|history| history.registers.is_scarce = plan.scarcity.is_some());
+    recorder.with(|history| history.registers.has_blocking_pops = plan.watches);
     let members = usize::from(plan.members.unwrap_or(plan.servers));
     let first = ring_of(members, plan.datacenters.as_ref().filter(|plan| !plan.starts_unnamed));
     let part = |server: usize| ServerParts {
@@ -552,6 +562,9 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         redis_finished: Default::default(),
         sweeps_wanted: Default::default(),
         sweeps_done: Default::default(),
+        watch_audits_wanted: Default::default(),
+        watch_audits_done: Default::default(),
+        last_puts: Default::default(),
         register_task: Default::default(),
         register_rests: Default::default(),
     };

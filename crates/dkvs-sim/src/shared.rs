@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use dkvs::Context;
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
@@ -14,11 +15,11 @@ use tokio::sync::Notify;
 
 use crate::clock::SkewedClock;
 use crate::disk::Disk;
-use crate::history::Micros;
 use crate::history::registers::{Census, Copies, Name};
+use crate::history::{Micros, ValueId};
 use crate::host::Host;
 use crate::network_faults::NetworkFaults;
-use crate::plan::{KeyPlan, Plan};
+use crate::plan::{KeyPlan, Plan, lock_name};
 use crate::recorder::Recorder;
 use crate::trace::{Trace, micros, now};
 
@@ -119,6 +120,12 @@ pub struct Shared {
     pub sweeps_wanted: AtomicU64,
     /// Number of the last sweep that was requested, begun after that, and successful.
     pub sweeps_done: AtomicU64,
+    /// 1 once the watchers of quorum keys must reach their final states, and 2 once those of registers must.
+    pub(crate) watch_audits_wanted: AtomicUsize,
+    /// Each machine counts each of the two.
+    pub(crate) watch_audits_done: AtomicUsize,
+    /// The last acknowledged write of each key, with its context.
+    pub(crate) last_puts: Mutex<BTreeMap<String, (ValueId, Context)>>,
     /// The auditor's task on registers, until it is done.
     pub(crate) register_task: Mutex<Option<Task>>,
     /// The times until which workers leave registers alone.
@@ -175,13 +182,18 @@ impl Shared {
             held: disks.iter().filter_map(|(server, disk)| Some((*server, *disk.get(name)?))).collect(),
         };
         let names = self.plan.registers.names().chain(self.plan.redis.keys.iter().map(|(name, _)| name));
-        let registers = names.map(|name| (name.clone(), copies(name))).collect();
+        let lock = self.plan.watches.then(lock_name);
+        let registers = names.chain(&lock).map(|name| (name.clone(), copies(name))).collect();
         Census { registers, ..Census::default() }
     }
 
     /// The owners of a register on the known ring.
     pub(crate) fn register_owners(&self, name: &Name) -> Vec<ServerIndex> {
         self.owners(&name.key, self.copies())
+    }
+
+    pub(crate) fn last_puts(&self) -> MutexGuard<'_, BTreeMap<String, (ValueId, Context)>> {
+        self.last_puts.lock().expect("nobody panics with the lock")
     }
 
     pub(crate) fn register_task(&self) -> MutexGuard<'_, Option<Task>> {

@@ -70,6 +70,8 @@ pub struct Registers {
     pub lost: BTreeMap<Name, Time>,
     /// The registers that had no majority of sound voters when the faults had ended.
     pub stuck: BTreeSet<Name>,
+    /// Whether Redis clients pop with `BLPOP`.
+    pub has_blocking_pops: bool,
     /// Whether limits are so small that calls may fail without any fault.
     pub is_scarce: bool,
     /// The disks before and after the audit.

@@ -1,7 +1,8 @@
 //! A list gives out each element at most once, loses none, and keeps their order (G6).
 //!
 //! With unique elements, a few rules replace the search for an order (Henzinger et al. 2013, *Aspect-Oriented
-//! Linearizability Proofs*). A pop with an unknown outcome may have taken one element.
+//! Linearizability Proofs*). A pop with an unknown outcome may have taken one element. A blocking one may also have put
+//! it back.
 //!
 //! Excused: a register of which a majority of the owners has lost votes, from that moment on.
 
@@ -19,11 +20,15 @@ struct Queue<'a> {
     pushes: BTreeMap<Token, &'a Call>,
     pops: BTreeMap<Token, &'a Call>,
     unknown_pops: Vec<&'a Call>,
+    has_blocking_pops: bool,
 }
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for calls in by_key(evidence.history, Kind::Queue) {
-        let queue = Queue::of(&calls, findings);
+        let queue = Queue {
+            has_blocking_pops: evidence.history.registers.has_blocking_pops,
+            ..Queue::of(&calls, findings)
+        };
         for call in &calls {
             let Some(tokens) = call.tokens() else { continue };
             let wrong = (0..tokens.len()).find(|at| !queue.may_show(call, &tokens[..*at], tokens[*at]));
@@ -71,6 +76,7 @@ impl<'a> Queue<'a> {
         for (token, push) in self.pushes.iter().filter(|(token, push)| !shown.contains(token) && is_due(push))
         {
             match self.pops.get(token) {
+                Some(pop) if call.precedes(pop) && self.has_blocking_pops => unpopped.push(*push),
                 Some(pop) if call.precedes(pop) => missed.push(*push),
                 Some(_) => {}
                 None => unpopped.push(*push),

@@ -34,6 +34,8 @@ const CONNECTIONS: u16 = 12;
 pub enum Form {
     /// One command.
     Plain,
+    /// `BLPOP`, which takes the place of a plain pop in runs with watches.
+    Blocking,
     /// A script.
     Script,
     /// A script that also calls `TIME`.

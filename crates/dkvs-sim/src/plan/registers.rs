@@ -94,3 +94,8 @@ impl RegisterPlan {
         self.hot.iter().chain(&self.cold)
     }
 }
+
+/// The lock of runs with watches. The auditor leaves this database alone.
+pub(crate) fn lock_name() -> Name {
+    Name { db: super::REDIS_DB, key: format!("{KEY_PREFIX}queued-lock") }
+}

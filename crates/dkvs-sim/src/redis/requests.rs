@@ -39,6 +39,7 @@ impl Order {
             |inner: Vec<Words>| [vec![vec!["MULTI".into()]], inner, vec![vec!["EXEC".into()]]].concat();
         match (self.form, &self.watched) {
             (Form::Plain, _) => vec![on_key(name, arguments)],
+            (Form::Blocking, _) => vec![on_key("BLPOP", vec!["0.2".into()])],
             (Form::Multi, _) => multi(vec![on_key(name, arguments), on_key(self.probe(), vec![])]),
             (Form::Watch, None) => vec![on_key("WATCH", vec![]), on_key(name, arguments)],
             (Form::Watch, Some(before)) => {
@@ -98,7 +99,7 @@ impl Order {
             let outcome = if text.starts_with("UNKNOWN") { Outcome::Unknown } else { Outcome::NothingDone };
             return outcome(text.to_string());
         }
-        if *reply == Reply::NullArray && self.watched.is_some() {
+        if *reply == Reply::NullArray && (self.watched.is_some() || self.form == Form::Blocking) {
             return Outcome::Aborted;
         }
         let answer = self.answer(reply).filter(|_| !replies.iter().any(|reply| is_error(&reply)));
@@ -109,6 +110,9 @@ impl Order {
         let parts = if let Reply::Array(parts) = reply { &parts[..] } else { &[] };
         match (self.form, &self.watched, parts) {
             (Form::Plain, ..) | (Form::Watch, None, _) => self.main_answer(reply),
+            (Form::Blocking, _, [Reply::Bulk(key), popped]) if *key == self.name.key => {
+                self.main_answer(popped)
+            }
             (Form::Watch, Some(before), [set]) => {
                 let Request::Append(token) = self.request else { return None };
                 let after = [&before[..], &[token]].concat();

@@ -145,6 +145,7 @@ impl Worker {
         let form = match (*pick(&plan.forms, random), request) {
             (Form::Plain | Form::Multi | Form::Watch, Request::Unlock(_)) => Form::Script,
             (Form::Watch, _) if !matches!(request, Request::Append(_)) => Form::Plain,
+            (Form::Plain, Request::Pop) if self.shared.plan.watches => Form::Blocking,
             (form, _) => form,
         };
         Order { name, kind, request, form, watched: None }

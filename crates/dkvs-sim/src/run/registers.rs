@@ -23,7 +23,7 @@ impl Run {
         let shared = self.shared.clone();
         let repairs = shared.plan.repair_interval.is_some();
         let longest = shared.plan.patience(WIND_UP) + self.scrub_takes() + self.collection_takes();
-        if !self.have_done(Task::Cure, "all members vote") {
+        if !self.have_done(Task::Cure, "all members vote") || !self.audit_watches() {
             return false;
         }
         if repairs {

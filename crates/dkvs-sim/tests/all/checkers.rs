@@ -22,3 +22,4 @@ mod linearizability;
 mod redis;
 mod register_invariants;
 mod registers;
+mod watches;

@@ -8,3 +8,4 @@ mod distance;
 mod fleet;
 mod round_trips;
 mod stops;
+mod watches;

@@ -51,7 +51,7 @@ fn dot(text: &str) -> Dot {
     Dot { actor: Actor { incarnation, epoch: 1 }, counter: counter.parse().expect("a dot such as A1") }
 }
 
-fn dots(text: &str) -> impl Iterator<Item = Dot> {
+pub(crate) fn dots(text: &str) -> impl Iterator<Item = Dot> {
     text.split_whitespace().map(dot)
 }
 

@@ -1,0 +1,134 @@
+//! Watchers of quorum keys.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use dkvs::{Cursor, cluster};
+use dkvs_sim::fleet::{ROUND_TRIP, name, run, run_in};
+use dkvs_testkit::network::Link;
+use tokio::time::sleep;
+
+use super::{COLLECTED, MOMENT, SECOND, SITES, last_words, next, stays_quiet, text};
+
+#[test]
+fn writes_deletions_and_expiries_arrive_at_once_and_only_once() -> Result<()> {
+    run(3, async |fleet| {
+        let (writer, watch) = (fleet.client(0), &mut fleet.client(1).watch("k"));
+        assert_eq!(text(&next(watch, SECOND).await?), "");
+        for value in ["short".into(), "long".repeat(100_000)] {
+            stays_quiet(watch, 33 * SECOND).await?;
+            writer.put("k", value.clone()).await?;
+            assert!(text(&next(watch, MOMENT).await?) == value);
+        }
+        writer.delete("k").await?;
+        assert_eq!(text(&next(watch, MOMENT).await?), "");
+        stays_quiet(watch, COLLECTED).await?;
+        writer.put("k", "brief").ttl(25 * SECOND).await?;
+        assert_eq!(text(&next(watch, MOMENT).await?), "brief");
+        stays_quiet(watch, 25 * SECOND - MOMENT).await?;
+        assert_eq!(text(&next(watch, 2 * MOMENT).await?), "");
+        stays_quiet(watch, COLLECTED).await
+    })
+}
+
+#[test]
+fn a_reader_that_returns_learns_of_an_expiry_or_a_collected_deletion() -> Result<()> {
+    run(3, async |fleet| {
+        let client = fleet.client(0);
+        let deleted = client.put("deleted", "v").await?.context().clone();
+        let expired = client.put("expired", "v").ttl(2 * SECOND).await?.context().clone();
+        stays_quiet(&mut client.get("expired").watch_after(expired.clone()), SECOND).await?;
+        client.delete("deleted").await?;
+        for away in [5 * SECOND, COLLECTED] {
+            sleep(away).await;
+            for (key, seen) in [("deleted", &deleted), ("expired", &expired)] {
+                let got = next(&mut client.get(key).watch_after(seen.clone()), SECOND).await?;
+                assert_eq!(text(&got), "", "{key}");
+                let cursor: Cursor = got.cursor().to_string().parse()?;
+                stays_quiet(&mut client.get(key).watch_after(cursor), SECOND).await?;
+            }
+        }
+        assert!(client.get("deleted").await?.context().is_empty(), "the tombstone is gone");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_watch_outlasts_each_owner_and_tells_an_outage_once() -> Result<()> {
+    run(3, async |fleet| {
+        let watch = &mut fleet.client(0).watch("k");
+        next(watch, SECOND).await?;
+        for server in [1, 2] {
+            let disk = fleet.kill(server).await;
+            fleet.client(0).put("k", server.to_string()).await?;
+            assert_eq!(text(&next(watch, SECOND).await?), server.to_string());
+            fleet.start(server, disk).await?;
+            stays_quiet(watch, 20 * SECOND).await?;
+        }
+        fleet.divide(|server| server == 0, Link::Cut);
+        assert!(next(watch, 30 * SECOND).await.unwrap_err().is::<dkvs::Error>());
+        fleet.client(1).put("k", "meanwhile").await?;
+        stays_quiet(watch, 60 * SECOND).await?;
+        fleet.divide(|server| server == 0, Link::Whole);
+        assert_eq!(text(&next(watch, 5 * SECOND).await?), "meanwhile");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_watch_moves_with_its_key() -> Result<()> {
+    run(3, async |fleet| {
+        let (client, watch) = (fleet.client(0).clone(), &mut fleet.client(0).watch("k"));
+        next(watch, SECOND).await?;
+        for (old, new) in [(1, 3), (2, 4)] {
+            fleet.start(new, None).await?;
+            let view = client.cluster().await?.view;
+            client
+                .change(
+                    view.epoch,
+                    Some(cluster::replace(&view.old, &name(old), name(new))?),
+                    &BTreeSet::new(),
+                )
+                .await?;
+            stays_quiet(watch, 60 * SECOND).await?;
+            fleet.kill(old).await;
+            client.put("k", new.to_string()).await?;
+            assert_eq!(text(&next(watch, MOMENT).await?), new.to_string());
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn during_a_cut_a_watcher_sees_its_own_side_and_takes_no_missing_write_for_a_deletion() -> Result<()> {
+    run_in(&SITES, 6, async |fleet| {
+        let (eu, us) = (fleet.client(0), fleet.client(3));
+        let local = &mut us.watch("k");
+        next(local, SECOND).await?;
+        fleet.link_sites(Link::Cut);
+        let moved = &mut us.get("k").watch_after(eu.put("k", "eu").await?.context().clone());
+        stays_quiet(moved, 30 * SECOND).await?;
+        us.put("k", "us").await?;
+        assert_eq!(text(&next(local, MOMENT).await?), "us");
+        stays_quiet(moved, 30 * SECOND).await?;
+        fleet.link_sites(Link::Far(ROUND_TRIP / 2));
+        for watch in [local, moved] {
+            assert_eq!(text(&next(watch, 20 * SECOND).await?), "eu us");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_wrong_context_or_quorum_ends_a_watch() -> Result<()> {
+    run(3, async |fleet| {
+        let client = fleet.client(0);
+        for context in [client.put("other", "v").await?.context().clone(), "abcd".parse()?] {
+            let error = last_words(client.get("k").watch_after(context)).await;
+            assert!(error.contains("get the key again"), "{error}");
+        }
+        let error = last_words(client.get("k").r(9).watch()).await;
+        assert!(error.contains('9'), "{error}");
+        Ok(())
+    })
+}

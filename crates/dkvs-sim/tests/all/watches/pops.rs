@@ -1,0 +1,104 @@
+//! Redis clients that block. tests/clients/atomic_replies.txt compares the other replies with those of Redis.
+
+use anyhow::Result;
+use dkvs_sim::fleet::{Fleet, run};
+use tokio::io::{AsyncReadExt, DuplexStream};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{MOMENT, SECOND};
+use crate::fleet::ask;
+
+async fn connect(fleet: &Fleet, server: u16) -> Result<DuplexStream> {
+    let mut redis = fleet.connect(server);
+    assert_eq!(ask(&mut redis, "SELECT 1").await?, "+OK");
+    Ok(redis)
+}
+
+async fn blocked(fleet: &Fleet, server: u16, command: &str) -> Result<DuplexStream> {
+    let mut redis = connect(fleet, server).await?;
+    let reply = timeout(SECOND, ask(&mut redis, command)).await;
+    assert!(reply.is_err(), "{command}: {reply:?}");
+    Ok(redis)
+}
+
+/// The strings of the replies that arrive within a moment.
+async fn popped(redis: &mut DuplexStream) -> String {
+    let mut reply = Vec::new();
+    let _ = timeout(MOMENT, redis.read_to_end(&mut reply)).await;
+    Vec::from_iter(String::from_utf8_lossy(&reply).lines().filter(|line| !line.starts_with(['*', '$'])))
+        .join(" ")
+}
+
+#[test]
+fn each_pop_wakes_for_any_of_its_keys() -> Result<()> {
+    run(3, async |fleet| {
+        let producer = &mut connect(fleet, 0).await?;
+        let (list, sorted) = ("RPUSH b x y z", "ZADD b 1 x 2 y 3 z");
+        for (command, push, expected) in [
+            ("BLPOP a b 0", list, "b x"),
+            ("BRPOP a b b 0\r\nLLEN b", list, "b z :2"),
+            ("BLMPOP 0 2 a b RIGHT COUNT 2", list, "b z y"),
+            ("BZPOPMIN a b 0", sorted, "b x 1"),
+            ("BZPOPMAX b a 9.5", sorted, "b z 3"),
+            ("BZMPOP 0 2 a b MIN COUNT 2", sorted, "b x 1 y 2"),
+        ] {
+            let consumer = &mut blocked(fleet, 1, command).await?;
+            assert_eq!(ask(producer, "SET a text").await?, "+OK");
+            assert_eq!(ask(producer, push).await?, ":3");
+            assert_eq!(popped(consumer).await, expected, "{command}");
+            assert_eq!(ask(producer, "DEL a b").await?, ":2");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_longest_waiter_comes_first_and_none_that_has_left() -> Result<()> {
+    run(3, async |fleet| {
+        let (producer, mut consumers) = (&mut connect(fleet, 0).await?, Vec::new());
+        for _ in 0..6 {
+            consumers.push(blocked(fleet, 1, "BLPOP q 0").await?);
+        }
+        consumers.remove(0);
+        consumers.remove(1);
+        ask(producer, "RPUSH q a b c").await?;
+        for (consumer, expected) in consumers.iter_mut().zip(["q a", "q b", "q c", ""]) {
+            assert_eq!(popped(consumer).await, expected);
+        }
+        consumers.clear();
+        ask(producer, "RPUSH q d").await?;
+        sleep(SECOND).await;
+        assert_eq!(ask(producer, "LLEN q").await?, ":1");
+        Ok(())
+    })
+}
+
+#[test]
+fn waiters_of_several_servers_get_each_element_once() -> Result<()> {
+    run(3, async |fleet| {
+        let (mut consumers, mut all) = (Vec::new(), Vec::new());
+        for number in 0..6 {
+            consumers.push(blocked(fleet, number % 3, "BLPOP q 0").await?);
+        }
+        ask(&mut connect(fleet, 0).await?, "RPUSH q a b c d").await?;
+        for consumer in &mut consumers {
+            all.push(popped(consumer).await);
+        }
+        all.sort();
+        assert_eq!(all, ["", "", "q a", "q b", "q c", "q d"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_timeout_is_kept() -> Result<()> {
+    run(3, async |fleet| {
+        let consumer = &mut connect(fleet, 0).await?;
+        for time in [SECOND / 4, 700 * SECOND] {
+            let start = Instant::now();
+            assert_eq!(ask(consumer, &format!("BLPOP q {}", time.as_secs_f64())).await?, "*-1");
+            assert!((time..time + MOMENT).contains(&start.elapsed()), "{:?}", start.elapsed());
+        }
+        Ok(())
+    })
+}
