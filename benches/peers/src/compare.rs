@@ -20,6 +20,8 @@ pub(crate) enum Part {
     Native,
     /// Changes and linearizable reads of registers, beside etcd; part of the default run
     Registers,
+    /// The time from a write to its watcher, and handovers of a lock, beside etcd; part of the default run
+    Waiting,
     /// INCRs of one key by 200 connections, beside Redis; part of the default run
     Counter,
     /// HGET beside GET, HSET by the size of the hash, LPUSH and ZADD, beside Redis; part of the default run
@@ -63,10 +65,11 @@ pub(crate) fn run(only: &[Part], schedule: Schedule, installed: Installed) -> Re
 }
 
 impl Part {
-    const DEFAULT: [Self; 6] = [
+    const DEFAULT: [Self; 7] = [
         Self::RedisBenchmark,
         Self::Native,
         Self::Registers,
+        Self::Waiting,
         Self::Counter,
         Self::Collections,
         Self::Scripts,
@@ -100,6 +103,12 @@ impl Part {
                     Durability::Fsync,
                     [(Op::Get, 64), (Op::Put, 64), (Op::Put, 1)].map(load).to_vec(),
                 )
+            }
+            Self::Waiting => {
+                let [keys, registers] = [false, true].map(|is_register| Client::Watch { is_register });
+                let loads = [keys, registers, Client::Lock { contenders: 50 }]
+                    .map(|client| Load { op: Op::Put, client });
+                (&[Dkvs, Etcd], Durability::Fsync, loads.to_vec())
             }
             Self::Counter => {
                 let load = Load { op: Op::Put, client: Client::Counter { connections: 200 } };

@@ -19,7 +19,7 @@ use crate::redis_benchmark::RedisBenchmark;
 use crate::registers::Registers;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
-use crate::{SERVERS, collections, counter, large, pairs, rate_limit};
+use crate::{SERVERS, collections, counter, large, pairs, rate_limit, waiting};
 
 /// All other settings keep their defaults.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +95,9 @@ impl Dkvs {
         match client {
             Client::Native { .. } => drop(dkvs.bench("load", 64, &[], Duration::ZERO)?),
             Client::Resp { .. } => resp::fill(dkvs.front_ends[0], data)?,
-            Client::Register { .. } => dkvs.registers.fill(data)?,
+            Client::Register { .. } | Client::Watch { .. } | Client::Lock { .. } => {
+                dkvs.registers.fill(data)?;
+            }
             // Registers are ready once the servers have met, which one change waits for.
             Client::Counter { .. }
             | Client::OwnKey(_)
@@ -159,6 +161,10 @@ impl System for Dkvs {
             }
             Client::Register { in_flight } => {
                 self.registers.run(load.op, in_flight, Keys::Random { count: self.data.keys, time })
+            }
+            Client::Watch { is_register } => self.registers.watch(is_register, time),
+            Client::Lock { contenders } => {
+                waiting::contend(async || self.registers.connect().await, contenders, time)
             }
             Client::Counter { connections } => counter::run(&self.front_ends, connections, time),
             Client::OwnKey(value) => collections::run(self.front_ends[0], load.op, value, time),

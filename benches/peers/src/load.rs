@@ -36,6 +36,10 @@ pub(crate) enum Client {
     Native { in_flight: usize },
     /// The registers of DKVS, through its library. For etcd it is the same as `Native`.
     Register { in_flight: usize },
+    /// A writer and a watcher of one key. For etcd both kinds are the same.
+    Watch { is_register: bool },
+    /// Contenders for one lock.
+    Lock { contenders: usize },
     /// This program, with connections to all Redis ports that take writes. A put is an `INCR` of one key.
     Counter { connections: usize },
     /// This program, with [`REDIS_CLIENTS`] connections to one Redis port. Each has an atomic key of its own.
@@ -117,6 +121,9 @@ impl Load {
             (Client::Native { .. }, Op::Put) => "put",
             (Client::Register { .. }, Op::Get) => "register get",
             (Client::Register { .. }, Op::Put) => "register set",
+            (Client::Watch { is_register: false }, _) => "put",
+            (Client::Watch { is_register: true }, _) => "register set",
+            (Client::Lock { .. }, _) => "lock handover",
             (Client::Counter { .. }, _) => "INCR",
             (Client::Pairs { db: ATOMIC_DB }, _) => "INCR and EXPIRE",
             (Client::Pairs { .. }, _) => "SET and GET",
@@ -149,6 +156,8 @@ impl fmt::Display for Load {
             Client::Native { in_flight } | Client::Register { in_flight } => {
                 write!(f, "{}, {in_flight} in flight", self.verb())
             }
+            Client::Watch { .. } => write!(f, "{} to its watcher", self.verb()),
+            Client::Lock { contenders } => write!(f, "{}, {contenders} contenders", self.verb()),
             Client::Counter { connections } => {
                 write!(f, "{} of one key, {connections} connections", self.verb())
             }

@@ -40,6 +40,8 @@ mod generator;
 
 mod callers;
 
+mod waiting;
+
 mod counter;
 
 mod collections;

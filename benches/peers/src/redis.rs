@@ -60,6 +60,8 @@ impl Redis {
             | Client::Counter { .. }
             | Client::OwnKey(_)
             | Client::Pairs { .. }
+            | Client::Watch { .. }
+            | Client::Lock { .. }
             | Client::SharedLimit { .. } => {}
         }
         Ok(Self { servers, addresses, data, benchmark, _directories: directories })
@@ -85,7 +87,9 @@ impl System for Redis {
             Client::Large { db, is_zipfian } => {
                 return large::run(db, self.addresses[0], self.data, op, is_zipfian, time);
             }
-            Client::Register { .. } => bail!("Redis has no linearizable keys"),
+            Client::Register { .. } | Client::Watch { .. } | Client::Lock { .. } => {
+                bail!("Redis has no linearizable keys")
+            }
         };
         Traffic { op, connections, pipeline, waits_for_replica: true }.run(self.addresses[0], self.data, time)
     }

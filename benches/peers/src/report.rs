@@ -106,7 +106,10 @@ impl Row {
 
     /// A lone request is judged by its latency.
     fn figure(&self) -> (&'static str, Figure) {
-        if matches!(self.load.client, Client::Native { in_flight: 1 } | Client::Register { in_flight: 1 }) {
+        if matches!(
+            self.load.client,
+            Client::Native { in_flight: 1 } | Client::Register { in_flight: 1 } | Client::Watch { .. }
+        ) {
             ("p50 µs", P50_US)
         } else {
             ("ops/s", OPS_PER_S)
@@ -128,6 +131,8 @@ impl Row {
         match self.load.client {
             Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
             Client::Register { .. }
+            | Client::Watch { .. }
+            | Client::Lock { .. }
             | Client::Counter { .. }
             | Client::OwnKey(_)
             | Client::Large { .. }
@@ -160,7 +165,11 @@ impl Row {
             Client::Counter { connections } | Client::SharedLimit { connections } => {
                 format!("{verb} {connections} × 1")
             }
-            Client::OwnKey(_) | Client::Large { .. } | Client::Pairs { .. } => self.load.to_string(),
+            Client::OwnKey(_)
+            | Client::Large { .. }
+            | Client::Watch { .. }
+            | Client::Lock { .. }
+            | Client::Pairs { .. } => self.load.to_string(),
             Client::Resp { pipeline } => format!("{verb} {REDIS_CLIENTS} × {pipeline}"),
             Client::RedisBenchmark { pipeline } => {
                 format!("redis-benchmark {verb} {len} B {REDIS_CLIENTS} × {pipeline}")

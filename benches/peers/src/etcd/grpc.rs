@@ -1,10 +1,11 @@
-//! Unary gRPC calls over HTTP/2, without TLS or compression.
+//! gRPC calls over HTTP/2, without TLS or compression.
 
 use std::net::SocketAddrV4;
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use h2::client::SendRequest;
+use bytes::{Bytes, BytesMut};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Uri};
 use tokio::net::TcpStream;
@@ -22,6 +23,13 @@ pub(super) struct Channel {
     authority: Authority,
 }
 
+/// The messages of a call that stays open.
+pub(super) struct Replies {
+    body: RecvStream,
+    buffer: BytesMut,
+    _request: SendStream<Bytes>,
+}
+
 impl Channel {
     pub(super) async fn open(server: SocketAddrV4) -> Result<Self> {
         let stream = TcpStream::connect(server).await?;
@@ -36,13 +44,7 @@ impl Channel {
 
     /// Returns the reply's message if its `grpc-status` is OK.
     pub(super) async fn call(&self, method: &'static str, message: &[u8]) -> Result<Bytes> {
-        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
-        let request = Request::post(uri.path_and_query(PathAndQuery::from_static(method)).build()?)
-            .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
-            .header(http::header::TE, HeaderValue::from_static("trailers"))
-            .body(())?;
-        let (response, mut stream) = self.sender.clone().ready().await?.send_request(request, false)?;
-        stream.send_data([&prefix(message.len())?, message].concat().into(), true)?;
+        let (response, _request) = self.send(method, message, true).await?;
         let (head, mut body) = response.await?.into_parts();
         ensure!(head.status.is_success(), "{method}: HTTP status {}", head.status);
         let mut reply = Vec::new();
@@ -55,6 +57,44 @@ impl Channel {
         let expected = prefix(reply.len().saturating_sub(PREFIX_LEN))?;
         ensure!(reply.starts_with(&expected), "{method}: the reply is not one message");
         Ok(Bytes::from(reply).slice(PREFIX_LEN..))
+    }
+
+    /// Sends one message, and leaves the call open.
+    pub(super) async fn stream(&self, method: &'static str, message: &[u8]) -> Result<Replies> {
+        let (response, _request) = self.send(method, message, false).await?;
+        Ok(Replies { body: response.await?.into_body(), buffer: BytesMut::new(), _request })
+    }
+
+    async fn send(
+        &self,
+        method: &'static str,
+        message: &[u8],
+        is_last: bool,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>)> {
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
+        let request = Request::post(uri.path_and_query(PathAndQuery::from_static(method)).build()?)
+            .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+            .header(http::header::TE, HeaderValue::from_static("trailers"))
+            .body(())?;
+        let (response, mut stream) = self.sender.clone().ready().await?.send_request(request, false)?;
+        stream.send_data([&prefix(message.len())?, message].concat().into(), is_last)?;
+        Ok((response, stream))
+    }
+}
+
+impl Replies {
+    pub(super) async fn next(&mut self) -> Result<Bytes> {
+        loop {
+            if let Some(([_, len @ ..], rest)) = self.buffer.split_first_chunk::<PREFIX_LEN>()
+                && let len = usize::try_from(u32::from_be_bytes(*len))?
+                && rest.len() >= len
+            {
+                return Ok(self.buffer.split_to(PREFIX_LEN + len).freeze().slice(PREFIX_LEN..));
+            }
+            let chunk = self.body.data().await.context("the stream has ended")??;
+            self.body.flow_control().release_capacity(chunk.len())?;
+            self.buffer.extend_from_slice(&chunk);
+        }
     }
 }
 

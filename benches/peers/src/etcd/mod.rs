@@ -7,6 +7,8 @@ mod grpc;
 
 mod protobuf;
 
+mod waiting;
+
 use std::fs::File;
 use std::net::SocketAddrV4;
 use std::process::Command;
@@ -16,11 +18,13 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 use self::grpc::Channel;
+use self::waiting::Leased;
 use crate::SERVERS;
 use crate::generator::{self, Keys, Store, block_on};
 use crate::load::{Client, Data, Load, Op, Sample};
 use crate::process::{Process, data_directory, free_ports, retry};
 use crate::rounds::System;
+use crate::waiting::contend;
 
 pub(crate) const PROGRAM: &str = "etcd";
 
@@ -102,6 +106,11 @@ impl System for Etcd {
     }
 
     fn run(&mut self, load: Load, time: Duration) -> Result<Sample> {
+        if let Client::Watch { .. } = load.client {
+            return block_on(time, waiting::watch(self.addresses[0], time));
+        } else if let Client::Lock { contenders } = load.client {
+            return contend(async || Leased::open(self.addresses[0]).await, contenders, time);
+        }
         let (Client::Native { in_flight } | Client::Register { in_flight }) = load.client else {
             bail!("etcd has no Redis port")
         };

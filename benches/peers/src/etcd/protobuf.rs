@@ -1,4 +1,4 @@
-//! As much of the Protocol Buffers wire format as three calls of etcd need.
+//! As much of the Protocol Buffers wire format as a few calls of etcd need.
 
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
@@ -14,6 +14,14 @@ pub(super) fn message(fields: &[(u64, &[u8])]) -> Vec<u8> {
         message.extend_from_slice(bytes);
     }
     message
+}
+
+/// Encodes one integer. Fields may follow each other in any order.
+pub(super) fn integer_field(number: u64, value: u64) -> Vec<u8> {
+    let mut field = Vec::new();
+    put_varint(&mut field, number << 3 | VARINT);
+    put_varint(&mut field, value);
+    field
 }
 
 /// The first field with this number, if it is a string or a message.
