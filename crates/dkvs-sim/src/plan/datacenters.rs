@@ -125,7 +125,8 @@ impl Plan {
             }
         }
         if let Some(scarcity) = &mut self.scarcity {
-            // Each far server may keep a link open.
+            // Each far server may keep a link open, and have a ping on its way at all times.
+            scarcity.server.calls_max += datacenters.of_servers.len();
             scarcity.server.streams_max += datacenters.of_servers.len();
         }
         if self.members.is_some() {
