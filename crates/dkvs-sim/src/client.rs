@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use dkvs::{Client, ClientConfig, Context, Error, Get, Put, Scope, ServerName, StandIn};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::VersionVector;
+use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_replica::WallClock;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
@@ -264,6 +265,7 @@ impl Worker {
         let op = OpId { client: client.id(), sequence };
         shared.trace.note(now(), format_args!("client {} sends #{id} as {op:?}", self.number));
         shared.recorder.wrote(op, write);
+        let names_its_put = client.ring().features().speaks(WATCH_PROTOCOL);
         let written = put.await;
         self.check_home(id, quorum, quorum.w, home);
         let outcome = match &written {
@@ -277,7 +279,9 @@ impl Worker {
         }
         shared.recorder.returned(id, now(), outcome);
         if let Ok(written) = written {
-            shared.last_puts().insert(key.name.clone(), (write, written.context().clone()));
+            if names_its_put {
+                shared.last_puts().insert(key.name.clone(), (write, written.context().clone()));
+            }
             self.counted(id, written.acked(), written.stand_ins());
             self.seen.insert(key.name.clone(), written.context().clone());
         }
