@@ -52,6 +52,9 @@ const REPLACED_BY_HAND: f64 = 0.4;
 /// The chance that a command leaves a datacenter out.
 const WITHOUT_DATACENTER: f64 = 0.25;
 
+/// With few servers, most layouts that are drawn are too small, or the present one.
+const DRAWS_MAX: usize = 64;
+
 /// The most members when most of them are lost: half of them are left then, or fewer.
 const DISASTER_MEMBERS_MAX: usize = 2 * (COPIES as usize - 1);
 
@@ -310,8 +313,11 @@ fn goal(shared: &Shared, view: &View, random: &mut StdRng) -> Result<Layout, Ser
     let mut ready: Vec<Host> = (0..shared.servers.len()).filter(is_ready).collect();
     if let Some(plan) = &shared.plan.datacenters {
         let is_enough = |goal: &Layout| goal.all_copies() >= usize::from(COPIES);
-        return Ok(in_datacenters(shared, plan, view, &ready, random)
-            .filter(is_enough)
+        // At the end, only a change settles an earlier command whose outcome is unknown.
+        let draws = if shared.is_stopping() { DRAWS_MAX } else { 1 };
+        return Ok((0..draws)
+            .filter_map(|_| in_datacenters(shared, plan, view, &ready, random))
+            .find(|goal| is_enough(goal) && goal != view.goal())
             .unwrap_or_else(|| view.goal().clone()));
     }
     let members_min = usize::from(shared.plan.members_min());
