@@ -1,7 +1,7 @@
 //! Finds the sessions that watch a key, and marks it there.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -16,8 +16,15 @@ pub(super) struct Index {
     entries: Cell<u64>,
 }
 
-/// For each key, the marks of its sessions and its number in each, in the order of their entries.
-type Watchers = HashMap<Bytes, BTreeMap<u64, (Rc<Marks>, u64)>>;
+/// Those of a key are in the order of their entries.
+type Watchers = HashMap<Bytes, Vec<Watcher>>;
+
+struct Watcher {
+    entry: u64,
+    marks: Rc<Marks>,
+    /// The key's number in that session.
+    id: u64,
+}
 
 /// The keys of one session that may have changed.
 #[derive(Default)]
@@ -45,7 +52,12 @@ impl Index {
         id: u64,
     ) -> IndexEntry {
         let number = self.entries.replace(self.entries.get() + 1);
-        self.watchers(keyspace).borrow_mut().entry(key.clone()).or_default().insert(number, (marks, id));
+        let watcher = Watcher { entry: number, marks, id };
+        self.watchers(keyspace)
+            .borrow_mut()
+            .entry(key.clone())
+            .or_insert_with(|| Vec::with_capacity(1))
+            .push(watcher);
         IndexEntry { index: self.clone(), keyspace, key, number }
     }
 
@@ -57,7 +69,9 @@ impl Index {
 impl CommitObserver for Index {
     fn committed(&self, keyspace: Keyspace, key: &[u8]) {
         if let Some(sessions) = self.watchers(keyspace).borrow().get(key) {
-            sessions.values().for_each(|(marks, id)| marks.mark(*id));
+            for watcher in sessions {
+                watcher.marks.mark(watcher.id);
+            }
         }
     }
 }
@@ -66,7 +80,7 @@ impl Drop for IndexEntry {
     fn drop(&mut self) {
         let mut watchers = self.index.watchers(self.keyspace).borrow_mut();
         let Some(sessions) = watchers.get_mut(&self.key) else { return };
-        sessions.remove(&self.number);
+        sessions.remove(sessions.partition_point(|watcher| watcher.entry < self.number));
         if sessions.is_empty() {
             watchers.remove(&self.key);
         }

@@ -30,11 +30,12 @@ impl Connection {
         spec: &'static Spec,
         arguments: Vec<Bytes>,
     ) -> Result<(), End> {
-        self.flush_pipeline().await?;
+        // The steps around the wait are boxed, to keep a waiting client small.
+        Box::pin(self.flush_pipeline()).await?;
         let begun = Instant::now();
-        let (pop, db) = match self.parse_pop(spec, arguments).await {
+        let (pop, db) = match Box::pin(self.parse_pop(spec, arguments)).await {
             Ok(parsed) => parsed,
-            Err(failure) => return self.answer_to(spec.name, Err(failure)).await,
+            Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
         };
         let front_end = self.session.caller.front_end.clone();
         let ticket = front_end.blocked.ticket();
@@ -48,7 +49,7 @@ impl Connection {
         }
         spec.operation()
             .inspect(|operation| front_end.config.metrics.answered(*operation, outcome(&answer), took));
-        self.answer_to(spec.name, answer).await?;
+        Box::pin(self.answer_to(spec.name, answer)).await?;
         // Whatever follows in the pipeline, these elements exist nowhere else.
         Ok(self.write().await?)
     }
