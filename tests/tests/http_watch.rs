@@ -65,7 +65,7 @@ impl Server {
         );
         write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\nconnection: close\r\n{headers}\r\n").unwrap();
         let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
-        assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK");
+        assert_eq!(lines.next().unwrap(), "HTTP/1.0 200 OK");
         std::iter::from_fn(move || {
             Some((lines.find_map(|line| Some(line.strip_prefix("id: ")?.to_owned()))?, lines.next()?))
         })

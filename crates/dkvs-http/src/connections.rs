@@ -5,27 +5,30 @@
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::detached::{self, KeptOpen};
 
 /// The default limit on concurrent connections. Seven eighths of them may wait for a key.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -128,36 +131,55 @@ async fn connection(
     let moved = Progress::default();
     let stream = Watched { stream, moved: moved.clone() };
     let opened = timeout(HEAD_TIME_MAX, Stream::open(stream, tls.as_ref()));
-    let stream = match stop.run_until_cancelled(opened).await {
+    let mut stream = match stop.run_until_cancelled(opened).await {
         Some(Ok(Ok(stream))) => stream,
         Some(Ok(Err(error))) => return tracing::debug!(%error, "no encryption with an HTTP client"),
         Some(Err(_)) | None => return,
     };
+    // Boxed, so that its memory is free during an endless body.
+    if let Some(body) = Box::pin(requests(&mut stream, caller, router, &moved, &stop)).await
+        && let Err(error) = detached::send(&mut stream, body, || still(&moved)).await
+    {
+        tracing::debug!(%error, "an HTTP stream failed");
+    }
+    // An error means that the client has gone first.
+    let _ = timeout(CLOSE_TIME_MAX, stream.shutdown()).await;
+    drop(place);
+}
+
+/// Answers a connection's requests. Returns the body of the last response, if that is endless.
+async fn requests(
+    stream: &mut Stream<Watched>,
+    caller: Caller,
+    router: Router,
+    moved: &Progress,
+    stop: &CancellationToken,
+) -> Option<Body> {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_LEN_MAX);
-    let router = TowerToHyperService::new(router);
-    let progress = moved.clone();
-    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+    let (router, endless) = (TowerToHyperService::new(router), Mutex::new(None));
+    let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(progress.clone());
-        router.call(request)
+        request.extensions_mut().insert(moved.clone());
+        router.call(request).map_ok(|mut response| {
+            *endless.lock().unwrap_or_else(PoisonError::into_inner) = detached::detach(&mut response);
+            response
+        })
     });
-    let serving = builder.serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(serving);
-    tokio::select! {
-        ended = serving.as_mut() => {
-            if let Err(error) = ended {
-                tracing::debug!(%error, "an HTTP connection failed");
-            }
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(KeptOpen(stream)), service));
+    let ended = tokio::select! {
+        ended = serving.as_mut() => ended,
+        () = still(moved) => {
+            tracing::debug!("closing an HTTP connection without progress");
+            return None;
         }
-        () = still(&moved) => tracing::debug!("closing an HTTP connection without progress"),
         () = stop.cancelled() => {
             serving.as_mut().graceful_shutdown();
-            // An error means that the client has gone first.
-            let _ = serving.await;
+            serving.as_mut().await
         }
-    }
-    drop(place);
+    };
+    ended.inspect_err(|error| tracing::debug!(%error, "an HTTP connection failed")).ok()?;
+    endless.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
 /// Returns once no bytes have moved for a whole [`STILL_MAX`].
@@ -227,7 +249,7 @@ impl AsyncWrite for Watched {
 #[cfg(test)]
 mod tests {
     use axum::routing::get;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncReadExt;
 
     use super::*;
 
@@ -239,6 +261,26 @@ mod tests {
         let mut answer = [0; 12];
         stream.read_exact(&mut answer).await.unwrap();
         (String::from_utf8_lossy(&answer).into_owned(), stream)
+    }
+
+    #[tokio::test]
+    async fn a_response_that_fills_the_socket_arrives_whole_before_the_connection_closes() {
+        const LEN: usize = 32 << 20;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let router = Router::new().route("/", get(|| async { "x".repeat(LEN) }));
+        tokio::spawn(serve(
+            listener,
+            None,
+            Threads::new(router, []),
+            Budget::new(1),
+            CancellationToken::new(),
+        ));
+
+        client.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response.split_once("\r\n\r\n").unwrap().1.len(), LEN);
     }
 
     #[tokio::test]

@@ -20,6 +20,8 @@
 
 mod connections;
 
+mod detached;
+
 mod guard;
 
 mod access;

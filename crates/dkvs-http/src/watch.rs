@@ -5,8 +5,9 @@
 use std::convert::Infallible;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::answer::{Early, error, refused, usage};
 use crate::connections::Progress;
+use crate::detached::Endless;
 use crate::{FrontEnd, access};
 
 const EVENT_STREAM: &str = "text/event-stream";
@@ -29,6 +31,9 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// An idle stream sends a comment this often, so that proxies keep it open.
 const HEARTBEAT: Duration = Duration::from_secs(25);
+
+/// Heartbeats fall on multiples of this, so that many streams share a wake-up of the thread.
+const HEARTBEAT_STEP_MS: u32 = 100;
 
 /// A stream that resumes holds back its status for this long, in case its id is wrong.
 const STATUS_DELAY: Duration = Duration::from_millis(250);
@@ -124,7 +129,7 @@ pub(crate) async fn events<T: Event>(
     let texts = stream::unfold((waiter, Some(first)), |(mut waiter, first)| async move {
         let wake = match first {
             Some(first) => first,
-            None => waiter.next(HEARTBEAT).await,
+            None => waiter.next(until_heartbeat()).await,
         };
         let text = match wake {
             Wake::State(Ok(state)) => {
@@ -145,7 +150,12 @@ pub(crate) async fn events<T: Event>(
         Some((text, (waiter, None)))
     });
     let body = Body::from_stream(texts.map(Ok::<_, Infallible>));
-    Ok((Outcome::Ok, ([(header::CONTENT_TYPE, EVENT_STREAM)], body).into_response()))
+    Ok((Outcome::Ok, ([(header::CONTENT_TYPE, EVENT_STREAM)], Extension(Endless), body).into_response()))
+}
+
+fn until_heartbeat() -> Duration {
+    let into_step = UNIX_EPOCH.elapsed().map_or(0, |now| now.subsec_millis() % HEARTBEAT_STEP_MS);
+    HEARTBEAT.saturating_sub(Duration::from_millis(into_step.into()))
 }
 
 impl<T: Event> Waiter<T> {
