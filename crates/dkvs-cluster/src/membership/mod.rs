@@ -52,7 +52,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::metrics::Metrics;
 use crate::owners::Owners;
@@ -79,6 +79,9 @@ const VOTE_MAX: Duration = Duration::from_secs(5);
 /// so that two proposers do not keep preempting each other.
 const DECIDE_MAX: Duration = Duration::from_secs(20);
 const DECIDE_PAUSE_MS: u64 = 100;
+
+/// The pause doubles up to this each time that a rival preempts a round. It must outlast the rival's round trips.
+const DECIDE_PAUSE_MS_MAX: u64 = 6_400;
 
 /// Too few of the old layout's servers voted.
 #[derive(Debug)]
@@ -282,7 +285,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
         // A view that was accepted before needs only a majority. Its proposer may be lost.
         let is_taken_up = self.views.accepted().as_ref() == Some(&own);
         let is_enough = |votes| present.is_decided_by(votes, &own) || is_taken_up && old.is_decided_by(votes);
-        let deadline = Instant::now() + DECIDE_MAX;
+        let (deadline, mut pause_ms) = (Instant::now() + DECIDE_MAX, DECIDE_PAUSE_MS);
         while Instant::now() < deadline && self.views.view().epoch < own.epoch {
             let (mut promises, mut later) = (Vec::new(), Ballot::default());
             for answer in self.ask_voters(&voters, ballot, None, is_enough).await {
@@ -293,6 +296,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
                 }
             }
             agreed = promises.len();
+            let mut is_preempted = later > ballot;
             if is_enough(agreed) {
                 let view_of =
                     |(ballot, view): (Ballot, ViewReport)| Some((ballot, View::try_from(&view).ok()?));
@@ -301,6 +305,7 @@ impl<S: Socket, T: Store> Membership<S, T> {
                 let view = chosen(accepted, own.clone());
                 let answers = self.ask_voters(&voters, ballot, Some(&view), is_enough).await;
                 agreed = answers.iter().filter(|answer| **answer == VoteAnswer::Accepted).count();
+                is_preempted |= answers.iter().any(|answer| matches!(answer, VoteAnswer::TooLate(_)));
                 if is_enough(agreed) {
                     if self.views.learn(view.clone()).await.is_err() {
                         break;
@@ -308,7 +313,11 @@ impl<S: Socket, T: Store> Membership<S, T> {
                     return Ok(view);
                 }
             }
-            sleep(Duration::from_millis(self.views.random() % DECIDE_PAUSE_MS)).await;
+            let pause = Duration::from_millis(self.views.random() % pause_ms);
+            sleep_until(deadline.min(Instant::now() + pause)).await;
+            if is_preempted {
+                pause_ms = (2 * pause_ms).min(DECIDE_PAUSE_MS_MAX);
+            }
             ballot = later.max(ballot).next(self.views.random());
         }
         Err(Undecided { agreed, voters: old.servers() })
