@@ -20,6 +20,9 @@ const PROCESS_RESERVE: usize = 64;
 /// Limit on the outgoing connections of a server or a front end, unless `streams_max` is larger.
 const OUTGOING_MIN: usize = 1_024;
 
+/// HTTP connections beyond these are for watchers, and get only the descriptors that nothing else wants.
+const HTTP_BASIC: usize = 1_024;
+
 /// Each kind of connection gets this many before the rest is divided in proportion.
 const BASIC: usize = 32;
 
@@ -67,8 +70,9 @@ impl ConnectionLimits {
 impl Process {
     /// Raises the limit of open files as far as needed and allowed, and returns connection limits that fit it.
     pub(crate) fn claim(self, wanted: ConnectionLimits) -> ConnectionLimits {
+        let allowed = raise_limit(self.needs(wanted));
+        let wanted = self.with_spare_for_http(wanted, allowed);
         let needed = self.needs(wanted);
-        let allowed = raise_limit(needed);
         let limits = self.fit(wanted, allowed);
         let least = self.needs(limits);
         if least > allowed {
@@ -90,6 +94,11 @@ impl Process {
             );
         }
         limits
+    }
+
+    fn with_spare_for_http(self, wanted: ConnectionLimits, allowed: usize) -> ConnectionLimits {
+        let missing = self.needs(wanted).saturating_sub(allowed);
+        ConnectionLimits { http: wanted.http.saturating_sub(missing).max(HTTP_BASIC), ..wanted }
     }
 
     /// Peak number of open descriptors under these limits.
@@ -136,6 +145,16 @@ fn raise_limit(needed: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn watchers_take_no_descriptors_from_other_connections() {
+        let wanted = ConnectionLimits::wanted(&Config::default());
+        let process =
+            Process { servers: 3, front_end_threads: 1, has_stores: true, has_redis: true, has_http: true };
+        let allowed = process.needs(wanted) - 2_000;
+        let limits = process.fit(process.with_spare_for_http(wanted, allowed), allowed);
+        assert_eq!(limits, ConnectionLimits { http: wanted.http - 2_000, ..wanted });
+    }
 
     #[test]
     fn connections_leave_the_reserves_alone_and_use_the_rest() {
