@@ -272,7 +272,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         let expected = Vec::from_iter((!label.is_empty()).then(|| (label.to_owned(), 1)));
         assert_eq!(new, expected, "{commands:.60}");
     }
-    let advice = "ERR BLMOVE is not supported: DKVS cannot wait for a key to change. Poll with LPOP or RPOP…";
+    let advice = "ERR BLMOVE is not supported: DKVS cannot move an element between keys. Use BLPOP or BRPOP…";
     front_end.select(1).await.check(&[("BLMOVE a b LEFT LEFT 0", advice)]).await;
 }
 
