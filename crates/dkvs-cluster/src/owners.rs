@@ -153,7 +153,8 @@ impl<S: Socket, T: Store> Owners<S, T> {
         self.lags.report(|target| self.replica.hints_for(target).hints > 0)
     }
 
-    /// What this server knows of a key as a stand-in: its hints, and its record if it is an owner in another datacenter.
+    /// What this server knows of a key as a stand-in: its hints, and its record if it is an owner in another
+    /// datacenter.
     pub(crate) async fn stand_in_record(&self, key: &Bytes) -> Result<Record, ReplicaError> {
         let (mut record, ring) = (self.replica.fetch_hints(key).await?, &self.peers.ring);
         if ring.datacenters().len() > 1 && ring.owns(self.peers.me, key) {

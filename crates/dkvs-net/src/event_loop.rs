@@ -102,8 +102,8 @@ impl<S: Socket> Shared<S> {
         let mut timer = pin!(sleep_until(Instant::now() + TIMER_INTERVAL));
         let (mut waited, mut has_work, mut was_idle) = (Instant::now(), false, false);
         loop {
-            // A lone exchange, such as a ping, need not wake the thread again. A busy port keeps its timer, since arming
-            // one costs a system call.
+            // A lone exchange, such as a ping, need not wake the thread again. A busy port keeps its timer, since
+            // arming one costs a system call.
             if was_idle && !lock(&self.datagrams).peers.has_calls() {
                 was_idle = false;
                 let due = timer.deadline();

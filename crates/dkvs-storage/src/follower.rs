@@ -1,7 +1,8 @@
 //! The follower thread: it follows the WAL into memtables, and hands each read a snapshot of them.
 //!
 //! Reads run in the [pool](crate::read_pool), so this thread never waits for the engine. When a segment is full, it
-//! hands its memtable to the [flush](crate::flush) thread. Readers find these writes in memory until the engine has them.
+//! hands its memtable to the [flush](crate::flush) thread. Readers find these writes in memory until the engine has
+//! them.
 
 use std::convert::Infallible;
 use std::sync::{Arc, mpsc};

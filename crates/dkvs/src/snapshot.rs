@@ -292,9 +292,9 @@ impl Snapshot {
         servers
     }
 
-    /// The candidate coordinators, best first: near owners before far ones, then other servers, and suspects last. During a membership
-    /// change, owners in both layouts come first, then owners in the new one. At other times an owner among `local`
-    /// comes first.
+    /// The candidate coordinators, best first: near owners before far ones, then other servers, and suspects last.
+    /// During a membership change, owners in both layouts come first, then owners in the new one. At other times an
+    /// owner among `local` comes first.
     pub(crate) fn candidates(
         &self,
         key: &[u8],

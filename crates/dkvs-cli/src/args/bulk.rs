@@ -94,8 +94,8 @@ pub(crate) enum BulkOp {
         /// The file to write, or - for stdout
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
-        /// Write only the keys on this server's disk, also if it has left its cluster. Each has its latest value, without
-        /// times
+        /// Write only the keys on this server's disk, also if it has left its cluster. Each has its latest value,
+        /// without times
         #[arg(long, value_name = "HOST:PORT")]
         from: Option<dkvs::ServerName>,
     },

@@ -256,7 +256,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                 && !put.ring.has_datacenters()
                 && usize::from(put.asked.0) == put.ring.copies()
             {
-                // Without datacenters a client spells the cluster's N out. A smaller datacenter is to get no extra copy.
+                // Without datacenters a client spells the cluster's N out. A smaller datacenter is to get no extra
+                // copy.
                 put.asked.0 = 0;
             }
             let quorums = coordinator.quorums_again(put.asked, put.scoped.moved(&put.ring, ring));

@@ -104,7 +104,8 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         self.arrive(Arrived { has_waited: true, ..arrived });
     }
 
-    /// Admits a strict put for a cached key that this server owns, if it waits for no other datacenter. Other puts load their key first, or run alone.
+    /// Admits a strict put for a cached key that this server owns, if it waits for no other datacenter. Other puts load
+    /// their key first, or run alone.
     fn begin(self: &Rc<Self>, arrived: Arrived) -> Option<Box<Sent>> {
         let (replica, me, put) = (&self.owners.replica, self.owners.peers.me, &arrived.put);
         let quorums = self.quorums([put.n, 1, put.w], arrived.scoped).ok().filter(|_| !put.sloppy);

@@ -60,7 +60,8 @@ impl<S: Socket> Peers<S> {
         }
     }
 
-    /// Notes that a call begins. Its caller may give up before a timeout would count, so a ping follows if it is overdue.
+    /// Notes that a call begins. Its caller may give up before a timeout would count, so a ping follows if it is
+    /// overdue.
     pub(crate) fn expect_answer(&self, server: ServerIndex, now: Duration) {
         let pings = self.pings(server);
         if pings.unheard_since.get().is_none() {

@@ -12,8 +12,8 @@
 //! If a stand-in fails, the next server is asked. If no owner answers, a non-owner may coordinate a put. It then stands
 //! in for the first owner ([`Slots::take_over`]).
 //!
-//! With datacenters, only the owners in the request's [scope](super::scope) have slots. A stand-in comes from the owner's
-//! datacenter if it can, and else from another one, where it may own the key.
+//! With datacenters, only the owners in the request's [scope](super::scope) have slots. A stand-in comes from the
+//! owner's datacenter if it can, and else from another one, where it may own the key.
 //!
 //! # Invariants
 //! - A slot counts once, and a server fills at most one slot.

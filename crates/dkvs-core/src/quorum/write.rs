@@ -20,8 +20,8 @@
 //!
 //! # Other datacenters
 //! The record crosses once to each other datacenter of the put's scope. One owner there, the *relay*, spreads it, names
-//! those that have it, and keeps hints for the rest. A hint for the relay stands for all of them. They are asked directly
-//! only if the quorum still needs them when the relay has answered, has failed, or is late.
+//! those that have it, and keeps hints for the rest. A hint for the relay stands for all of them. They are asked
+//! directly only if the quorum still needs them when the relay has answered, has failed, or is late.
 //!
 //! # Invariants
 //! - The client is answered once, and [`Write::progress`] keeps that answer.

@@ -3,10 +3,10 @@
 //! A command or a pipeline can start hundreds of operations at once. With long values, most would time out while queued
 //! behind each other. So they wait here, before their timeouts start.
 //!
-//! A value's length is unknown until it is read. A batch fetches values in memory of up to 256 KiB, and counts as long as
-//! recent ones were. Of the keys that it leaves, a few at a time are fetched outright. The rest ask for [short values
-//! only](dkvs::Get::if_short), and wait for the budget if theirs is long, so short values never queue behind long ones.
-//! Long reads also wait while [`crate::reply_budget`] is overdrawn.
+//! A value's length is unknown until it is read. A batch fetches values in memory of up to 256 KiB, and counts as long
+//! as recent ones were. Of the keys that it leaves, a few at a time are fetched outright. The rest ask for [short
+//! values only](dkvs::Get::if_short), and wait for the budget if theirs is long, so short values never queue behind
+//! long ones. Long reads also wait while [`crate::reply_budget`] is overdrawn.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -33,7 +33,8 @@ const ENTRY_LEN: usize = 64;
 /// About a step for each byte of a name, unless the pattern backtracks.
 const MATCH_STEPS_MAX: usize = 100_000;
 
-/// Limit on the topics that other front ends filter by. A pattern counts as long, since each message is matched with it.
+/// Limit on the topics that other front ends filter by. A pattern counts as long, since each message is matched with
+/// it.
 const TOPICS_LEN_MAX: usize = 256 << 10;
 const PATTERN_LEN: usize = TOPICS_LEN_MAX / 64;
 

@@ -1,7 +1,7 @@
 //! A holder releases its lock, or learns that it is lost, before the next one gets it. The next one has a higher token.
 //!
-//! Excused: as much of a lease as [`cluster_time::shortening_ms`] allows; and a register of which a majority of the owners
-//! has lost votes, from that moment on.
+//! Excused: as much of a lease as [`cluster_time::shortening_ms`] allows; and a register of which a majority of the
+//! owners has lost votes, from that moment on.
 
 use super::Findings;
 use crate::checkers::cluster_time;

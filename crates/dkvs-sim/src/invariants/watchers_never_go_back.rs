@@ -1,7 +1,7 @@
 //! A watcher sees no state twice, and none that is older than one before.
 //!
-//! A state of a quorum key has new events, or the same ones and fewer values. It also has the events of the values before
-//! it, unless tombstone GC has removed them. The versions of a register rise.
+//! A state of a quorum key has new events, or the same ones and fewer values. It also has the events of the values
+//! before it, unless tombstone GC has removed them. The versions of a register rise.
 //!
 //! Excused: missing events, once a disk has lost records unnoticed; and a register that may have gone back itself.
 

@@ -64,7 +64,8 @@ impl Run {
             census.registers = self.shared.register_census().registers;
             // The auditor does not change the registers of Redis clients.
             census.registers.retain(|name, _| name.db != REDIS_DB);
-            // A register that only one owner has accepted was never decided. If that loses its name, nobody can repair it.
+            // A register that only one owner has accepted was never decided. If that loses its name, nobody can repair
+            // it.
             census.registers.retain(|name, copies| {
                 let has_lost_name =
                     |owner: &ServerIndex| self.shared.servers[owner.as_usize()].disk.has_lost_name(name);

@@ -1,7 +1,8 @@
 //! Reads without a coordinator (DeCandia et al. 2007, §6.4).
 //!
 //! Reads that run at the same time form batches by themselves ([`coalesce`]). [`direct`] asks the owners of a batch,
-//! and [`hedging`] one more if an owner is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those for registers.
+//! and [`hedging`] one more if an owner is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those
+//! for registers.
 
 pub(crate) mod batching;
 pub(crate) mod coalesce;

@@ -23,7 +23,8 @@ const MARGIN_PART: u32 = 5;
 
 /// A lock that is held. A task renews its lease until the guard is released or dropped.
 ///
-/// A holder that is frozen cannot notice that its lease has ended. Only the [token](LockGuard::token) protects against it.
+/// A holder that is frozen cannot notice that its lease has ended. Only the [token](LockGuard::token) protects against
+/// it.
 #[must_use = "the lock is released when the guard is dropped"]
 #[derive(Debug)]
 pub struct LockGuard {

@@ -69,8 +69,8 @@ impl<S: Socket> Lock<S> {
         Self { waits: false, ..self }
     }
 
-    /// Waits for the lock until `end` completes, and then returns `None`. Unlike a dropped request, it has left the queue
-    /// by then, so the program may exit.
+    /// Waits for the lock until `end` completes, and then returns `None`. Unlike a dropped request, it has left the
+    /// queue by then, so the program may exit.
     ///
     /// # Errors
     /// As an awaited request.

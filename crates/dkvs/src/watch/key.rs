@@ -1,8 +1,8 @@
 //! Watchers of quorum keys, and gets that are no older than a context.
 //!
-//! Both must first *catch up* with what their reader has seen, perhaps in another datacenter. Usually the feed gets there
-//! by itself. A read of all owners runs beside it: that fetches a write which is stuck, or proves that it was deleted
-//! and its tombstone collected.
+//! Both must first *catch up* with what their reader has seen, perhaps in another datacenter. Usually the feed gets
+//! there by itself. A read of all owners runs beside it: that fetches a write which is stuck, or proves that it was
+//! deleted and its tombstone collected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,9 +5,9 @@
 //!   watcher ─┼─> feed of the key ───┼─> session ── parked ──> owner B      a session has all keys of its owner
 //!   watcher ─┘                      └─> session ── parked ──> owner C
 //! ```
-//! Each owner sends a notice when its copy changes. A [`feed`] takes a state once a read quorum has told the same. If the
-//! owners differ for long, or too few of them can be heard, it reads the key instead. So notices only make it quick and
-//! quiet: a lost owner, a new ring or an older release costs reads, and no state.
+//! Each owner sends a notice when its copy changes. A [`feed`] takes a state once a read quorum has told the same. If
+//! the owners differ for long, or too few of them can be heard, it reads the key instead. So notices only make it quick
+//! and quiet: a lost owner, a new ring or an older release costs reads, and no state.
 //!
 //! Invariants:
 //! - A feed moves only to a state that [`order`] proves to be later.

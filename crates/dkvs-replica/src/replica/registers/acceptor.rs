@@ -148,7 +148,8 @@ impl<T: Store> Replica<T> {
         Ok(state.registers.note_commit.max(state.registers.cache.commit_of(name)))
     }
 
-    /// Whether a disk that refuses deletes can still take a state for a read. Little space is left, so it measures anew.
+    /// Whether a disk that refuses deletes can still take a state for a read. Little space is left, so it measures
+    /// anew.
     fn has_space_for_read(&self, proposed: &Accepted) -> bool {
         let state = self.state.borrow();
         let unwritten = state.change_bytes + state.under_way.change_bytes + proposed.bytes().len();
