@@ -36,7 +36,7 @@ async fn stays_quiet<T: Debug + Send + 'static>(watch: &mut Watch<T>, time: Dura
 
 /// The error with which a watch ends.
 async fn last_words<T: Debug + Send + 'static>(mut watch: Watch<T>) -> String {
-    let error = next(&mut watch, SECOND).await.unwrap_err();
+    let error = next(&mut watch, SECOND).await.expect_err("the watch is refused");
     assert!(matches!(timeout(SECOND, watch.next()).await, Ok(None)), "it goes on after: {error}");
     error.to_string()
 }
