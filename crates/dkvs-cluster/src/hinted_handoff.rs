@@ -198,11 +198,14 @@ pub(crate) async fn one<S: Socket, T: Store>(
         });
     }
     // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
-    for to in receivers {
+    for &to in &receivers {
         let (entry, deadline) =
             (Entry { key: key.clone(), record: bytes.clone() }, Instant::now() + ANSWER_MAX);
         let merged = if to == peers.me {
             owners.merge(to, entry.key, entry.record, terms, deadline).await.map(drop)
+        } else if receivers.len() > 1 {
+            // A relay may keep hints of its own. Each would go to all owners again, so they would multiply.
+            owners.merge_many(to, vec![entry], terms, deadline).await.map(drop)
         } else {
             owners.deliver(to, vec![entry], terms, deadline).await
         };
