@@ -31,6 +31,7 @@ mod buffers;
 pub(crate) mod transport;
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -184,7 +185,8 @@ pub(crate) async fn serve(stream: Transport, session: Session, stop: Cancellatio
             }
         }
     };
-    let _ = client.closed.run_until_cancelled(serving).await;
+    // Passed by value, the future would be stored twice.
+    let _ = client.closed.run_until_cancelled(pin!(serving)).await;
     front_end.clients.remove(client.id);
 }
 
@@ -195,7 +197,7 @@ mod tests {
     /// Thousands of connections may be idle, and each has such a task.
     #[test]
     fn the_task_of_a_connection_is_small() {
-        const LEN_MAX: usize = 4_096;
+        const LEN_MAX: usize = 2_048;
         fn len<A, B, C, F: Future>(_: impl Fn(A, B, C) -> F) -> usize {
             size_of::<F>()
         }
