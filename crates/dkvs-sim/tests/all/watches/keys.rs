@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use dkvs::{Cursor, cluster};
+use dkvs::{Client, ClientConfig, Cursor, cluster};
+use dkvs_core::ring::position::Partition;
 use dkvs_sim::fleet::{ROUND_TRIP, name, run, run_in};
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
@@ -50,6 +51,67 @@ fn a_reader_that_returns_learns_of_an_expiry_or_a_collected_deletion() -> Result
         }
         assert!(client.get("deleted").await?.context().is_empty(), "the tombstone is gone");
         Ok(())
+    })
+}
+
+#[test]
+fn a_watcher_that_was_cut_off_learns_of_a_collected_deletion() -> Result<()> {
+    run(3, async |fleet| {
+        let (writer, address) = (fleet.client(0), "198.18.1.0:1".parse()?);
+        let servers = (0..3).map(|server| name(server).to_string().parse()).collect::<Result<Vec<_>, _>>()?;
+        let link = |link| servers.iter().for_each(|server| fleet.network.set(address, *server, link));
+        let mut config = ClientConfig { seed: Some(1), ..ClientConfig::default() };
+        config.endpoint.is_simulated = true;
+        let (port, ring) = (fleet.network.port(address), (*writer.ring()).clone());
+        let watch = &mut Client::with_socket(port, ring, servers.clone(), None, config)?.watch("k");
+        writer.put("k", "old").await?;
+        assert_eq!(text(&next(watch, SECOND).await?), "old");
+        for last in ["new", ""] {
+            link(Link::Cut);
+            writer.delete("k").await?;
+            assert!(next(watch, 60 * SECOND).await.unwrap_err().is::<dkvs::Error>());
+            stays_quiet(watch, COLLECTED).await?;
+            assert!(writer.get("k").await?.context().is_empty(), "the tombstone is gone");
+            if !last.is_empty() {
+                writer.put("k", last).await?;
+            }
+            link(Link::Whole);
+            assert_eq!(text(&next(watch, 20 * SECOND).await?), last);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_watcher_takes_no_majority_with_old_disks_for_a_deletion() -> Result<()> {
+    run(4, async |fleet| {
+        let client = fleet.client(3).clone();
+        let ring = client.ring();
+        let is_elsewhere = |key: &String| {
+            let owners = &ring.group(Partition::of_key(key.as_bytes())).owners;
+            ring.servers().position(&name(3)).is_some_and(|own| !owners.contains(&own))
+        };
+        let key = (0..1_000).map(|number| number.to_string()).find(is_elsewhere).unwrap();
+        let mut old_disks = Vec::new();
+        for server in [1, 2] {
+            let disk = fleet.kill(server).await.unwrap();
+            old_disks.push((server, disk.copy().await));
+            fleet.start(server, Some(disk)).await?;
+        }
+        let watch = &mut client.watch(key.clone());
+        next(watch, 20 * SECOND).await?;
+        client.put(key.clone(), "v").w(3).sloppy(false).await?;
+        assert_eq!(text(&next(watch, 20 * SECOND).await?), "v");
+        let only_copy = fleet.kill(0).await;
+        fleet.kill(1).await;
+        fleet.kill(2).await;
+        for (server, disk) in old_disks {
+            fleet.start(server, Some(disk)).await?;
+        }
+        assert!(next(watch, 60 * SECOND).await.unwrap_err().is::<dkvs::Error>());
+        assert_eq!(text(&client.get(key).sloppy(false).await?), "", "a majority lacks the write");
+        fleet.start(0, only_copy).await?;
+        stays_quiet(watch, 60 * SECOND).await
     })
 }
 
