@@ -18,6 +18,10 @@ const PAUSE_US_MAX: u64 = 100_000;
 /// A longer round trip is a stall, and says nothing about the distance.
 const ROUND_TRIP_US_MAX: u64 = 500_000;
 
+/// A refusal that comes this long after the last pause begins a new duel. The loser of the old one may not have had
+/// anything to decide since.
+const DUEL_GAP: Duration = Duration::from_micros(4 * ROUND_TRIP_US_MAX);
+
 /// One server's rounds in one view.
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
@@ -74,6 +78,9 @@ impl Rounds {
         lead.seen = lead.seen.max(later);
         if lead.round.take_if(|round| *round < later).is_none() {
             return false;
+        }
+        if now > lead.not_before + DUEL_GAP {
+            lead.pause_us = 0;
         }
         let two_phases_us = if lead.pause_us == 0 { 0 } else { 2 * self.round_trip_us };
         lead.pause_us =

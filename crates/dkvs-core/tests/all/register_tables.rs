@@ -216,6 +216,22 @@ fn from_the_second_refusal_on_a_pause_can_last_for_the_two_phases_of_a_distant_r
 }
 
 #[test]
+fn a_duel_that_was_lost_long_ago_does_not_lengthen_the_next_pause() {
+    for (idle_s, pause_ms) in [(1, 800), (7, 2)] {
+        let mut rounds = Rounds::default();
+        rounds.measured(Duration::from_millis(400));
+        assert!(rounds.round(0, round(3), Duration::ZERO, || 7).is_ok());
+        assert!(rounds.refused(0, round(10), Duration::ZERO, 0));
+
+        let now = Duration::from_secs(idle_s);
+        assert!(rounds.round(0, round(3), now, || 7).is_ok());
+        assert!(rounds.refused(0, round(12), now, 1_600_000 - 1));
+        let end = now + Duration::from_micros(pause_ms * 1_000 - 1);
+        assert_eq!(rounds.round(0, round(3), now, || 7), Err(end), "after {idle_s} s");
+    }
+}
+
+#[test]
 fn a_quorum_is_a_majority_of_each_layout_or_all_that_are_left() {
     type Layouts = &'static [(&'static str, usize)];
     let rows: [(Layouts, &str, bool); 10] = [
