@@ -53,7 +53,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// Stores a hint while the client waits. Retries only I/O errors, and only a few times.
-    pub(super) async fn keep_now(&self, missed: &Missed, owner: ServerIndex) {
+    pub(crate) async fn keep_now(&self, missed: &Missed, owner: ServerIndex) {
         let mut tries = 1;
         while let Err(error) = self.try_keep(missed, owner).await {
             let may_pass = matches!(error, ReplicaError::Storage(StoreError::Io { .. }));

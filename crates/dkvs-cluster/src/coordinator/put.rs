@@ -325,11 +325,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
                         while let WriteStep::Hint(owner) = sent.write.next(|_| false) {
                             self.keep_now(&missed, owner).await;
                         }
-                        for owner in
-                            self.receivers_outside(sent).into_iter().filter(|&owner| owner != peers.me)
-                        {
-                            self.keep_now(&missed, owner).await;
-                        }
+                        self.keep_for_outside(&missed, &self.receivers_outside(sent)).await;
                         answer(&mut sent.client, done);
                     }
                 }

@@ -72,6 +72,26 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }));
     }
 
+    /// Replaces [`Self::send_outside`] when there is no budget for background work. The client waits for it.
+    pub(crate) async fn keep_for_outside(self: &Rc<Self>, missed: &Missed, receivers: &[ServerIndex]) {
+        for &receiver in receivers {
+            if receiver == self.owners.peers.me {
+                let entry = Entry { key: missed.key.clone(), record: missed.record.clone() };
+                // Boxed, so that this rare path does not enlarge every put's task.
+                Box::pin(self.relay_here(vec![entry], missed.terms)).await;
+            } else {
+                self.keep_now(missed, receiver).await;
+            }
+        }
+    }
+
+    /// Spreads records in this server's datacenter, after it has stood in for another. If its own merge fails,
+    /// anti-entropy makes up for it.
+    async fn relay_here(self: &Rc<Self>, entries: Vec<Entry>, terms: Terms) {
+        let from = self.owners.peers.endpoint.local_addr();
+        self.clone().relay(from, entries, terms, Lease::unlimited(), drop).await;
+    }
+
     async fn empty_outbox(self: Rc<Self>) {
         let capacity = self.owners.peers.endpoint.batch_capacity();
         let mut packer = Packer::default();
@@ -91,11 +111,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         };
         let entries = || items.iter().map(entry).collect();
         if receiver == peers.me {
-            // This server has stood in for another datacenter. If its own merge fails, anti-entropy makes up for it.
-            return self
-                .clone()
-                .relay(peers.endpoint.local_addr(), entries(), terms, Lease::unlimited(), drop)
-                .await;
+            return self.relay_here(entries(), terms).await;
         }
         if let Some(_call) = peers.is_up(receiver).then(|| self.outbox.calls.try_take(1)).flatten() {
             let deadline = Instant::now() + ANSWER_MAX.min(self.owners.call_max);

@@ -1,12 +1,14 @@
 //! What each scope waits for.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use dkvs::{Error, Scope};
 use dkvs_sim::fleet::{ROUND_TRIP, name};
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
-use super::{EU, FAR, SECOND, US, is_near, load, restart, run, timed, value};
+use super::{EU, FAR, SECOND, US, is_near, load, restart, run, timed, until_keys, value};
 
 #[test]
 fn a_local_request_stays_at_home_and_the_others_take_one_round_trip() -> Result<()> {
@@ -98,6 +100,22 @@ fn without_a_local_quorum_only_a_sloppy_request_goes_to_another_datacenter() -> 
         let far: Vec<_> = (US..US + 3).map(name).collect();
         assert!(matches!(put.stand_ins(), [first, ..] if far.contains(&first.server)), "{put:?}");
         Ok(())
+    })
+}
+
+#[test]
+fn a_far_stand_in_under_backpressure_gives_the_write_to_its_own_datacenter() -> Result<()> {
+    run(async |fleet| {
+        fleet.tune = |config| (config.background_bytes_max, config.repair_interval) = (0, Duration::ZERO);
+        restart(fleet, US..US + 3).await?;
+        fleet.client(US).set_datacenter("eu").await?;
+        for server in EU..US {
+            fleet.kill(server).await;
+        }
+        sleep(10 * SECOND).await;
+        let put = fleet.client(US).put("key", "v").sloppy(true).timeout(10 * SECOND).await?;
+        assert!(put.acked().is_empty(), "{put:?}");
+        until_keys(fleet, US..US + 3, 1).await
     })
 }
 
