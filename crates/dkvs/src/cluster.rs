@@ -18,6 +18,7 @@
 //! The free functions here only compute layouts. A command given during a change replaces that change's goal.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
@@ -134,12 +135,32 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
-        self.refresh().await?;
-        let (start, snapshot) = (Instant::now(), self.snapshot());
+        loop {
+            self.refresh().await?;
+            let (snapshot, elsewhere) = (self.snapshot(), Mutex::default());
+            let error = match self.cluster_on(&snapshot, &elsewhere).await {
+                Ok(status) => return Ok(status),
+                Err(error) => error,
+            };
+            // The server that has confirmed the client's ring may have missed the change in which all these left.
+            self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
+            if self.snapshot().epoch <= snapshot.epoch {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Asks the servers of one ring for the cluster's status, and notes those that are on another ring.
+    async fn cluster_on(
+        &self,
+        snapshot: &Snapshot,
+        elsewhere: &Mutex<Vec<ServerIndex>>,
+    ) -> Result<ClusterStatus, Error> {
+        let start = Instant::now();
         let deadline = start + self.config().timeout.max(STATUS_TIME_MIN);
         let ask = |server| {
-            let asked = self.ask_member(&snapshot, server, AdminRequest::Cluster, deadline);
-            async {
+            let asked = self.ask_member(snapshot, server, AdminRequest::Cluster, deadline);
+            async move {
                 match asked.await.map_err(|error| silent(&error))? {
                     Answer::Admin(AdminAnswer::Cluster(report)) => {
                         let status = ClusterStatus::read(&report).map_err(OwnerReport::Failed)?;
@@ -147,12 +168,15 @@ impl<S: Socket> Client<S> {
                             let reason = "it has not heard of the latest change, or has left";
                             return Err(OwnerReport::Failed(reason.into()));
                         }
-                        if is_foreign(&snapshot, &status.view) {
+                        if is_foreign(snapshot, &status.view) {
                             return Err(OwnerReport::Failed(FOREIGN.into()));
                         }
                         Ok(status)
                     }
                     Answer::Admin(AdminAnswer::Refused(refusal)) => {
+                        if matches!(refusal, Refusal::WrongRing { ring } if ring != snapshot.ring.id()) {
+                            crate::lock(elsewhere).push(server);
+                        }
                         Err(OwnerReport::Failed(in_words(&refusal)))
                     }
                     Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_) => {
@@ -161,7 +185,7 @@ impl<S: Socket> Client<S> {
                 }
             }
         };
-        first_answer(members(&snapshot), self.config().silence_max, deadline, ask).await.map_err(|in_vain| {
+        first_answer(members(snapshot), self.config().silence_max, deadline, ask).await.map_err(|in_vain| {
             let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
             Error::Unavailable(no_server(in_vain.collect(), start))
         })

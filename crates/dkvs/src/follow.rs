@@ -184,6 +184,20 @@ impl<S: Socket> Client<S> {
         outcome
     }
 
+    /// Adopts a newer view from one of `servers`, even if it shares no disk with the known one. Call it only after no
+    /// server has acted as a member of that.
+    pub(crate) async fn follow_any(&self, snapshot: &Arc<Snapshot>, servers: Vec<ServerIndex>) {
+        let _asked = self.asked().lock().await;
+        let deadline = Instant::now() + self.config().timeout;
+        for server in servers {
+            if Arc::ptr_eq(snapshot, &self.snapshot())
+                && let Ok(report) = self.ask_one_for_ring(snapshot, server, deadline).await
+            {
+                self.take_foreign(snapshot, &report);
+            }
+        }
+    }
+
     /// Asks the other servers for their view when `stranger` reports another cluster. It may have left and started
     /// over, or have a new disk that the others do not know of. The operation then continues without it.
     async fn ask_the_others(
