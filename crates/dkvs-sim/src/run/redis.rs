@@ -23,6 +23,10 @@ impl Run {
         shared.second_rush.store(micros(start), Ordering::Relaxed);
         let lasts = shared.plan.redis.rush;
         let is_rush = |time| time < start + lasts;
+        // Such a run promises that no local request fails.
+        if shared.plan.datacenters.as_ref().is_some_and(|datacenters| datacenters.has_only_cuts) {
+            return self.strike_while(Vec::new(), is_rush);
+        }
         let Some(timekeeper) = shared.plan.redis.slow_timekeeper else {
             return self.strike_while(nemesis::redis::plan(&shared.plan, start), is_rush);
         };
