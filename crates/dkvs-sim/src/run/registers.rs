@@ -34,12 +34,12 @@ impl Run {
                 return false;
             }
         }
-        // With small limits, an owner may miss every change. Otherwise it misses only the first ones in a new view.
+        // With small limits, an owner may miss every change. Otherwise it misses only the first ones in a new view,
+        // or after it has found a corrupt copy. The first sweep may be what finds it.
         let wanted = Census { is_repaired: repairs || shared.plan.scarcity.is_none(), ..Census::default() };
         let sweep = |run: &mut Self| run.have_done(Task::Sweep, "every register can be read and changed");
-        sweep(self)
-            && (are_registers_at_rest(&self.await_census(wanted.clone(), SPREADS)) || sweep(self))
-            && self.note_census(wanted, longest)
+        let is_at_rest = |run: &mut Self| are_registers_at_rest(&run.await_census(wanted.clone(), SPREADS));
+        sweep(self) && (0..2).all(|_| is_at_rest(self) || sweep(self)) && self.note_census(wanted, longest)
     }
 
     fn have_done(&mut self, task: Task, what: &str) -> bool {
