@@ -24,7 +24,7 @@ const CALM_THINK: Duration = Duration::from_millis(400);
 /// Pause of the auditor between two looks, and before it repeats a read.
 const AUDITOR_PAUSE: Duration = Duration::from_millis(50);
 
-/// Timeout of the auditor's reads.
+/// The least timeout of the auditor's reads.
 const AUDITOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs all workers of one machine.
@@ -149,7 +149,7 @@ pub(crate) async fn audit(shared: Arc<Shared>, host: Host) -> turmoil::Result {
                 worker = Worker::new(Recorded::start(shared.clone(), host, wanted).await?);
             }
             for key in &shared.plan.keys {
-                while !worker.get(key, all_of(&shared, key), AUDITOR_TIMEOUT).await {
+                while !worker.get(key, all_of(&shared, key), AUDITOR_TIMEOUT.max(shared.plan.timeout)).await {
                     sleep(AUDITOR_PAUSE).await;
                 }
             }
