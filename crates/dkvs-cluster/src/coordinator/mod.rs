@@ -5,13 +5,13 @@
 //! for availability: a stand-in may count in place of an unreachable owner (§4.6).
 //!
 //! The state machines in [`dkvs_core::quorum`] decide each step. The tasks here send the messages and run the timers:
-//! - [`put`] assigns the write its dot, and replicates the record;
-//! - [`put_batch`] does so for all puts of one tick at once, and is the usual path;
+//! - [`put`] assigns the write its dot, and [`replicate`] sends the record to the owners;
+//! - [`put_batch`] does both for all puts of one tick at once, and is the usual path;
 //! - [`get`] collects the owners' records, and does read repair;
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
-//! With datacenters, these deal with the owners in a request's scope. [`crate::datacenters::outbox`] has the others.
+//! With datacenters, these deal with the owners in a request's scope. [`outbox`] has the others.
 //!
 //! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
 //! new ring, and counts its quorum again.
@@ -20,6 +20,8 @@
 
 pub(crate) mod put;
 
+mod replicate;
+
 mod put_batch;
 
 pub(crate) mod get;
@@ -27,6 +29,8 @@ pub(crate) mod get;
 pub(crate) mod forward;
 
 pub(crate) mod hints;
+
+pub(crate) mod outbox;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -47,9 +51,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::outbox::Outbox;
 use self::put_batch::Arrived;
 use crate::config::ServerConfig;
-use crate::datacenters::outbox::Outbox;
 use crate::deadline::Deadline;
 use crate::owners::Owners;
 

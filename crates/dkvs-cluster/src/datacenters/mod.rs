@@ -4,7 +4,7 @@
 //!   client ── put ──> eu-1 ──> eu-2, eu-3        OK after two of these
 //!                       └───── once ─────> us-2 ──> us-1, us-3        after the answer, or from a hint
 //! ```
-//! - [`outbox`] sends a put to the datacenters outside its scope, and never delays it.
+//! - [`crate::coordinator::outbox`] sends a put to the datacenters outside its scope, and never delays it.
 //! - [`relay`] spreads what has crossed to the other owners of its datacenter.
 //! - [`hints`] delivers the hints for another datacenter in batches, through a relay too.
 //! - [`turns`] keeps pairs of anti-entropy from carrying the same record across.
@@ -13,8 +13,6 @@
 //!
 //! Placement is in [`dkvs_core::ring::datacenters`], and quorums are in [`dkvs_core::quorum::scope`]. Registers know no
 //! relays: their proposers talk to each owner.
-
-pub(crate) mod outbox;
 
 pub(crate) mod relay;
 

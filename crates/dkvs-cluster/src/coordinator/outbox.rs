@@ -16,9 +16,9 @@ use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::lag::Crossing;
-use crate::coordinator::hints::Missed;
-use crate::coordinator::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX};
+use super::hints::Missed;
+use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX};
+use crate::datacenters::lag::Crossing;
 
 /// The time until an unacknowledged record becomes a hint.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
