@@ -24,7 +24,7 @@ use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::progress::ProgressLimits;
 use crate::read::batching::Batching;
-use crate::read::hedging::HedgeBudget;
+use crate::read::hedge_budget::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
 use crate::snapshot::{Asked, Chosen, Snapshot};

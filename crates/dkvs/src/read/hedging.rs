@@ -4,7 +4,6 @@
 //! all owners are slow, hedges would only add to their load, so they have a budget.
 
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
 use dkvs_core::ring::servers::ServerIndex;
@@ -15,29 +14,6 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
-
-/// One read in so many may be hedged.
-const READS_PER_HEDGE: usize = 20;
-
-/// Hedges that can be saved up: enough for the reads under way when a server stalls.
-const SAVED_MAX: usize = 256;
-
-/// The reads that no hedge has used up yet.
-#[derive(Default)]
-pub(crate) struct HedgeBudget(AtomicUsize);
-
-impl HedgeBudget {
-    pub(super) fn earn(&self, reads: usize) {
-        if self.0.load(Ordering::Relaxed) < SAVED_MAX * READS_PER_HEDGE {
-            self.0.fetch_add(reads, Ordering::Relaxed);
-        }
-    }
-
-    pub(super) fn try_spend(&self) -> bool {
-        let spend = |saved: usize| saved.checked_sub(READS_PER_HEDGE);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
-    }
-}
 
 /// What a read learns about one of its calls.
 pub(super) enum Event<S: Socket> {

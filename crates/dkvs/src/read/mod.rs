@@ -7,7 +7,8 @@
 pub(crate) mod batching;
 pub(crate) mod coalesce;
 pub(crate) mod direct;
-pub(crate) mod hedging;
+pub(crate) mod hedge_budget;
+mod hedging;
 pub(crate) mod options;
 mod order;
 mod quorum;
