@@ -16,6 +16,7 @@ mod error;
 pub(crate) mod in_flight;
 mod link;
 mod link_state;
+mod options;
 mod round_trip;
 pub(crate) mod tcp;
 
@@ -37,11 +38,11 @@ use tokio::time::Instant;
 
 use self::call::{End, Ended, Heard, Lane};
 pub use self::error::CallError;
+pub use self::options::{CallOptions, Extension};
 use self::tcp::OnStream;
 use crate::event_loop::Shared;
 use crate::link::local::Said;
 use crate::rpc::endpoint::Endpoint;
-use crate::rpc::lease::Lease;
 use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
 
@@ -57,50 +58,6 @@ pub struct Answered {
     pub maybe_done_before: bool,
     /// Backpressure: the server asks for fewer concurrent requests.
     pub is_busy: bool,
-}
-
-/// The timeouts and options of one call. A server does not start a request after its caller has given up.
-#[derive(Clone, Debug)]
-pub struct CallOptions {
-    /// When the call times out.
-    pub deadline: Instant,
-    /// Gives up earlier if the server has not acknowledged the request within this time.
-    pub silence: Option<Duration>,
-    /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
-    pub within: Option<Lease>,
-    /// Whether the request must not be sent again to a restarted server. Its restart then ends the call. A forwarded
-    /// put needs this, because it survives the restart, and so does a command that has to be marked as repeated.
-    pub passed_on: bool,
-    /// Fails with [`CallError::LongAnswer`] instead of fetching an answer that does not fit a datagram.
-    pub is_short_only: bool,
-}
-
-impl CallOptions {
-    /// Waits until `deadline`, even for a silent server.
-    #[must_use]
-    pub fn until(deadline: Instant) -> Self {
-        Self { deadline, silence: None, within: None, passed_on: false, is_short_only: false }
-    }
-}
-
-/// How signs of life move a deadline.
-///
-/// A lease still ends with the deadline of the moment at which it is sent. So no message lives longer than a `step`,
-/// and no request starts after its call has timed out.
-#[derive(Clone, Copy, Debug)]
-pub struct Extension {
-    /// The time that is left after each sign.
-    pub step: Duration,
-    /// No sign moves the deadline beyond this.
-    pub limit: Instant,
-}
-
-impl Extension {
-    /// The deadline after a sign of life at `now`.
-    #[must_use]
-    pub fn apply(self, deadline: Instant, now: Instant) -> Instant {
-        deadline.max(self.limit.min(now + self.step))
-    }
 }
 
 /// The transmissions of one request so far. They decide what an error can promise about its effects.

@@ -1,0 +1,51 @@
+//! What a caller says about the time that a call may take.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::rpc::lease::Lease;
+
+/// The timeouts and options of one call. A server does not start a request after its caller has given up.
+#[derive(Clone, Debug)]
+pub struct CallOptions {
+    /// When the call times out.
+    pub deadline: Instant,
+    /// Gives up earlier if the server has not acknowledged the request within this time.
+    pub silence: Option<Duration>,
+    /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
+    pub within: Option<Lease>,
+    /// Whether the request must not be sent again to a restarted server. Its restart then ends the call. A forwarded
+    /// put needs this, because it survives the restart, and so does a command that has to be marked as repeated.
+    pub passed_on: bool,
+    /// Fails with [`LongAnswer`](crate::CallError::LongAnswer) instead of fetching an answer that exceeds a datagram.
+    pub is_short_only: bool,
+}
+
+impl CallOptions {
+    /// Waits until `deadline`, even for a silent server.
+    #[must_use]
+    pub fn until(deadline: Instant) -> Self {
+        Self { deadline, silence: None, within: None, passed_on: false, is_short_only: false }
+    }
+}
+
+/// How signs of life move a deadline.
+///
+/// A lease still ends with the deadline of the moment at which it is sent. So no message lives longer than a `step`,
+/// and no request starts after its call has timed out.
+#[derive(Clone, Copy, Debug)]
+pub struct Extension {
+    /// The time that is left after each sign.
+    pub step: Duration,
+    /// No sign moves the deadline beyond this.
+    pub limit: Instant,
+}
+
+impl Extension {
+    /// The deadline after a sign of life at `now`.
+    #[must_use]
+    pub fn apply(self, deadline: Instant, now: Instant) -> Instant {
+        deadline.max(self.limit.min(now + self.step))
+    }
+}
