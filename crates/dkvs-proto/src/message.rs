@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod client;
+mod explain;
 pub mod front_end;
 pub mod health;
 pub mod reap;
@@ -12,6 +13,7 @@ pub mod refused;
 pub mod register;
 pub mod repair;
 pub mod replica;
+mod value;
 pub mod view;
 pub mod watch;
 

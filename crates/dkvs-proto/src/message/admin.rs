@@ -1,11 +1,7 @@
 //! Admin requests: status, inspection and membership changes. Long answers are paginated.
 
 use bytes::Bytes;
-use dkvs_core::causal::hlc::{Hlc, WallMs};
-use dkvs_core::causal::record::{Body, OpId, Sibling};
-use dkvs_core::causal::version::Dot;
 pub use dkvs_core::membership::failure_detector::Liveness;
-use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
@@ -13,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Refusal;
 use super::client::Token;
+pub use super::explain::{HintReport, KeyReport, SiblingReport, SiblingState};
 use super::health::Health;
 use super::register::{RegisterCounts, RegisterReport, RegistersReport};
 use super::view::{LayoutReport, NameReport, ViewReport};
@@ -424,84 +421,4 @@ pub struct ScanEntry {
     pub value: Bytes,
     /// How many siblings there are.
     pub siblings: u32,
-}
-
-/// One server's copy of a key and its hints for it, without the values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReport {
-    /// The server's wall clock. Gets through this server do not show values that have expired by it.
-    pub clock_ms: WallMs,
-    /// Whether the record is corrupt and awaits repair. It is then not shown.
-    pub is_damaged: bool,
-    /// The record's digest.
-    pub hash: EntryHash,
-    /// Bytes of the record as it is stored; 0 when there is none.
-    pub bytes: u64,
-    /// The record's version vector.
-    #[serde(with = "wire::list")]
-    pub vv: Vec<Dot>,
-    /// The siblings, in the order of their dots.
-    #[serde(with = "wire::list")]
-    pub siblings: Vec<SiblingReport>,
-    /// The hints that it keeps for servers that have missed writes of the key.
-    #[serde(with = "wire::list")]
-    pub hints: Vec<HintReport>,
-}
-
-/// A value, without its bytes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiblingReport {
-    /// The event that wrote it.
-    pub dot: Dot,
-    /// The operation.
-    pub op: OpId,
-    /// When it was written, by its coordinator's clock.
-    pub hlc: Hlc,
-    /// Its expiry time.
-    pub expires: Option<WallMs>,
-    /// Whether its bytes are still there.
-    pub state: SiblingState,
-    /// Bytes of the value.
-    pub len: u64,
-}
-
-impl From<&Sibling> for SiblingReport {
-    fn from(sibling: &Sibling) -> Self {
-        let Sibling { dot, write } = sibling;
-        let state = match write.body {
-            Body::Value(_) => SiblingState::Value,
-            Body::Tombstone if sibling.is_dropped() => SiblingState::Dropped,
-            Body::Tombstone => SiblingState::Tombstone,
-        };
-        let len = write.body.len() as u64;
-        Self { dot: *dot, op: write.op, hlc: write.hlc, expires: write.expires, state, len }
-    }
-}
-
-/// The state of a sibling.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SiblingState {
-    /// The value is present.
-    Value,
-    /// It is a deletion.
-    Tombstone,
-    /// It expired long ago, and its bytes were dropped.
-    Dropped,
-}
-
-/// A hint, without its values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HintReport {
-    /// The server that gets it.
-    pub target: ServerIndex,
-    /// The digest of its record; `None` when that is corrupt.
-    pub hash: Option<EntryHash>,
-    /// Bytes it takes.
-    pub bytes: u64,
-    /// The record's version vector; empty when the record is corrupt.
-    #[serde(with = "wire::list")]
-    pub vv: Vec<Dot>,
-    /// The record's values, in the order of their dots.
-    #[serde(with = "wire::list")]
-    pub siblings: Vec<SiblingReport>,
 }

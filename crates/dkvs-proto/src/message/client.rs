@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::register::{Held, Outcome, Propose, ReadRegisters};
+pub use super::value::{Found, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
 use crate::wire;
@@ -167,19 +168,6 @@ pub enum Expiry {
     At(WallMs),
 }
 
-/// An opaque token: a causal context or a cursor.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token(#[serde(with = "wire::bytes")] pub Bytes);
-
-/// The value of a put, or a deletion.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PutBody {
-    /// A value, possibly empty.
-    Value(#[serde(with = "wire::bytes")] Bytes),
-    /// A deletion.
-    Tombstone,
-}
-
 /// A get.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Get {
@@ -224,25 +212,6 @@ pub enum ClientAnswer {
     Watched(Option<Notices>),
     /// Whether the context is valid.
     Checked(bool),
-}
-
-/// A value of a key, as a get finds it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
-    /// The value. An expired one has lost its bytes: it is a tombstone that expires.
-    pub body: PutBody,
-    /// When it was written, by its coordinator's clock.
-    pub written: Hlc,
-    /// The wall time from which it is hidden.
-    pub expires: Option<WallMs>,
-}
-
-impl Found {
-    /// Whether this is an expired value, which readers do not see.
-    #[must_use]
-    pub fn has_expired(&self) -> bool {
-        self.expires.is_some() && self.body == PutBody::Tombstone
-    }
 }
 
 /// Some keys of one owner.

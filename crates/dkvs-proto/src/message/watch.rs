@@ -16,8 +16,8 @@ use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Found, Token};
 use super::register::Held;
+use super::value::{Found, Token};
 use crate::wire;
 
 /// An owner answers a parked request after this time, even without notices.
