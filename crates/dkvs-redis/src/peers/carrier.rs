@@ -11,9 +11,8 @@ use dkvs_proto::message::front_end::{Published, Topic};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
-use super::inbox::number;
 use super::outbox::{Outbox, Way};
-use super::{Peers, count};
+use super::{Peers, count, number};
 
 /// How long a carrier's answer waits for the other front ends' numbers of receivers.
 const PATIENCE: Duration = Duration::from_millis(200);

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
 use crate::peers::drain::is_unfit;
-use crate::peers::{Peers, carrier};
+use crate::peers::{Peers, carrier, number};
 
 /// Most requests that wait. Each other front end has one with messages under way.
 const WAITING_MAX: usize = 1_024;
@@ -103,8 +103,4 @@ impl Inbox {
             }
         })
     }
-}
-
-pub(super) fn number(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
 }

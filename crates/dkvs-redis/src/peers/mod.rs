@@ -274,6 +274,10 @@ impl Peers {
     }
 }
 
+fn number(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
 /// Queues a message in these outboxes. The result is the number of its receivers.
 fn count(
     ways: &mut dyn Iterator<Item = (&Arc<Outbox>, Way)>,
