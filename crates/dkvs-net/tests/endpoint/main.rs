@@ -459,6 +459,22 @@ async fn opened(to: SocketAddr) -> impl AsyncRead + AsyncWrite + Unpin {
     Scripted::new(Keys::open(), 1).connect(stream).await.unwrap()
 }
 
+#[tokio::test]
+async fn an_expired_request_is_sent_again_without_backoff_if_it_gets_a_longer_lease() {
+    let (mut server, caller) = (Faked::start(1).await, caller_without_repetitions().await);
+    let options = CallOptions { silence: Some(PATIENCE / 2), ..options() };
+    let _call = tokio::spawn(caller.ask(server.address(), &put(1, "v"), options));
+    let (first, from) = server.hears().await;
+    server.says(from, Kind::Expired, first.id, &[0; 8]).await;
+    let (second, _) = timeout(PATIENCE / 2, server.hears()).await.expect("it backs off");
+    assert_eq!(second.id, first.id);
+    assert!(second.expires > first.expires);
+
+    server.says(from, Kind::Expired, first.id, &[0; 8]).await;
+    let third = timeout(Duration::from_millis(200), server.hears()).await;
+    assert!(third.is_err(), "a lease until the deadline cannot get longer");
+}
+
 /// After an outage, TCP may deliver a request that its caller gave up on minutes ago.
 #[tokio::test]
 async fn requests_expire_on_the_stream_lane_too() {

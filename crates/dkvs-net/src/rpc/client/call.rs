@@ -89,6 +89,10 @@ pub(crate) struct Call {
     pub(super) failover_after: Option<Duration>,
     /// The lease of the request on whose behalf the call is made.
     pub(super) within: Option<Lease>,
+    /// The end of the last lease that was sent, if that is before the deadline.
+    pub(super) short_lease: Option<Instant>,
+    /// Whether the server has answered with `Expired` since the last transmission.
+    pub(super) needs_lease: bool,
     /// When its last datagram was queued.
     pub(super) sent_at: Instant,
     pub(super) repeat_at: Instant,
@@ -128,6 +132,23 @@ impl Call {
         within.map_or(own, |within| within.min(own))
     }
 
+    /// The end of the lease for a transmission that leaves now.
+    pub(super) fn next_lease(&mut self) -> Instant {
+        let until = self.until(self.sign_of_life);
+        (self.short_lease, self.needs_lease) = ((until < self.deadline).then_some(until), false);
+        until
+    }
+
+    /// Whether to retransmit now. Without a sign of life, that waits for `delay` longer.
+    ///
+    /// An expired request was not lost, so it goes again as soon as it can have a longer lease. Otherwise the backoffs
+    /// of a client and of a forwarding server would add up.
+    pub(super) fn is_due(&self, now: Instant, delay: Duration) -> bool {
+        let can_renew = || self.short_lease.is_some_and(|sent| self.until(true) > sent);
+        let due = if self.sign_of_life { self.repeat_at } else { self.repeat_at + delay };
+        now >= due || self.needs_lease && !self.is_busy && can_renew()
+    }
+
     /// Does not count a pause of this process against the server, if the deadline is extensible. Timers that are more
     /// than `late_max` behind show such a pause.
     pub(super) fn allow_for_pause(&mut self, now: Instant, late_max: Duration) {
@@ -152,10 +173,11 @@ impl Call {
         has_link: bool,
         outbox: &mut Outbox,
     ) -> Option<Pushed> {
+        let until = self.next_lease();
         if way.is_none_or(|way| way.is_old) {
             outbox.greet(to);
         }
-        let expires = expires(way?.clock, self.until(self.sign_of_life), now);
+        let expires = expires(way?.clock, until, now);
         self.times_sent += u32::from(self.lane != Lane::Link);
         self.sent_at = now;
         let takes_long_answer = self.kind == Kind::ClientRequest && self.is_idempotent && !self.is_short_only;
@@ -182,6 +204,7 @@ impl Call {
     /// Applies an answer or a notice. A notice about a probe says nothing about the request on the link.
     pub(super) fn heard(&mut self, now: Instant, said: Said, is_by_link: bool, woken: &mut Woken) {
         self.sign_of_life = true;
+        self.needs_lease |= matches!(said, Said::Encoded(Kind::Expired, _));
         if self.is_parked {
             self.repeat_at = now + PARKED_PAUSE;
         }

@@ -162,6 +162,8 @@ impl Peers {
             silent_at,
             failover_after: question.failover_after.filter(|_| question.is_idempotent),
             within: within.clone(),
+            short_lease: None,
+            needs_lease: false,
             sent_at: now,
             repeat_at,
             pause,
@@ -408,7 +410,7 @@ impl Peers {
                     call.end(End::Silent(now - call.began), woken);
                 } else if call.sign_of_life && call.failover_after.is_some_and(|max| peer.silence >= max) {
                     call.end(End::Silent(peer.silence), woken);
-                } else if now >= call.repeat_at && (call.sign_of_life || now >= call.repeat_at + delay) {
+                } else if call.is_due(now, delay) {
                     call.note_late(woken);
                     call.pause = (call.pause * 2).min(*pause_max);
                     call.repeat_at = now + call.pause.mul_f64(jitter.random_range(0.75..1.25));

@@ -59,7 +59,7 @@ impl Peers {
             link.queue.take_record(|id| {
                 if let Some(call) = calls.get_mut(&id).filter(|call| call.is_waiting()) {
                     call.times_sent += 1;
-                    let (kind, until, body) = (call.kind, call.until(call.sign_of_life), call.body.clone());
+                    let (kind, until, body) = (call.kind, call.next_lease(), call.body.clone());
                     leaving.push(Leaving { kind, id, until, is_short_only: call.is_short_only, body });
                 }
             });
