@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Socket;
+use dkvs_proto::message::Refusal;
 use dkvs_replica::{ReplicaError, Terms};
 use dkvs_storage::{Store, StoreError};
 use futures::future::LocalBoxFuture;
@@ -17,7 +18,7 @@ use crate::owners::read_record;
 const HINT_RETRY: Duration = Duration::from_secs(1);
 
 /// The retry delay while a client is waiting.
-const HINT_NOW_RETRY: Duration = Duration::from_millis(20);
+pub(super) const RETRY_SOON: Duration = Duration::from_millis(20);
 const HINT_TRIES: u32 = 4;
 
 /// A record that an owner does not have yet.
@@ -52,16 +53,17 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         })
     }
 
-    /// Stores a hint while the client waits. Retries only I/O errors, and only a few times.
+    /// Stores a hint while the client waits. Retries I/O errors a few times, and waits out an overload, which ends
+    /// with the commits under way.
     pub(crate) async fn keep_now(&self, missed: &Missed, owner: ServerIndex) {
         let mut tries = 1;
         while let Err(error) = self.try_keep(missed, owner).await {
-            let may_pass = matches!(error, ReplicaError::Storage(StoreError::Io { .. }));
-            if !may_pass || tries == HINT_TRIES {
-                return self.not_kept(missed, owner, &error);
+            match error {
+                ReplicaError::Refused(Refusal::Overloaded) if !self.stopping.is_cancelled() => {}
+                ReplicaError::Storage(StoreError::Io { .. }) if tries < HINT_TRIES => tries += 1,
+                error => return self.not_kept(missed, owner, &error),
             }
-            tries += 1;
-            sleep(HINT_NOW_RETRY).await;
+            sleep(RETRY_SOON).await;
         }
     }
 

@@ -10,13 +10,14 @@ use std::time::Duration;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::{Capacity, Lease, Packed, Packer, Socket};
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Terms, UnderWay};
 use dkvs_storage::Store;
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::hints::Missed;
+use super::hints::{Missed, RETRY_SOON};
 use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX};
 use crate::datacenters::lag::Crossing;
 
@@ -85,11 +86,19 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
         }
     }
 
-    /// Spreads records in this server's datacenter, after it has stood in for another. If its own merge fails,
-    /// anti-entropy makes up for it.
+    /// Spreads records in this server's datacenter, after it has stood in for another. Waits out an overload. If its
+    /// own merge fails otherwise, anti-entropy makes up for it.
     async fn relay_here(self: &Rc<Self>, entries: Vec<Entry>, terms: Terms) {
         let from = self.owners.peers.endpoint.local_addr();
-        self.clone().relay(from, entries, terms, Lease::unlimited(), drop).await;
+        loop {
+            let mut refusal = None;
+            let reply = |answer: Result<_, _>| refusal = answer.err();
+            self.clone().relay(from, entries.clone(), terms, Lease::unlimited(), reply).await;
+            if refusal != Some(Refusal::Overloaded) || self.stopping.is_cancelled() {
+                return;
+            }
+            sleep(RETRY_SOON).await;
+        }
     }
 
     async fn empty_outbox(self: Rc<Self>) {

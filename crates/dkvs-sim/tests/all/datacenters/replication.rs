@@ -6,6 +6,7 @@ use anyhow::Result;
 use dkvs::Scope;
 use dkvs_sim::fleet::{Fleet, name, run_in};
 use dkvs_testkit::network::Link;
+use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::{EU, FAR, KEYS, SECOND, US, VALUE_LEN, load, restart, run, until_keys, value};
@@ -150,6 +151,33 @@ fn expired_bytes_are_dropped_only_with_a_far_witness() -> Result<()> {
             assert_eq!(value(fleet.client(EU), "key").await?, None);
             let bytes = fleet.client(EU).status(&name(EU)).await?.bytes;
             assert_eq!(bytes >= VALUE_LEN as u64, link == Link::Cut, "{bytes}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_overloaded_coordinator_keeps_a_hint_of_every_write_that_it_acknowledges() -> Result<()> {
+    run(async |fleet| {
+        fleet.tune = |config| {
+            (config.background_bytes_max, config.change_bytes_max) = (0, 4 * VALUE_LEN);
+            config.repair_interval = Duration::ZERO;
+        };
+        restart(fleet, 0..6).await?;
+        sleep(20 * SECOND).await;
+        let write = async |writer: u16| {
+            let mut acknowledged = Vec::new();
+            for key in (0..20).map(|key| format!("{writer}:{key}")) {
+                let put = fleet.client(writer % US).put(key.clone(), vec![7; VALUE_LEN]).w(1).await;
+                acknowledged.extend(put.map(|_| key));
+            }
+            acknowledged
+        };
+        let acknowledged = join_all((0..16).map(write)).await.concat();
+        assert!(acknowledged.len() >= 20, "{acknowledged:?}");
+        sleep(120 * SECOND).await;
+        for key in acknowledged {
+            assert!(fleet.client(US).get(key.clone()).await?.value()?.is_some(), "us lacks {key}");
         }
         Ok(())
     })
