@@ -87,7 +87,9 @@ impl<S: Socket> Client<S> {
         let left = deadline.saturating_duration_since(Instant::now());
         // If all owners are silent, a stand-in still needs its share of the time.
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
-        let silence = self.silence(left).min(left / shares);
+        // A coordinator that waits for other owners shows a sign of life only when it gets a retransmission.
+        let share = (left / shares).max(self.config().endpoint.retransmit_min.saturating_mul(2));
+        let silence = self.silence(left).min(share);
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
         let overdue = self.overdue(&snapshot, task.kind);
         let servers = if snapshot.ring.has_datacenters() {

@@ -79,9 +79,19 @@ impl Snapshot {
         candidates.extend(others.iter().filter(|other| !owners.contains(other)));
         self.nearest_first(&mut candidates[owners.len()..]);
         self.slow_last(&mut candidates, overdue);
-        if self.scoped(chosen).scope == Scope::Local && !is_sloppy {
+        if self.scoped(chosen).scope != Scope::Local {
+            return candidates;
+        }
+        let is_far = |server: &ServerIndex| !self.is_at_home(*server) && !owners.contains(server);
+        if !is_sloppy {
             // A far server could only forward the request to the same slow owners.
-            candidates.sort_by_key(|&server| !self.is_at_home(server) && !owners.contains(&server));
+            candidates.sort_by_key(is_far);
+        } else if let Some(far) = candidates.iter().position(is_far)
+            && let Some(owner) = candidates.iter().position(|server| owners.contains(server))
+            && far < owner
+        {
+            // If one far server is silent, the link may be cut. A suspected owner is then a better bet than the next.
+            candidates[far + 1..=owner].rotate_right(1);
         }
         candidates
     }

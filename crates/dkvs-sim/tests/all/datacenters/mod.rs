@@ -1,5 +1,6 @@
 //! Two datacenters of three servers, 80 ms apart: 0 to 2 in `eu`, and 3 to 5 in `us`.
 
+mod failover;
 mod membership;
 mod redis;
 mod replication;
