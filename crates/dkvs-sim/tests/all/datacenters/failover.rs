@@ -9,7 +9,7 @@ use dkvs::{Client, ClientConfig, EndpointConfig, Error, Scope};
 use dkvs_sim::fleet::{Fleet, name, run_in};
 use dkvs_testkit::network::{Link, Port};
 
-use super::{EU, FAR, US, is_near, load, timed};
+use super::{EU, FAR, SECOND, US, is_near, load, timed};
 
 /// `us` has more servers than one request can try.
 const SITES: [&str; 8] = ["eu", "eu", "eu", "us", "us", "us", "us", "us"];
@@ -61,7 +61,7 @@ fn a_sloppy_put_returns_to_a_suspected_owner_if_a_far_server_is_silent() -> Resu
     run_in(&SITES, SERVERS, async |fleet| {
         let client = client(fleet).await?;
         link_client(fleet, EU..US, Link::Cut);
-        client.put("key", "far").sloppy(true).await?;
+        client.put("key", "far").sloppy(true).timeout(10 * SECOND).await?;
         link_client(fleet, EU..US, Link::Far(Duration::ZERO));
         cut(fleet);
         let put = client.put("key", "near").sloppy(true).await?;

@@ -160,7 +160,7 @@ fn expired_bytes_are_dropped_only_with_a_far_witness() -> Result<()> {
 fn an_overloaded_coordinator_keeps_a_hint_of_every_write_that_it_acknowledges() -> Result<()> {
     run(async |fleet| {
         fleet.tune = |config| {
-            (config.background_bytes_max, config.change_bytes_max) = (0, 4 * VALUE_LEN);
+            (config.background_bytes_max, config.change_bytes_max) = (0, VALUE_LEN);
             config.repair_interval = Duration::ZERO;
         };
         restart(fleet, 0..6).await?;
@@ -168,7 +168,7 @@ fn an_overloaded_coordinator_keeps_a_hint_of_every_write_that_it_acknowledges() 
         let write = async |writer: u16| {
             let mut acknowledged = Vec::new();
             for key in (0..20).map(|key| format!("{writer}:{key}")) {
-                let put = fleet.client(writer % US).put(key.clone(), vec![7; VALUE_LEN]).w(1).await;
+                let put = fleet.client(writer % US).put(key.clone(), vec![7; VALUE_LEN]).await;
                 acknowledged.extend(put.map(|_| key));
             }
             acknowledged
