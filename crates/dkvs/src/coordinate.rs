@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::quorum::route::{End, Route, RouteReply};
+use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, CallOptions, Extension, Socket};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
@@ -17,6 +18,9 @@ use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::failover::{Attempt, Attempts, Operation};
 use crate::progress::OVERLOAD_PAUSE;
 use crate::snapshot::{Chosen, Snapshot, Terms};
+
+/// How late the transport's timer may send a retransmission.
+const TIMER_SLACK: Duration = Duration::from_millis(20);
 
 /// An operation for a coordinator.
 #[derive(Clone, Copy)]
@@ -87,9 +91,13 @@ impl<S: Socket> Client<S> {
         let left = deadline.saturating_duration_since(Instant::now());
         // If all owners are silent, a stand-in still needs its share of the time.
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
-        // A coordinator that waits for other owners shows a sign of life only when it gets a retransmission.
-        let share = (left / shares).max(self.config().endpoint.retransmit_min.saturating_mul(2));
-        let silence = self.silence(left).min(share);
+        let mut silence = self.silence(left).min(left / shares);
+        if snapshot.ring.datacenters().len() > 1 && snapshot.scoped(task.chosen).scope != Scope::Local {
+            // While a coordinator waits for far owners, only a retransmission draws a sign of life from it.
+            let config = self.config();
+            let asked_again = config.endpoint.retransmit_min.saturating_mul(2).saturating_add(TIMER_SLACK);
+            silence = silence.max(asked_again.min(config.silence_max));
+        }
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
         let overdue = self.overdue(&snapshot, task.kind);
         let servers = if snapshot.ring.has_datacenters() {

@@ -46,9 +46,9 @@ fn a_coordinator_that_waits_for_the_other_side_is_not_taken_for_silent() -> Resu
     run_in(&SITES, SERVERS, async |fleet| {
         let client = client(fleet).await?;
         cut(fleet);
-        for _ in 0..5 {
+        for timeout in [100, 160, 200, 300].map(Duration::from_millis) {
             let put = client.put("key", "v").scope(Scope::Global).sloppy(true);
-            let put = put.timeout(Duration::from_millis(160)).await;
+            let put = put.timeout(timeout).await;
             assert!(matches!(&put, Err(Error::Unknown(report)) if report.needed == 4), "{put:?}");
             assert!(is_near(timed(client.put("key", "v").sloppy(true)).await?));
         }
