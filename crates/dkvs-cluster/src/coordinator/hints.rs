@@ -61,7 +61,9 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
             match error {
                 ReplicaError::Refused(Refusal::Overloaded) if !self.stopping.is_cancelled() => {}
                 ReplicaError::Storage(StoreError::Io { .. }) if tries < HINT_TRIES => tries += 1,
-                error => return self.not_kept(missed, owner, &error),
+                ReplicaError::Refused(_) | ReplicaError::Storage(_) | ReplicaError::Damaged => {
+                    return self.not_kept(missed, owner, &error);
+                }
             }
             sleep(RETRY_SOON).await;
         }
