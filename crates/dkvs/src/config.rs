@@ -21,6 +21,8 @@ pub struct ClientConfig {
     pub timeout: Duration,
     /// The client fails over to the next server after this much silence, or a quarter of the timeout if that is less. A
     /// server must begin a put within this time, so raise it if the network's round trip takes nearly as long.
+    ///
+    /// A coordinator that waits for other datacenters gets more than that quarter, if one retransmission needs it.
     pub silence_max: Duration,
     /// The maximum of writes in flight, and separately of reads. Further operations queue in the client for up to half
     /// their timeout, and then fail without any effect. The client sends fewer while servers report that they are busy.
