@@ -156,29 +156,57 @@ fn expired_bytes_are_dropped_only_with_a_far_witness() -> Result<()> {
     })
 }
 
+/// Restarts the servers with room for one uncommitted value, and with neither background work nor anti-entropy.
+async fn shrink_budgets(fleet: &mut Fleet) -> Result<()> {
+    fleet.tune = |config| {
+        (config.background_bytes_max, config.change_bytes_max) = (0, VALUE_LEN);
+        config.repair_interval = Duration::ZERO;
+    };
+    restart(fleet, 0..6).await?;
+    sleep(20 * SECOND).await;
+    Ok(())
+}
+
+/// Runs 16 writers at once. `put` tells whether a writer's key was acknowledged, and `us` must get each such key.
+async fn assert_burst_reaches_us(fleet: &Fleet, put: impl AsyncFn(u16, String) -> bool) -> Result<()> {
+    let write = async |writer: u16| {
+        let mut acknowledged = Vec::new();
+        for key in (0..20).map(|key| format!("{writer}:{key}")) {
+            acknowledged.extend(put(writer, key.clone()).await.then_some(key));
+        }
+        acknowledged
+    };
+    let acknowledged = join_all((0..16).map(write)).await.concat();
+    assert!(acknowledged.len() >= 20, "{acknowledged:?}");
+    sleep(120 * SECOND).await;
+    for key in acknowledged {
+        assert!(fleet.client(US).get(key.clone()).await?.value()?.is_some(), "us lacks {key}");
+    }
+    Ok(())
+}
+
 #[test]
 fn an_overloaded_coordinator_keeps_a_hint_of_every_write_that_it_acknowledges() -> Result<()> {
     run(async |fleet| {
-        fleet.tune = |config| {
-            (config.background_bytes_max, config.change_bytes_max) = (0, VALUE_LEN);
-            config.repair_interval = Duration::ZERO;
-        };
-        restart(fleet, 0..6).await?;
-        sleep(20 * SECOND).await;
-        let write = async |writer: u16| {
-            let mut acknowledged = Vec::new();
-            for key in (0..20).map(|key| format!("{writer}:{key}")) {
-                let put = fleet.client(writer % US).put(key.clone(), vec![7; VALUE_LEN]).await;
-                acknowledged.extend(put.map(|_| key));
-            }
-            acknowledged
-        };
-        let acknowledged = join_all((0..16).map(write)).await.concat();
-        assert!(acknowledged.len() >= 20, "{acknowledged:?}");
-        sleep(120 * SECOND).await;
-        for key in acknowledged {
-            assert!(fleet.client(US).get(key.clone()).await?.value()?.is_some(), "us lacks {key}");
+        shrink_budgets(fleet).await?;
+        let put = async |writer, key| fleet.client(writer % US).put(key, vec![7; VALUE_LEN]).await.is_ok();
+        assert_burst_reaches_us(fleet, put).await
+    })
+}
+
+#[test]
+fn an_overloaded_far_stand_in_gives_every_acknowledged_write_to_its_own_datacenter() -> Result<()> {
+    run(async |fleet| {
+        shrink_budgets(fleet).await?;
+        fleet.client(US + 1).set_datacenter("eu").await?;
+        for server in EU..US {
+            fleet.kill(server).await;
         }
-        Ok(())
+        sleep(10 * SECOND).await;
+        let client = fleet.client(US + 1);
+        let put = async |_, key| {
+            client.put(key, vec![7; VALUE_LEN]).sloppy(true).timeout(10 * SECOND).await.is_ok()
+        };
+        assert_burst_reaches_us(fleet, put).await
     })
 }
