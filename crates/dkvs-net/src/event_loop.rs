@@ -34,7 +34,7 @@ use crate::udp::datagrams::{Datagrams, Leaving, Requests, Taken};
 use crate::udp::path_mtu::exceeds_mtu;
 
 /// Interval between checks of the calls in flight. Timeouts and retransmissions are late by up to this.
-const TIMER_INTERVAL: Duration = Duration::from_millis(20);
+pub const TIMER_INTERVAL: Duration = Duration::from_millis(20);
 
 /// That check waits up to this long for the socket to drain, because the answers may be among its datagrams.
 const TIMER_LATE_MAX: Duration = Duration::from_millis(100);

@@ -68,7 +68,7 @@ pub use config::{EndpointConfig, KeyLimits};
 pub use counters::Counters;
 pub use dkvs_auth::{Credential, Keys, Role, Secrets};
 pub use dkvs_metrics::Level;
-pub use event_loop::others_first;
+pub use event_loop::{TIMER_INTERVAL, others_first};
 pub use link::local::LocalServer;
 pub use packer::{Capacity, Packed, Packer};
 pub use port::{Bound, Port, resolve};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Extension, Socket};
+use dkvs_net::{Answered, CallError, CallOptions, Extension, Socket, TIMER_INTERVAL};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep};
@@ -18,9 +18,6 @@ use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::failover::{Attempt, Attempts, Operation};
 use crate::progress::OVERLOAD_PAUSE;
 use crate::snapshot::{Chosen, Snapshot, Terms};
-
-/// How late the transport's timer may send a retransmission.
-const TIMER_SLACK: Duration = Duration::from_millis(20);
 
 /// An operation for a coordinator.
 #[derive(Clone, Copy)]
@@ -95,7 +92,7 @@ impl<S: Socket> Client<S> {
         if snapshot.ring.datacenters().len() > 1 && snapshot.scoped(task.chosen).scope != Scope::Local {
             // While a coordinator waits for far owners, only a retransmission draws a sign of life from it.
             let config = self.config();
-            let asked_again = config.endpoint.retransmit_min.saturating_mul(2).saturating_add(TIMER_SLACK);
+            let asked_again = config.endpoint.retransmit_min.saturating_mul(2).saturating_add(TIMER_INTERVAL);
             silence = silence.max(asked_again.min(config.silence_max));
         }
         let local = if task.prefers_local { self.local_servers(&snapshot) } else { Default::default() };
