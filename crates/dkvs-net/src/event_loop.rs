@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
+use crate::dyn_socket::{DynSocket, DynStream};
 use crate::lock;
 use crate::seal::stream::SealedStream;
 use crate::socket::Socket;
@@ -49,13 +50,13 @@ const TICK_MAX: Duration = Duration::from_millis(1);
 const BUFFERS_MAX: usize = 128;
 
 /// The state of a port, shared by all its handles.
-pub(crate) struct Shared<S: Socket> {
-    pub(crate) socket: S,
+pub(crate) struct Shared {
+    pub(crate) socket: DynSocket,
     pub(crate) config: EndpointConfig,
     pub(crate) counters: Arc<Counters>,
     pub(crate) datagrams: Mutex<Datagrams>,
     pub(crate) stream_permits: StreamPermits,
-    pub(crate) idle_streams: IdleStreams<SealedStream<S::Stream>>,
+    pub(crate) idle_streams: IdleStreams<SealedStream<DynStream>>,
     /// Limits the answers that are being read from TCP connections.
     pub(crate) answer_bytes: Budget,
     /// Not a `watch`, which wakes waiters in random order and would make simulations irreproducible.
@@ -66,7 +67,7 @@ pub(crate) struct Shared<S: Socket> {
     pub(crate) runtime: Handle,
 }
 
-impl<S: Socket> Shared<S> {
+impl Shared {
     /// Runs `work` under the lock. Then wakes the callers whose calls ended, and the event loop if it has to send.
     pub(crate) fn with<A>(&self, work: impl FnOnce(&mut Datagrams) -> A) -> A {
         let (done, woken, idle) = {
@@ -272,9 +273,9 @@ impl<S: Socket> Shared<S> {
 }
 
 /// Closes the port when the event loop ends, because no other task receives answers or enforces deadlines.
-struct Closing<'a, S: Socket>(&'a Shared<S>);
+struct Closing<'a>(&'a Shared);
 
-impl<S: Socket> Drop for Closing<'_, S> {
+impl Drop for Closing<'_> {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -33,6 +33,8 @@ pub mod config;
 
 pub mod socket;
 
+mod dyn_socket;
+
 pub mod rpc;
 
 mod packer;
@@ -68,6 +70,7 @@ pub use config::{EndpointConfig, KeyLimits};
 pub use counters::Counters;
 pub use dkvs_auth::{Credential, Keys, Role, Secrets};
 pub use dkvs_metrics::Level;
+pub use dyn_socket::DynSocket;
 pub use event_loop::{TIMER_INTERVAL, others_first};
 pub use link::local::LocalServer;
 pub use packer::{Capacity, Packed, Packer};

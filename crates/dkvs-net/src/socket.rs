@@ -1,7 +1,8 @@
 //! The transport's interface to the network: UDP and TCP on one port number.
 //!
-//! The transport is generic over [`Socket`], so the same code runs on real sockets, under fault injection, and in the
-//! simulator.
+//! The transport takes any [`Socket`], so the same code runs on real sockets, under fault injection, and in the
+//! simulator. It keeps it as a [`DynSocket`](crate::DynSocket): the parameter of a public type only names the socket
+//! that it was made with.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,6 @@
 //! The handle to one port: its calls and its event loop.
 
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
+use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
 use crate::lock;
 use crate::packer::Capacity;
@@ -26,14 +28,15 @@ use crate::udp::datagrams::Datagrams;
 use crate::udp::outbox::Outbox;
 
 /// One port. Clones share it; it closes when the last is dropped, or by [`Endpoint::abort`].
-pub struct Endpoint<S: Socket> {
-    pub(crate) shared: Arc<Shared<S>>,
-    _open: Arc<Open<S>>,
+pub struct Endpoint<S: Socket = DynSocket> {
+    pub(crate) shared: Arc<Shared>,
+    _open: Arc<Open>,
+    socket: PhantomData<fn() -> S>,
 }
 
 impl<S: Socket> Clone for Endpoint<S> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), _open: self._open.clone() }
+        Self { shared: self.shared.clone(), _open: self._open.clone(), socket: PhantomData }
     }
 }
 
@@ -44,9 +47,9 @@ impl<S: Socket> std::fmt::Debug for Endpoint<S> {
 }
 
 /// Closes the port when the last endpoint is dropped.
-struct Open<S: Socket>(Arc<Shared<S>>);
+struct Open(Arc<Shared>);
 
-impl<S: Socket> Drop for Open<S> {
+impl Drop for Open {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -58,47 +61,12 @@ impl<S: Socket> Endpoint<S> {
     ///
     /// Must be called within a Tokio runtime.
     pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {
-        let endpoint = Self::new(socket, config, seed, None);
-        let shared = endpoint.shared.clone();
-        tokio::spawn(async move {
-            // A client-only port serves no requests.
-            shared.run_event_loop(|_, _| Counters::count(&shared.counters.junk), |_, _| false).await;
-        });
-        endpoint
+        Endpoint::for_calls(DynSocket::new(socket), config, seed).retype()
     }
 
-    /// Leaves running the event loop to the caller. A [server](crate::rpc::server) passes the `clock` for its leases.
-    pub(crate) fn new(socket: S, config: EndpointConfig, seed: u64, clock: Option<ExpiryClock>) -> Self {
-        let mut random = StdRng::seed_from_u64(seed);
-        let session = random.next_u64();
-        let channels = |random| Channels::new(config.keys.clone(), session, clock, random, Instant::now());
-        let channels = if config.is_simulated {
-            channels(StdRng::seed_from_u64(random.next_u64())).simulated()
-        } else {
-            // A seed of 64 bits is too short for keys.
-            channels(rand::make_rng())
-        };
-        let datagrams = Datagrams {
-            channels,
-            peers: Peers::new(random.next_u64() >> 2, &config, random.next_u64()),
-            outbox: Outbox::new(config.datagram_len_max),
-            has_queued: false,
-            idle: None,
-            is_timed: false,
-        };
-        let shared = Arc::new(Shared {
-            datagrams: Mutex::new(datagrams),
-            counters: Arc::default(),
-            stream_permits: StreamPermits::new(&config),
-            idle_streams: IdleStreams::default(),
-            answer_bytes: Budget::new(config.stream_bytes_max.max(1)),
-            closed: CancellationToken::new(),
-            local: std::sync::OnceLock::new(),
-            runtime: Handle::current(),
-            socket,
-            config,
-        });
-        Self { _open: Arc::new(Open(shared.clone())), shared }
+    /// The same endpoint, as one of another type of socket.
+    pub(crate) fn retype<T: Socket>(self) -> Endpoint<T> {
+        Endpoint { shared: self.shared, _open: self._open, socket: PhantomData }
     }
 
     /// The address of the port.
@@ -166,5 +134,56 @@ impl<S: Socket> Endpoint<S> {
     /// Stops at once: nothing more is sent or received, and calls end.
     pub fn abort(&self) {
         self.shared.abort();
+    }
+}
+
+impl Endpoint {
+    fn for_calls(socket: DynSocket, config: EndpointConfig, seed: u64) -> Self {
+        let endpoint = Self::new(socket, config, seed, None);
+        let shared = endpoint.shared.clone();
+        tokio::spawn(async move {
+            // A client-only port serves no requests.
+            shared.run_event_loop(|_, _| Counters::count(&shared.counters.junk), |_, _| false).await;
+        });
+        endpoint
+    }
+
+    /// Leaves running the event loop to the caller. A [server](crate::rpc::server) passes the `clock` for its leases.
+    pub(crate) fn new(
+        socket: DynSocket,
+        config: EndpointConfig,
+        seed: u64,
+        clock: Option<ExpiryClock>,
+    ) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let session = random.next_u64();
+        let channels = |random| Channels::new(config.keys.clone(), session, clock, random, Instant::now());
+        let channels = if config.is_simulated {
+            channels(StdRng::seed_from_u64(random.next_u64())).simulated()
+        } else {
+            // A seed of 64 bits is too short for keys.
+            channels(rand::make_rng())
+        };
+        let datagrams = Datagrams {
+            channels,
+            peers: Peers::new(random.next_u64() >> 2, &config, random.next_u64()),
+            outbox: Outbox::new(config.datagram_len_max),
+            has_queued: false,
+            idle: None,
+            is_timed: false,
+        };
+        let shared = Arc::new(Shared {
+            datagrams: Mutex::new(datagrams),
+            counters: Arc::default(),
+            stream_permits: StreamPermits::new(&config),
+            idle_streams: IdleStreams::default(),
+            answer_bytes: Budget::new(config.stream_bytes_max.max(1)),
+            closed: CancellationToken::new(),
+            local: std::sync::OnceLock::new(),
+            runtime: Handle::current(),
+            socket,
+            config,
+        });
+        Self { _open: Arc::new(Open(shared.clone())), shared, socket: PhantomData }
     }
 }

@@ -22,6 +22,7 @@ pub(crate) mod tcp;
 
 use std::borrow::Cow;
 use std::io;
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use self::call::{End, Ended, Heard, Lane};
 pub use self::error::CallError;
 pub use self::options::{CallOptions, Extension};
 use self::tcp::OnStream;
+use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
 use crate::link::local::Said;
 use crate::rpc::endpoint::Endpoint;
@@ -124,12 +126,12 @@ impl<S: Socket> Endpoint<S> {
 
     /// As [`Endpoint::call`], but also reports backpressure and whether the request may have been executed before.
     pub fn ask(&self, to: SocketAddr, request: &Request, options: CallOptions) -> Calling<S> {
-        self.begin(to, self.question(to, Cow::Borrowed(request), options))
+        self.begin(to, self.shared.question(to, Cow::Borrowed(request), options))
     }
 
     /// As [`Endpoint::ask`]. It saves a clone of a request that is long, or goes to a server of this process.
     pub fn ask_owned(&self, to: SocketAddr, request: Request, options: CallOptions) -> Calling<S> {
-        self.begin(to, self.question(to, Cow::Owned(request), options))
+        self.begin(to, self.shared.question(to, Cow::Owned(request), options))
     }
 
     #[doc(hidden)]
@@ -150,11 +152,33 @@ impl<S: Socket> Endpoint<S> {
         self.begin(to, question)
     }
 
+    /// Calls `to` by TCP, for a request whose answer is known to be long.
+    ///
+    /// # Errors
+    /// As [`Endpoint::call`].
+    pub async fn call_by_stream(
+        &self,
+        to: SocketAddr,
+        request: &Request,
+        options: CallOptions,
+    ) -> Result<Answer, CallError> {
+        let question =
+            Question { wants_stream: true, ..self.shared.question(to, Cow::Borrowed(request), options) };
+        self.begin(to, question).await.map(|answered| answered.answer)
+    }
+
+    fn begin(&self, to: SocketAddr, question: Question) -> Calling<S> {
+        let call = InFlight { shared: self.shared.clone(), to, id: None };
+        Calling { question, stage: Stage::Short(call), socket: PhantomData }
+    }
+}
+
+impl Shared {
     fn question(&self, to: SocketAddr, request: Cow<'_, Request>, options: CallOptions) -> Question {
         let (kind, is_idempotent) = (request.kind(), request.is_idempotent());
-        let is_local = self.shared.local.get().is_some_and(|local| local.contains(&to));
+        let is_local = self.local.get().is_some_and(|local| local.contains(&to));
         let mut short = Vec::with_capacity(if is_local { 0 } else { USUAL_LEN });
-        let body = if !is_local && request.encode_within(&mut short, self.shared.config.datagram_len_max) {
+        let body = if !is_local && request.encode_within(&mut short, self.config.datagram_len_max) {
             Body::Encoded(short.into())
         } else {
             Body::Message { len: request.encoded_len(), request: Arc::new(request.into_owned()) }
@@ -170,25 +194,6 @@ impl<S: Socket> Endpoint<S> {
             failover_after: None,
             extension: None,
         }
-    }
-
-    /// Calls `to` by TCP, for a request whose answer is known to be long.
-    ///
-    /// # Errors
-    /// As [`Endpoint::call`].
-    pub async fn call_by_stream(
-        &self,
-        to: SocketAddr,
-        request: &Request,
-        options: CallOptions,
-    ) -> Result<Answer, CallError> {
-        let question = Question { wants_stream: true, ..self.question(to, Cow::Borrowed(request), options) };
-        self.begin(to, question).await.map(|answered| answered.answer)
-    }
-
-    fn begin(&self, to: SocketAddr, question: Question) -> Calling<S> {
-        let call = InFlight { shared: self.shared.clone(), to, id: None };
-        Calling { question, stage: Stage::Short(call) }
     }
 }
 
@@ -250,13 +255,14 @@ impl Body {
 ///
 /// Most calls take one datagram each way, so this future holds only that state. The slow path is boxed.
 #[must_use = "a call begins when it is awaited"]
-pub struct Calling<S: Socket> {
+pub struct Calling<S: Socket = DynSocket> {
     question: Question,
-    stage: Stage<S>,
+    stage: Stage,
+    socket: PhantomData<fn() -> S>,
 }
 
-enum Stage<S: Socket> {
-    Short(InFlight<S>),
+enum Stage {
+    Short(InFlight),
     Long(BoxFuture<'static, Result<Answered, CallError>>),
 }
 
@@ -308,10 +314,16 @@ impl<S: Socket> Future for Calling<S> {
     type Output = Result<Answered, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { question, stage } = &mut *self;
-        let call = match stage {
-            Stage::Short(call) => call,
-            Stage::Long(rest) => return rest.as_mut().poll(cx),
+        let Self { question, stage, .. } = &mut *self;
+        stage.poll(question, cx)
+    }
+}
+
+impl Stage {
+    fn poll(&mut self, question: &Question, cx: &mut Context<'_>) -> Poll<Result<Answered, CallError>> {
+        let call = match self {
+            Self::Short(call) => call,
+            Self::Long(rest) => return rest.as_mut().poll(cx),
         };
         if call.id.is_none() {
             if question.body.len() > BODY_LEN_MAX {
@@ -330,20 +342,20 @@ impl<S: Socket> Future for Calling<S> {
         }
         let idle = InFlight { shared: call.shared.clone(), to: call.to, id: None };
         let begun = std::mem::replace(call, idle);
-        *stage = Stage::Long(Box::pin(begun.go_on(ended, question.clone())));
-        self.poll(cx)
+        *self = Self::Long(Box::pin(begun.go_on(ended, question.clone())));
+        self.poll(question, cx)
     }
 }
 
 /// A handle to a call in flight, which is removed on drop. As a future, it completes when the call ends.
-pub(crate) struct InFlight<S: Socket> {
-    pub(crate) shared: Arc<Shared<S>>,
+pub(crate) struct InFlight {
+    pub(crate) shared: Arc<Shared>,
     pub(crate) to: SocketAddr,
     /// `None` before the call begins, and after its answer.
     pub(crate) id: Option<u64>,
 }
 
-impl<S: Socket> Future for InFlight<S> {
+impl Future for InFlight {
     type Output = Ended;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
@@ -356,13 +368,13 @@ impl<S: Socket> Future for InFlight<S> {
     }
 }
 
-impl<S: Socket> Drop for InFlight<S> {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.forget();
     }
 }
 
-impl<S: Socket> InFlight<S> {
+impl InFlight {
     /// Sends the request or its announcement. Returns false if too many calls are in flight.
     fn begin(&mut self, question: &Question, waker: Option<&Waker>) -> bool {
         let begin = |Datagrams { peers, channels, outbox, .. }: &mut _| {

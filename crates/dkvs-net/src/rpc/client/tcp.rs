@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Answered, CallError, Copies, InFlight, Question, read_answer};
+use crate::dyn_socket::DynStream;
 use crate::event_loop::Shared;
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
@@ -54,7 +55,7 @@ enum Exchanged {
     Overloaded,
 }
 
-impl<S: Socket> InFlight<S> {
+impl InFlight {
     /// Runs the exchange in a task on the port's runtime.
     pub(super) async fn ask_by_stream(
         &self,
@@ -94,7 +95,7 @@ impl<S: Socket> InFlight<S> {
     }
 }
 
-impl<S: Socket> Shared<S> {
+impl Shared {
     /// Waits for the end of a call's time, with all its extensions.
     async fn until_deadline(&self, to: SocketAddr, id: u64, question: &Question) {
         if question.extension.is_none() {
@@ -222,7 +223,7 @@ impl<S: Socket> Shared<S> {
         });
     }
 
-    pub(super) async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<S::Stream> {
+    pub(super) async fn connect(&self, to: SocketAddr, deadline: Instant) -> io::Result<DynStream> {
         // The server has just answered by UDP, so a slow connect means a firewall. Leave time for another server.
         let connected = timeout_at(halfway(deadline), self.socket.connect(to)).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
@@ -232,7 +233,7 @@ impl<S: Socket> Shared<S> {
     async fn exchange(
         &self,
         to: SocketAddr,
-        stream: &mut SealedStream<S::Stream>,
+        stream: &mut SealedStream<DynStream>,
         way: ChannelInfo,
         frame: &Frame<'_>,
         copies: &mut Copies,

@@ -40,6 +40,7 @@ use self::sessions::{Admission, Sessions};
 use crate::admission::AdmissionQueue;
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
+use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
 use crate::link::local::{LocalCaller, LocalServer};
 use crate::rpc::endpoint::Endpoint;
@@ -102,12 +103,12 @@ struct Taken {
 pub struct Server<S: Socket, V> {
     endpoint: Endpoint<S>,
     service: Rc<V>,
-    serving: Rc<Serving<S>>,
+    serving: Rc<Serving>,
 }
 
 /// The state of a server that its requests share.
-struct Serving<S: Socket> {
-    shared: Arc<Shared<S>>,
+struct Serving {
+    shared: Arc<Shared>,
     sessions: RefCell<Sessions>,
     queue: RefCell<AdmissionQueue<(Arrived, Responder)>>,
     clock: ExpiryClock,
@@ -148,7 +149,7 @@ impl<S: Socket, V: Service> Server<S, V> {
     ) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let clock = ExpiryClock::new(random.next_u64());
-        let endpoint = Endpoint::new(socket, config, random.next_u64(), Some(clock));
+        let endpoint = Endpoint::new(DynSocket::new(socket), config, random.next_u64(), Some(clock)).retype();
         let config = &endpoint.shared.config;
         let (local, callers) = mpsc::unbounded_channel();
         let serving = Serving {
@@ -249,15 +250,15 @@ impl<S: Socket, V: Service> Server<S, V> {
 }
 
 /// Clears the admission queue when the event loop ends. Its requests would keep the server's state and port alive.
-struct Clearing<'a, S: Socket>(&'a Serving<S>);
+struct Clearing<'a>(&'a Serving);
 
-impl<S: Socket> Drop for Clearing<'_, S> {
+impl Drop for Clearing<'_> {
     fn drop(&mut self) {
         self.0.queue.replace(AdmissionQueue::new());
     }
 }
 
-impl<S: Socket> Serving<S> {
+impl Serving {
     fn received<V: Service>(self: &Rc<Self>, now: Instant, requests: &Requests<'_>, service: &Rc<V>) {
         let Requests { from, sender, oldest, frames } = requests;
         self.sessions.borrow_mut().seen(sender.session, *oldest, now);

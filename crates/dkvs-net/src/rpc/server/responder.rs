@@ -15,7 +15,6 @@ use super::Serving;
 use super::inbound::{Inbound, OnLink};
 use crate::counters::Counters;
 use crate::link::local::{Reply, Said};
-use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
 use crate::udp::outbox::Pushed;
 
@@ -162,7 +161,7 @@ impl Caller {
     }
 }
 
-impl<S: Socket> Serving<S> {
+impl Serving {
     /// Whether the receiver of such an answer should slow down.
     fn is_busy(&self, answer: Kind) -> bool {
         let is_busy = self.queue.borrow().is_busy()
@@ -227,7 +226,7 @@ impl<S: Socket> Serving<S> {
     }
 }
 
-impl<S: Socket> Answering for Serving<S> {
+impl Answering for Serving {
     fn answer(&self, id: u64, answer: Cow<'_, Answer>, caller: Caller) {
         match caller {
             Caller::Datagram(to, link) => {

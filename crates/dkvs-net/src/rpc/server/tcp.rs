@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::responder::{Answering, Caller};
 use super::{Service, Serving};
 use crate::counters::Counters;
+use crate::dyn_socket::DynStream;
 use crate::event_loop::others_first;
 use crate::link::wire::{LINK_INDEX, Wire};
 use crate::rpc::client::tcp::WORKING_PAUSE;
@@ -32,7 +33,7 @@ use crate::udp::datagrams::Datagrams;
 const SHORT_ANSWER_LEN: usize = 1 << 20;
 
 /// Serves connections until the port is closed.
-pub(super) async fn accept<S: Socket, V: Service>(serving: Rc<Serving<S>>, service: Rc<V>) {
+pub(super) async fn accept<V: Service>(serving: Rc<Serving>, service: Rc<V>) {
     let closed = serving.shared.closed.clone();
     loop {
         let accepted = tokio::select! {
@@ -70,27 +71,27 @@ pub(super) async fn accept<S: Socket, V: Service>(serving: Rc<Serving<S>>, servi
 }
 
 /// A request whose answer is not yet written. A graceful shutdown waits for it.
-struct Unanswered<'a, S: Socket>(&'a Serving<S>);
+struct Unanswered<'a>(&'a Serving);
 
-impl<'a, S: Socket> Unanswered<'a, S> {
-    fn begin(serving: &'a Serving<S>) -> Self {
+impl<'a> Unanswered<'a> {
+    fn begin(serving: &'a Serving) -> Self {
         serving.begun();
         serving.on_streams.set(serving.on_streams.get() + 1);
         Self(serving)
     }
 }
 
-impl<S: Socket> Drop for Unanswered<'_, S> {
+impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         self.0.on_streams.set(self.0.on_streams.get() - 1);
         self.0.served();
     }
 }
 
-impl<S: Socket> Serving<S> {
+impl Serving {
     async fn serve_stream<V: Service>(
         self: &Rc<Self>,
-        mut stream: S::Stream,
+        mut stream: DynStream,
         place: StreamPlace,
         from: SocketAddr,
         service: &Rc<V>,
@@ -119,7 +120,7 @@ impl<S: Socket> Serving<S> {
 
     async fn serve_requests<V: Service>(
         self: &Rc<Self>,
-        mut stream: SealedStream<S::Stream>,
+        mut stream: SealedStream<DynStream>,
         place: &StreamPlace,
         sender: Sender,
         from: SocketAddr,
@@ -164,7 +165,7 @@ impl<S: Socket> Serving<S> {
     /// Reads a request's body. If the budget runs out, reads and discards the rest, and returns `None`.
     async fn read_body(
         &self,
-        stream: &mut SealedStream<S::Stream>,
+        stream: &mut SealedStream<DynStream>,
         place: &StreamPlace,
         head: &Head,
         permit: &mut Permit,

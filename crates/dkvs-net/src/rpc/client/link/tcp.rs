@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Gone, Leaving, LinkId};
 use crate::config::KeyLimits;
+use crate::dyn_socket::DynStream;
 use crate::event_loop::{Shared, others_first};
 use crate::link::local::{Reply, Said};
 use crate::link::wire::{LINK_INDEX, Wire};
@@ -34,13 +35,13 @@ const RETIRED_LOOK: Duration = Duration::from_millis(2);
 /// the answers to pings, and these must not keep its link open.
 const PROGRESS_LEN_MIN: usize = 512;
 
-struct Task<'a, S: Socket> {
-    shared: &'a Shared<S>,
+struct Task<'a> {
+    shared: &'a Shared,
     id: LinkId,
     session: u64,
     /// The latest estimate of the server's clock.
     clock: KnownClock,
-    wire: Wire<S::Stream>,
+    wire: Wire<DynStream>,
     is_open: bool,
     /// The length of the incomplete record at the last sign of life.
     heard_len: usize,
@@ -52,7 +53,7 @@ impl From<Gone> for io::Error {
     }
 }
 
-impl<S: Socket> Shared<S> {
+impl Shared {
     /// Notes a long call to a server that accepts links, and opens one in the background if it is time.
     pub(in crate::rpc::client) fn want_link(self: &Arc<Self>, to: SocketAddr) {
         // Links stay for long, so they leave half of the descriptors to other connections.
@@ -109,7 +110,7 @@ impl<S: Socket> Shared<S> {
     }
 }
 
-impl<S: Socket> Task<'_, S> {
+impl Task<'_> {
     /// Carries calls until the link has had so many bytes.
     async fn carry(&mut self, bytes_max: u64) -> io::Result<()> {
         while self.wire.carried < bytes_max {

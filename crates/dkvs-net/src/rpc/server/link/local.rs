@@ -16,9 +16,9 @@ use crate::rpc::server::{Service, Serving, Taken};
 use crate::socket::Socket;
 
 /// Serves callers until the port is closed.
-pub(in crate::rpc::server) async fn accept<S: Socket, V: Service>(
+pub(in crate::rpc::server) async fn accept<V: Service>(
     mut callers: UnboundedReceiver<LocalCaller>,
-    serving: Rc<Serving<S>>,
+    serving: Rc<Serving>,
     service: Rc<V>,
 ) {
     let closed = serving.shared.closed.clone();
@@ -28,7 +28,7 @@ pub(in crate::rpc::server) async fn accept<S: Socket, V: Service>(
     }
 }
 
-async fn serve<S: Socket, V: Service>(caller: LocalCaller, serving: Rc<Serving<S>>, service: Rc<V>) {
+async fn serve<V: Service>(caller: LocalCaller, serving: Rc<Serving>, service: Rc<V>) {
     let LocalCaller { sender, mut requests, replies } = caller;
     let (served, from) =
         (Served::new(sender, true, &serving.links, &*serving), serving.shared.socket.local_addr());

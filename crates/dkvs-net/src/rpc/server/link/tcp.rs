@@ -12,25 +12,25 @@ use dkvs_proto::frame::{Frame, Kind, end_frame, write_head};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::{OnLink, Served};
+use crate::dyn_socket::DynStream;
 use crate::event_loop::others_first;
 use crate::link::local::{Reply, Said};
 use crate::link::wire::Wire;
 use crate::rpc::server::responder::Caller;
 use crate::rpc::server::{Service, Serving};
 use crate::seal::channels::Sender;
-use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPlace};
 use crate::tcp::framing::malformed;
 
 /// A link that is not read cannot answer pings, so it sends an empty record this often.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
-struct Task<'a, S: Socket, V> {
-    serving: &'a Rc<Serving<S>>,
+struct Task<'a, V> {
+    serving: &'a Rc<Serving>,
     service: &'a Rc<V>,
     served: Served<'a>,
     from: SocketAddr,
-    wire: Wire<S::Stream>,
+    wire: Wire<DynStream>,
     is_registered: bool,
     /// Selects the budget that holds up the link.
     kind: Kind,
@@ -39,10 +39,10 @@ struct Task<'a, S: Socket, V> {
     heartbeat: Pin<Box<Sleep>>,
 }
 
-impl<S: Socket> Serving<S> {
+impl Serving {
     pub(in crate::rpc::server) async fn serve_link<V: Service>(
         self: &Rc<Self>,
-        wire: Wire<S::Stream>,
+        wire: Wire<DynStream>,
         place: &StreamPlace,
         sender: Sender,
         from: SocketAddr,
@@ -69,7 +69,7 @@ impl<S: Socket> Serving<S> {
     }
 }
 
-impl<S: Socket, V: Service> Task<'_, S, V> {
+impl<V: Service> Task<'_, V> {
     /// Writes a record, and reads once. Ready if either has made progress.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let was_flushed = self.wire.is_flushed();
