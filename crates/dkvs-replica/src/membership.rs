@@ -21,7 +21,7 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Ring, RingId};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::view::{ViewReport, VoteAnswer};
-use dkvs_storage::{Contents, Store, StoreError};
+use dkvs_storage::{Contents, DynStore, Store, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
@@ -95,7 +95,7 @@ pub enum Seat {
 }
 
 /// One server's membership state.
-pub struct Views<T> {
+pub struct Views<T = DynStore> {
     replica: Rc<Replica<T>>,
     /// The server's name.
     pub name: ServerName,

@@ -1,4 +1,4 @@
-//! Either store behind one type. A server is generic over its store, and a program that names both compiles it twice.
+//! Either of this crate's stores behind one type, for a program whose settings choose between them.
 
 use std::sync::Arc;
 

@@ -35,6 +35,8 @@ mod memory;
 
 mod any;
 
+mod dyn_store;
+
 mod usage;
 
 mod data_dir;
@@ -86,6 +88,7 @@ pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};
 pub use contents::DiskContents;
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, Start, make_private};
 pub use disk_store::{DiskConfig, DiskStore};
+pub use dyn_store::DynStore;
 pub use error::StoreError;
 pub use files::{LOST_AND_FOUND, create_dir, sync_dir};
 pub use legacy::{LegacyLayout, LegacyStore};

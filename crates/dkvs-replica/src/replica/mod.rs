@@ -62,7 +62,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::tombstone_gc::Watches;
 use dkvs_metrics::{Gauge, Level};
 use dkvs_proto::message::Refusal;
-use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Start, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
@@ -212,8 +212,8 @@ struct UnderWay {
     change_bytes: usize,
 }
 
-/// This server's records and hints.
-pub struct Replica<T> {
+/// This server's records and hints. A server always uses a [`DynStore`], so it compiles this type once.
+pub struct Replica<T = DynStore> {
     store: Arc<T>,
     config: ReplicaConfig,
     clock: Rc<Clock>,
