@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::{Answer, Request};
 use futures::future::join_all;
@@ -23,7 +23,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const WITNESSES: usize = 2;
 
 /// The latest time that a witness reports; `None` if none replies. A server without peers trusts its own clock.
-pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
+pub(crate) async fn time(peers: Rc<Peers>) -> Option<WallMs> {
     if peers.others().next().is_none() {
         return Some(WallMs::MAX);
     }
@@ -35,7 +35,7 @@ pub(crate) async fn time<S: Socket>(peers: Rc<Peers<S>>) -> Option<WallMs> {
 
 /// The servers that follow this one in the list, so that each has the same share of questions. Those that are up come
 /// first. The servers of a machine share a clock, so each other machine has only one, if there are others.
-pub(crate) fn candidates<S: Socket>(peers: &Peers<S>) -> Vec<ServerIndex> {
+pub(crate) fn candidates(peers: &Peers) -> Vec<ServerIndex> {
     let mut servers = peers.by_liveness(&Vec::from_iter(peers.successors()));
     if !servers.iter().all(|&server| peers.shares_host(server)) {
         let mut hosts = BTreeSet::from([peers.name(peers.me).host()]);
@@ -45,7 +45,7 @@ pub(crate) fn candidates<S: Socket>(peers: &Peers<S>) -> Vec<ServerIndex> {
 }
 
 /// Uses `Explain`, because its reply carries the clock in every release.
-pub(crate) async fn time_of<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> Option<WallMs> {
+pub(crate) async fn time_of(peers: &Peers, server: ServerIndex) -> Option<WallMs> {
     let address = peers.addresses.current(server).ok()?;
     let request = AdminRequest::Explain { ring: peers.ring.id(), key: Bytes::from_static(b"time") };
     let options = CallOptions::until(Instant::now() + ANSWER_MAX);

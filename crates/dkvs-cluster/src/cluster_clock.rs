@@ -10,7 +10,6 @@ use std::time::Duration;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
 use dkvs_replica::WallClock;
 use futures::future::join_all;
 use tokio::sync::Notify;
@@ -71,7 +70,7 @@ impl ClusterClock {
     ///
     /// After the own clock has jumped, the witnesses are asked again first. Theirs may have jumped too, or this machine
     /// may have been suspended.
-    pub(crate) fn confirmed_time<S: Socket>(&self, peers: &Peers<S>) -> Option<Time> {
+    pub(crate) fn confirmed_time(&self, peers: &Peers) -> Option<Time> {
         let time = self.time();
         let heard = self.heard();
         if !time.is_own() && self.origin().abs_diff(heard.origin) > TOLERANCE_MS {
@@ -87,7 +86,7 @@ impl ClusterClock {
     }
 
     /// Keeps the witnesses' clocks current, until dropped.
-    pub(crate) async fn follow<S: Socket>(self: Arc<Self>, peers: Rc<Peers<S>>, ping_interval: Duration) {
+    pub(crate) async fn follow(self: Arc<Self>, peers: Rc<Peers>, ping_interval: Duration) {
         self.forget_former_members(&peers);
         while peers.others().next().is_some() {
             let origin = self.origin();
@@ -108,13 +107,13 @@ impl ClusterClock {
         }
     }
 
-    fn forget_former_members<S: Socket>(&self, peers: &Peers<S>) {
+    fn forget_former_members(&self, peers: &Peers) {
         let heard = &mut *self.heard();
         heard.clocks.retain(|name| peers.others().any(|other| peers.name(other) == name));
         heard.is_enough &= !heard.clocks.is_empty();
     }
 
-    async fn ask<S: Socket>(&self, peers: &Peers<S>, witness: ServerIndex) {
+    async fn ask(&self, peers: &Peers, witness: ServerIndex) {
         let sent = (self.steady)();
         if let Ok(Some(wall_ms)) = timeout(ANSWER_MAX, time_of(peers, witness)).await {
             if !peers.shares_host(witness) {

@@ -17,9 +17,8 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
-use dkvs_net::Socket;
 use dkvs_replica::{ReplicaError, key_at};
-use dkvs_storage::{Store, StoreError};
+use dkvs_storage::StoreError;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
@@ -30,7 +29,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
+pub(crate) async fn run(owners: Rc<Owners>) {
     let replica = &owners.replica;
     loop {
         if let Err(error) = all(&owners).await {
@@ -46,7 +45,7 @@ pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
     }
 }
 
-async fn all<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>) -> Result<(), StoreError> {
+async fn all(owners: &Rc<Owners>) -> Result<(), StoreError> {
     let mut after = None;
     loop {
         let places = owners.replica.damaged_places(after).await?;
@@ -61,7 +60,7 @@ async fn all<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>) -> Result<(), Store
 }
 
 /// Merges the other owners' records with the local writes made since the corruption.
-async fn one<S: Socket, T: Store>(owners: &Rc<Owners<S, T>>, key: Bytes) -> Result<(), ReplicaError> {
+async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     let Owners { peers, replica, .. } = &**owners;
     let _in_use = replica.in_use().begin(&key);
     let [_, again, _] = replica.damage();

@@ -23,12 +23,10 @@ use dkvs_core::membership::view::Db0;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
-use dkvs_net::Socket;
 use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
-use dkvs_storage::Store;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster_clock::ClusterClock;
@@ -77,10 +75,10 @@ impl Published {
     }
 }
 
-pub(crate) struct Monitor<S: Socket, T> {
-    pub(crate) owners: Rc<Owners<S, T>>,
+pub(crate) struct Monitor {
+    pub(crate) owners: Rc<Owners>,
     pub(crate) config: Rc<ServerConfig>,
-    pub(crate) registers: Rc<Registers<S, T>>,
+    pub(crate) registers: Rc<Registers>,
     pub(crate) published: Arc<Published>,
     pub(crate) cluster_clock: Arc<ClusterClock>,
 }
@@ -107,7 +105,7 @@ struct Facts<'a> {
 }
 
 /// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
-pub(crate) async fn watch<S: Socket, T: Store>(monitor: impl Fn() -> Monitor<S, T>) {
+pub(crate) async fn watch(monitor: impl Fn() -> Monitor) {
     let ticks = async {
         loop {
             monitor().check();
@@ -125,7 +123,7 @@ pub(crate) async fn watch<S: Socket, T: Store>(monitor: impl Fn() -> Monitor<S, 
     tokio::join!(biased; ticks, probes);
 }
 
-impl<S: Socket, T: Store> Monitor<S, T> {
+impl Monitor {
     /// Computes the state, publishes it, and logs a change.
     pub(crate) fn check(&self) -> Health {
         let Owners { peers, replica, clock, .. } = &*self.owners;
@@ -189,7 +187,7 @@ impl<S: Socket, T: Store> Monitor<S, T> {
 }
 
 /// Whether a peer answers pings while two TCP connections fail. A peer that is restarting does not.
-async fn is_tcp_blocked<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> bool {
+async fn is_tcp_blocked(peers: &Peers, server: ServerIndex) -> bool {
     peers.is_up(server)
         && connection_fails(peers, server).await
         && peers.check().is_ok()
@@ -201,7 +199,7 @@ async fn is_tcp_blocked<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> boo
 }
 
 /// Whether a connection fails the way it would at a firewall. Running out of descriptors or ports does not count.
-async fn connection_fails<S: Socket>(peers: &Peers<S>, server: ServerIndex) -> bool {
+async fn connection_fails(peers: &Peers, server: ServerIndex) -> bool {
     let Ok(address) = peers.addresses.current(server) else { return false };
     let Ok(connected) = timeout(CONNECT_TIME_MAX, peers.endpoint.probe_tcp(address)).await else {
         return true;

@@ -20,13 +20,11 @@ use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::hint_receivers;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
 use dkvs_replica::{Hint, ReplicaError, Target, Terms};
-use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
@@ -49,7 +47,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Delivers the hints whose targets have left the ring, until dropped.
-pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>) {
+pub(crate) async fn run_for_absent(owners: Rc<Owners>) {
     let Owners { peers, replica, .. } = &*owners;
     let members: Vec<Target> = peers.others().map(|server| peers.target(server)).collect();
     let mut in_flight_max = IN_FLIGHT_MAX;
@@ -64,7 +62,7 @@ pub(crate) async fn run_for_absent<S: Socket, T: Store>(owners: Rc<Owners<S, T>>
 }
 
 /// Delivers one peer's hints whenever it is up, until dropped.
-pub(crate) async fn run<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, server: ServerIndex) {
+pub(crate) async fn run(owners: Rc<Owners>, server: ServerIndex) {
     let Owners { peers, replica, .. } = &*owners;
     let target = peers.target(server);
     let is_far = peers.is_far(server);
@@ -110,8 +108,8 @@ pub(crate) enum Pass {
 }
 
 /// Sends all hints of a target once.
-async fn all<S: Socket, T: Store>(
-    owners: &Rc<Owners<S, T>>,
+async fn all(
+    owners: &Rc<Owners>,
     server: Option<ServerIndex>,
     target: Target,
     in_flight_max: &mut usize,
@@ -161,8 +159,8 @@ pub(crate) enum Delivery {
     GiveUp,
 }
 
-pub(crate) async fn one<S: Socket, T: Store>(
-    owners: &Rc<Owners<S, T>>,
+pub(crate) async fn one(
+    owners: &Rc<Owners>,
     server: Option<ServerIndex>,
     target: Target,
     key: Bytes,

@@ -12,7 +12,7 @@ use dkvs_proto::message::client::{
 };
 use dkvs_proto::message::health::Health;
 use dkvs_replica::{CommitTimes, Replica};
-use dkvs_storage::{Store, Usage};
+use dkvs_storage::Usage;
 use tokio::time::Instant;
 
 use crate::cluster_clock::ClusterClock;
@@ -52,11 +52,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new<T: Store>(
-        replica: &Replica<T>,
-        network: Arc<Counters>,
-        clock: Arc<ClusterClock>,
-    ) -> Self {
+    pub(crate) fn new(replica: &Replica, network: Arc<Counters>, clock: Arc<ClusterClock>) -> Self {
         Self {
             requests: Requests::new(FRONT_END, &Operation::ALL),
             health: Arc::default(),

@@ -12,7 +12,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::client::OwnerAnswer;
@@ -20,7 +20,6 @@ use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Replica, ReplicaError, Terms};
-use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -34,9 +33,9 @@ const LOADS_AT_ONCE: usize = 32;
 /// The result of a local merge, with the commit that must finish before it is acknowledged.
 pub(crate) type Merging = Result<Merged, ReplicaError>;
 
-pub(crate) struct Owners<S: Socket, T> {
-    pub(crate) peers: Rc<Peers<S>>,
-    pub(crate) replica: Rc<Replica<T>>,
+pub(crate) struct Owners {
+    pub(crate) peers: Rc<Peers>,
+    pub(crate) replica: Rc<Replica>,
     pub(crate) clock: Rc<Clock>,
     pub(crate) lags: Rc<Lags>,
     /// The longest timeout of a background call with records.
@@ -57,7 +56,7 @@ pub(crate) enum Copy {
     Incomplete(Record),
 }
 
-impl<S: Socket, T: Store> Owners<S, T> {
+impl Owners {
     /// Has a server merge and commit a record. Returns the dots that the server knew and the record lacked.
     pub(crate) async fn merge(
         &self,

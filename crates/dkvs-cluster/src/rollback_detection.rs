@@ -18,12 +18,11 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
-use dkvs_storage::{Start, Store};
+use dkvs_storage::Start;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -43,10 +42,7 @@ const CAPACITY_TRIES: u32 = 20;
 const ALONE_AFTER: Duration = Duration::from_millis(200);
 
 /// Increments every server's GC count, and stores all counts on all servers.
-pub(crate) async fn count_all<S: Socket, T: Store>(
-    owners: &Owners<S, T>,
-    views: &Views<T>,
-) -> Result<(), (ServerIndex, OwnerAnswer)> {
+pub(crate) async fn count_all(owners: &Owners, views: &Views) -> Result<(), (ServerIndex, OwnerAnswer)> {
     let others: Vec<ServerIndex> = owners.peers.others().collect();
     let own = async { views.count().await.map_err(|error| (owners.peers.me, told(error))) };
     let counted = others.iter().map(|&server| async move {
@@ -64,8 +60,8 @@ pub(crate) async fn count_all<S: Socket, T: Store>(
 }
 
 /// Asks a peer, and retries while it is overloaded.
-pub(crate) async fn ask<S: Socket, T: Store>(
-    owners: &Owners<S, T>,
+pub(crate) async fn ask(
+    owners: &Owners,
     server: ServerIndex,
     ask: Ask,
 ) -> Result<ReplicaAnswer, (ServerIndex, OwnerAnswer)> {
@@ -82,11 +78,7 @@ pub(crate) async fn ask<S: Socket, T: Store>(
 
 /// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
 /// back. Calls `is_alone` if there is no verdict after [`ALONE_AFTER`].
-pub(crate) async fn is_latest<S: Socket, T: Store>(
-    membership: &Membership<S, T>,
-    start: Start,
-    is_alone: impl Fn(),
-) -> bool {
+pub(crate) async fn is_latest(membership: &Membership, start: Start, is_alone: impl Fn()) -> bool {
     let (peers, views) = (&membership.owners.peers, &membership.views);
     // A full disk may have no id yet. Then it has never taken part in GC.
     let Ok((disk, own)) = views.own_count().await else { return true };

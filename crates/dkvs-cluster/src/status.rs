@@ -11,7 +11,6 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, PeerReport, RingReport,
@@ -22,7 +21,6 @@ use dkvs_proto::message::register::RegisterReport;
 use dkvs_proto::message::view::ViewReport;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::{Hint, ReplicaError, Stored, Totals, merkle_rebuild};
-use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use crate::anti_entropy;
@@ -35,18 +33,18 @@ use crate::metrics::Metrics;
 use crate::owners::Owners;
 use crate::register::{Registers, check_name};
 
-pub(crate) struct Status<S: Socket, T> {
-    pub(crate) owners: Rc<Owners<S, T>>,
+pub(crate) struct Status {
+    pub(crate) owners: Rc<Owners>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
-    pub(crate) membership: Rc<Membership<S, T>>,
-    pub(crate) registers: Rc<Registers<S, T>>,
+    pub(crate) membership: Rc<Membership>,
+    pub(crate) registers: Rc<Registers>,
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) scrubs: Rc<Cell<u64>>,
     pub(crate) start: Instant,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl<S: Socket, T: Store> Status<S, T> {
+impl Status {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
         let (request, is_aware) = if let AdminRequest::Aware(request) = request {
             (request.into(), true)
@@ -110,7 +108,7 @@ impl<S: Socket, T: Store> Status<S, T> {
         }
     }
 
-    pub(crate) fn monitor(&self) -> Monitor<S, T> {
+    pub(crate) fn monitor(&self) -> Monitor {
         let (owners, config) = (self.owners.clone(), self.config.clone());
         Monitor {
             owners,

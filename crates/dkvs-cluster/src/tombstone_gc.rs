@@ -36,14 +36,14 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::{ForgetStep, WATCHES_MAX};
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
 use dkvs_replica::{ReplicaError, Terms, place_of};
-use dkvs_storage::{Store, StoreError};
+use dkvs_storage::StoreError;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -86,9 +86,9 @@ impl From<StoreError> for Halt {
 }
 
 /// Collects the tombstones of the keys whose first owner is this server, until dropped.
-pub(crate) async fn run<S: Socket, T: Store>(
-    owners: Rc<Owners<S, T>>,
-    views: Rc<Views<T>>,
+pub(crate) async fn run(
+    owners: Rc<Owners>,
+    views: Rc<Views>,
     interval: Duration,
     message_life: Duration,
     mut number: u64,
@@ -116,9 +116,9 @@ pub(crate) async fn run<S: Socket, T: Store>(
     }
 }
 
-struct Round<'a, S: Socket, T> {
-    owners: &'a Rc<Owners<S, T>>,
-    views: &'a Views<T>,
+struct Round<'a> {
+    owners: &'a Rc<Owners>,
+    views: &'a Views,
     message_life: Duration,
     number: u64,
 }
@@ -159,7 +159,7 @@ struct Scan {
 
 impl Scan {
     /// The next batch; empty at the end.
-    async fn next<S: Socket, T: Store>(&mut self, owners: &Owners<S, T>) -> Result<Vec<ReapKey>, StoreError> {
+    async fn next(&mut self, owners: &Owners) -> Result<Vec<ReapKey>, StoreError> {
         let (ring, me) = (&owners.peers.ring, owners.peers.me);
         let is_first = |partition| ring.owners(partition, 1) == [me];
         let mut batch = Vec::new();
@@ -184,7 +184,7 @@ fn key_bytes(keys: &[ReapKey]) -> usize {
     keys.iter().map(|asked| asked.key.len()).sum()
 }
 
-impl<S: Socket, T: Store> Round<'_, S, T> {
+impl Round<'_> {
     /// Starts at the cursor `after`, and advances it. Returns whether the round filled up before the scan ended.
     async fn run(&self, after: &mut Option<Bytes>) -> Result<bool, Halt> {
         let me = self.owners.peers.me;
@@ -355,8 +355,8 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
 }
 
 /// Runs a step locally for `from`. Returns the indices of the keys that pass, once that is durable enough.
-pub(crate) async fn take_step<S: Socket, T: Store>(
-    owners: &Owners<S, T>,
+pub(crate) async fn take_step(
+    owners: &Owners,
     from: ServerIndex,
     round: u64,
     step: ForgetStep,

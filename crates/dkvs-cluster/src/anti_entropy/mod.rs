@@ -42,7 +42,6 @@ use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, LEAF_LEVEL, Node, PartitionSet};
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, Voting};
@@ -50,7 +49,6 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::anti_entropy::{AntiEntropy, Pair};
 use dkvs_replica::{HashPage, key_at, place_of, start_of};
-use dkvs_storage::Store;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -126,9 +124,9 @@ pub(crate) fn takes_at_most(
 
 /// Runs rounds with one peer until dropped. All peers share `outgoing`. `message_max` caps a message's lifetime.
 /// `registers` is there if `anti_entropy` compares registers.
-pub(crate) async fn run<S: Socket, T: Store>(
-    owners: Rc<Owners<S, T>>,
-    (anti_entropy, registers): (Rc<AntiEntropy>, Option<Rc<Registers<S, T>>>),
+pub(crate) async fn run(
+    owners: Rc<Owners>,
+    (anti_entropy, registers): (Rc<AntiEntropy>, Option<Rc<Registers>>),
     outgoing: Rc<Mutex<()>>,
     server: ServerIndex,
     message_max: Duration,
@@ -227,10 +225,10 @@ impl Unwanted {
     }
 }
 
-struct Round<'a, S: Socket, T> {
-    owners: &'a Rc<Owners<S, T>>,
+struct Round<'a> {
+    owners: &'a Rc<Owners>,
     anti_entropy: &'a AntiEntropy,
-    registers: Option<&'a Rc<Registers<S, T>>>,
+    registers: Option<&'a Rc<Registers>>,
     outgoing: &'a Mutex<()>,
     server: ServerIndex,
     pair: &'a Pair,
@@ -245,7 +243,7 @@ struct Round<'a, S: Socket, T> {
     is_ahead: Cell<Option<bool>>,
 }
 
-impl<S: Socket, T: Store> Round<'_, S, T> {
+impl Round<'_> {
     async fn run(&self) -> Result<Ended, Halt> {
         // With many peers, even the roots are compared one at a time.
         let first = if self.owners.peers.is_large() { Some(self.outgoing.lock().await) } else { None };

@@ -8,14 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer};
 use dkvs_proto::record;
 use dkvs_replica::throttle::rest;
 use dkvs_replica::{RECORDS_MAX, ReplicaError, Terms};
-use dkvs_storage::Store;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
@@ -35,7 +34,7 @@ const MANY: u32 = 4;
 /// Per-record overhead charged to the rate limit, in bytes.
 pub(super) const RECORD_LEN: usize = 256;
 
-impl<S: Socket, T: Store> Round<'_, S, T> {
+impl Round<'_> {
     /// Pushes the records that the peer lacks.
     pub(super) async fn send_all(&self, keys: Vec<Bytes>) -> Result<(), Halt> {
         let mut rest_of_keys = &keys[..];
@@ -125,11 +124,7 @@ impl<S: Socket, T: Store> Round<'_, S, T> {
     }
 
     /// Has registers written to all their owners. Halts if none of them reaches the peer.
-    pub(super) async fn settle_all(
-        &self,
-        registers: &Rc<Registers<S, T>>,
-        names: &[Bytes],
-    ) -> Result<(), Halt> {
+    pub(super) async fn settle_all(&self, registers: &Rc<Registers>, names: &[Bytes]) -> Result<(), Halt> {
         let began = Instant::now();
         let settled = registers.repropose(names).await;
         let len = settled.iter().flatten().map(|settled| RECORD_LEN + settled.len as usize).sum();

@@ -7,10 +7,9 @@ use dkvs_core::quorum::Answer as Part;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Lease, Socket};
+use dkvs_net::{Answered, CallError, CallOptions, Lease};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put};
 use dkvs_proto::message::{Answer, Refusal, Request};
-use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use super::{Coordinator, Times, missed};
@@ -22,7 +21,7 @@ pub(super) struct InVain {
     pub(super) end: End,
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Tries the owners that are up first. A sloppy put skips those that are down.
     pub(super) async fn forward(
         &self,

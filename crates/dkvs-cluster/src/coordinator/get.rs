@@ -16,13 +16,12 @@ use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::{Answer, Progress, Quorum};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, Get, GetDone, OwnerAnswer};
 use dkvs_proto::record;
 use dkvs_replica::client_view::{seen, values};
 use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
-use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -41,7 +40,7 @@ enum Event {
     Repaired(ServerIndex, Result<(), OwnerAnswer>),
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Retries briefly if a corrupt copy breaks the quorum, as corruption repair usually takes milliseconds.
     pub(crate) async fn get(
         self: &Rc<Self>,

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_replica::{ReplicaError, Terms};
-use dkvs_storage::{Store, StoreError};
+use dkvs_storage::StoreError;
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +30,7 @@ pub(crate) struct Missed {
     pub(crate) since: Instant,
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Stores a hint for `owner`. Retries until the server stops or the store fails permanently.
     pub(crate) fn keep(self: Rc<Self>, missed: Missed, owner: ServerIndex) -> LocalBoxFuture<'static, ()> {
         let crossing = self.owners.crossing(owner, missed.since);

@@ -43,10 +43,9 @@ use dkvs_core::ring::placement;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed, StandIn};
-use dkvs_storage::Store;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -77,8 +76,8 @@ pub(crate) const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
 pub(crate) const ENTRY_LEN: usize = 6;
 
 /// State shared by all requests on one ring.
-pub(crate) struct Coordinator<S: Socket, T> {
-    pub(crate) owners: Rc<Owners<S, T>>,
+pub(crate) struct Coordinator {
+    pub(crate) owners: Rc<Owners>,
     /// The default quorum.
     configured: Quorum,
     pub(crate) value_len_max: usize,
@@ -105,8 +104,8 @@ struct Times {
     deadline: Deadline,
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
-    pub(crate) fn new(owners: Rc<Owners<S, T>>, config: &ServerConfig) -> Self {
+impl Coordinator {
+    pub(crate) fn new(owners: Rc<Owners>, config: &ServerConfig) -> Self {
         Self {
             owners,
             configured: config.quorum,
@@ -123,7 +122,7 @@ impl<S: Socket, T: Store> Coordinator<S, T> {
     }
 
     /// The coordinator for the next ring. It shares this one's budgets and tasks.
-    pub(crate) fn follow(&self, owners: Rc<Owners<S, T>>) -> Self {
+    pub(crate) fn follow(&self, owners: Rc<Owners>) -> Self {
         Self {
             owners,
             configured: self.configured,

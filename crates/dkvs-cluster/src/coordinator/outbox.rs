@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::{Budget, Permit};
-use dkvs_net::{Capacity, Lease, Packed, Packer, Socket};
+use dkvs_net::{Capacity, Lease, Packed, Packer};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Terms, UnderWay};
-use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -57,7 +56,7 @@ impl Outbox {
     }
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Queues a record for one owner in each datacenter.
     pub(crate) fn send_outside(self: &Rc<Self>, missed: &Missed, receivers: &[ServerIndex], held: Held) {
         let (waiting, held) = (&mut *self.outbox.waiting.borrow_mut(), Rc::new(held));

@@ -26,12 +26,11 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Permit;
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, OwnerAnswer, Put, PutBody, PutDone, Token};
 use dkvs_proto::message::replica::Cause;
 use dkvs_replica::{ClientWrite, Made, ReplicaError, Target, Terms, UnderWay};
-use dkvs_storage::Store;
 
 use super::forward::InVain;
 use super::hints::Missed;
@@ -93,7 +92,7 @@ impl Sent {
     }
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Coordinates or forwards a put outside any batch.
     pub(super) async fn put_alone(
         self: Rc<Self>,

@@ -20,11 +20,11 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Capacity, Lease, Packed, Packer, Socket};
+use dkvs_net::{Capacity, Lease, Packed, Packer};
 use dkvs_proto::message::client::{ClientAnswer, Failure, OwnerAnswer, Put};
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::Terms;
-use dkvs_storage::{Store, StoreError};
+use dkvs_storage::StoreError;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -60,7 +60,7 @@ enum Event {
     },
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Queues a put. The batch starts once all requests of this tick are dispatched.
     pub(crate) fn put(self: &Rc<Self>, put: Put, scoped: Scoped, lease: Lease, reply: ClientReply) {
         let times = self.times(put.timeout_ms, &lease);

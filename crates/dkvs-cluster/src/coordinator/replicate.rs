@@ -13,11 +13,10 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::slots::Needed;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::client::{ClientAnswer, OwnerAnswer};
 use dkvs_proto::message::replica::Entry;
 use dkvs_replica::{Made, ReplicaError};
-use dkvs_storage::{Store, StoreError};
+use dkvs_storage::StoreError;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -43,7 +42,7 @@ enum Spread {
     Moved,
 }
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     /// Replicates until every owner has the record or a hint, across ring changes. `next` is a step that was decided
     /// but not yet run. Merges that are still unacknowledged are sent again.
     pub(super) async fn finish(self: Rc<Self>, mut sent: Sent, mut next: Option<WriteStep>) {

@@ -12,13 +12,12 @@ use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Capacity, Packed, Packer, Socket};
+use dkvs_net::{Capacity, Packed, Packer};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
 use dkvs_replica::{Hint, ReplicaError, Target, Terms};
-use dkvs_storage::Store;
 use futures::future::try_join_all;
 use futures::stream::{self, TryStreamExt};
 use tokio::time::Instant;
@@ -33,8 +32,8 @@ const PAGES_AT_ONCE: usize = 16;
 const MESSAGE_LEN_MAX: usize = 256 << 10;
 
 /// One pass over the hints for a far server.
-struct FarPass<'a, S: Socket, T> {
-    owners: &'a Rc<Owners<S, T>>,
+struct FarPass<'a> {
+    owners: &'a Rc<Owners>,
     server: ServerIndex,
     target: Target,
 }
@@ -46,8 +45,8 @@ struct Carried {
 }
 
 /// Sends all hints for `server` once.
-pub(crate) async fn all<S: Socket, T: Store>(
-    owners: &Rc<Owners<S, T>>,
+pub(crate) async fn all(
+    owners: &Rc<Owners>,
     server: ServerIndex,
     target: Target,
 ) -> Result<Pass, ReplicaError> {
@@ -77,7 +76,7 @@ pub(crate) async fn all<S: Socket, T: Store>(
     })
 }
 
-impl<S: Socket, T: Store> FarPass<'_, S, T> {
+impl FarPass<'_> {
     /// Returns the worst outcome of the page's hints.
     async fn page(&self, page: Vec<(Bytes, Option<Hint>)>) -> Result<Delivery, ReplicaError> {
         let Owners { peers, replica, .. } = &**self.owners;

@@ -13,11 +13,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::{Entry, ReplicaAnswer};
 use dkvs_replica::{Merged, ReplicaError, Terms};
-use dkvs_storage::Store;
 use futures::future::{join_all, maybe_done};
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +27,7 @@ use crate::owners::Relayed;
 /// How long the answer waits for other owners after the relay's own commit.
 const PATIENCE: Duration = Duration::from_millis(50);
 
-impl<S: Socket, T: Store> Coordinator<S, T> {
+impl Coordinator {
     pub(crate) async fn relay(
         self: Rc<Self>,
         from: SocketAddr,

@@ -17,7 +17,6 @@ use std::time::Duration;
 use dkvs_core::merkle::PartitionSet;
 use dkvs_core::ring::placement::{is_in_new_datacenter, led_partitions};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use tokio::time::Instant;
@@ -47,11 +46,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    pub(crate) async fn next<S: Socket>(
-        &self,
-        peers: &Peers<S>,
-        far: ServerIndex,
-    ) -> Result<Turn, OwnerAnswer> {
+    pub(crate) async fn next(&self, peers: &Peers, far: ServerIndex) -> Result<Turn, OwnerAnswer> {
         let (ring, me) = (&peers.ring, peers.me);
         let may_lead = me < far && !self.has_led.get();
         if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {

@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use dkvs_net::Socket;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
-use dkvs_storage::Store;
 use futures::future::select_ok;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const WITNESSES: usize = 3;
 
 /// Returns once a far server has answered: false if it knows that the disk was rolled back.
-pub(crate) async fn is_latest<S: Socket, T: Store>(membership: &Membership<S, T>) -> bool {
+pub(crate) async fn is_latest(membership: &Membership) -> bool {
     let peers = &membership.owners.peers;
     // A server that is joining may not have the counts yet.
     let is_witness = |&server: &_| peers.is_far(server) && peers.ring.layouts()[0].has(server);

@@ -8,24 +8,23 @@ use std::rc::Rc;
 
 use dkvs_auth::Role;
 use dkvs_core::ring::RingId;
-use dkvs_net::{Arrived, Responder, Service, Socket};
+use dkvs_net::{Arrived, Responder, Service};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::replica::{Ask, ReplicaRequest};
-use dkvs_storage::Store;
 use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Dispatcher;
 
-pub(crate) struct CurrentDispatcher<S: Socket, T> {
-    dispatcher: RefCell<Rc<Dispatcher<S, T>>>,
+pub(crate) struct CurrentDispatcher {
+    dispatcher: RefCell<Rc<Dispatcher>>,
     /// False until rollback detection has finished or timed out.
     is_open: Cell<bool>,
     opened: CancellationToken,
 }
 
-impl<S: Socket, T: Store> CurrentDispatcher<S, T> {
-    pub(crate) fn new(dispatcher: Rc<Dispatcher<S, T>>) -> Self {
+impl CurrentDispatcher {
+    pub(crate) fn new(dispatcher: Rc<Dispatcher>) -> Self {
         Self {
             dispatcher: RefCell::new(dispatcher),
             is_open: Cell::new(false),
@@ -33,7 +32,7 @@ impl<S: Socket, T: Store> CurrentDispatcher<S, T> {
         }
     }
 
-    pub(crate) fn dispatcher(&self) -> Rc<Dispatcher<S, T>> {
+    pub(crate) fn dispatcher(&self) -> Rc<Dispatcher> {
         self.dispatcher.borrow().clone()
     }
 
@@ -44,13 +43,13 @@ impl<S: Socket, T: Store> CurrentDispatcher<S, T> {
     }
 
     /// Installs the dispatcher of the next ring. Puts in flight continue in its coordinator.
-    pub(crate) fn replace(&self, next: Rc<Dispatcher<S, T>>) {
+    pub(crate) fn replace(&self, next: Rc<Dispatcher>) {
         let before = self.dispatcher.replace(next.clone());
         before.coordinator.go_on_in(&next.coordinator);
     }
 }
 
-impl<S: Socket, T: Store> Service for CurrentDispatcher<S, T> {
+impl Service for CurrentDispatcher {
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder) {
         let dispatcher = self.dispatcher();
         if let Some(view) = ring_of(&arrived).and_then(|ring| dispatcher.membership.views.accepted_as(ring))

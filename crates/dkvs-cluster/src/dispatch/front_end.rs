@@ -1,17 +1,16 @@
 //! Hands requests to the Redis front end of this process, which has a thread of its own.
 
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
-use dkvs_storage::Store;
 
 use super::Dispatcher;
 use crate::metrics::ClientReply;
 
 const NOT_DONE: ClientAnswer = ClientAnswer::Failed(Failure::Refused(Refusal::Overloaded));
 
-impl<S: Socket, T: Store> Dispatcher<S, T> {
+impl Dispatcher {
     pub(super) fn front_end(&self, ask: FrontEndAsk, lease: &Lease, reply: ClientReply) {
         let Some(front_end) = &self.status.config.front_end else {
             return reply.send(ClientAnswer::FrontEnd(FrontEndAnswer::Absent));

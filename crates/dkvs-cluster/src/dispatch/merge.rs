@@ -5,16 +5,15 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use dkvs_net::{Lease, Responder, Socket};
+use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Merged, ReplicaError, Terms};
-use dkvs_storage::Store;
 
 use super::{Dispatcher, answer, check_key};
 use crate::owners::Merging;
 
-impl<S: Socket, T: Store> Dispatcher<S, T> {
+impl Dispatcher {
     pub(super) fn merge_all(
         self: &Rc<Self>,
         from: SocketAddr,

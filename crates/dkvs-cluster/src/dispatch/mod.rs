@@ -34,7 +34,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Arrived, Lease, Responder, Socket};
+use dkvs_net::{Arrived, Lease, Responder};
 use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Put, Read, ReadMany};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
@@ -44,7 +44,6 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::record;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::{ReplicaError, Stored, Target, Terms};
-use dkvs_storage::Store;
 
 use crate::coordinator::Coordinator;
 use crate::membership::Membership;
@@ -56,18 +55,18 @@ use crate::status::Status;
 use crate::tombstone_gc::take_step;
 use crate::watch::Watches;
 
-pub(crate) struct Dispatcher<S: Socket, T> {
-    pub(crate) owners: Rc<Owners<S, T>>,
-    pub(crate) coordinator: Rc<Coordinator<S, T>>,
-    pub(crate) registers: Rc<Registers<S, T>>,
-    pub(crate) watches: Rc<Watches<S, T>>,
+pub(crate) struct Dispatcher {
+    pub(crate) owners: Rc<Owners>,
+    pub(crate) coordinator: Rc<Coordinator>,
+    pub(crate) registers: Rc<Registers>,
+    pub(crate) watches: Rc<Watches>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
-    pub(crate) membership: Rc<Membership<S, T>>,
-    pub(crate) status: Status<S, T>,
+    pub(crate) membership: Rc<Membership>,
+    pub(crate) status: Status,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl<S: Socket, T: Store> Dispatcher<S, T> {
+impl Dispatcher {
     pub(crate) fn handle(self: &Rc<Self>, Arrived { from, role, request, lease }: Arrived, reply: Responder) {
         if let Err(refusal) = permit(role, &request) {
             tracing::debug!(%from, %role, "a caller exceeds its role");
@@ -141,7 +140,7 @@ fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
     if role >= needed { Ok(()) } else { Err(refusal()) }
 }
 
-impl<S: Socket, T: Store> Dispatcher<S, T> {
+impl Dispatcher {
     fn refuse(&self, request: &Request, refusal: Refusal, reply: Responder) {
         match request {
             Request::Client(request) => ClientReply::new(reply, request, &self.metrics)

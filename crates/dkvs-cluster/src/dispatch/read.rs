@@ -4,13 +4,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_net::{Reach, Socket};
+use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, List, OwnCopy, Read, ReadMany};
 use dkvs_replica::Stored;
 use dkvs_replica::client_view::own_copy;
-use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -21,7 +20,7 @@ use crate::metrics::ClientReply;
 const LOAD_TIME_MAX: Duration = Duration::from_millis(10);
 const LOADS_MAX: usize = 512;
 
-impl<S: Socket, T: Store> Dispatcher<S, T> {
+impl Dispatcher {
     pub(super) fn read(self: &Rc<Self>, read: Read, reply: ClientReply) {
         if let Some(stored) = self.owners.replica.committed_now(&read.key) {
             return reply.send(self.copy(&read, &stored));

@@ -3,17 +3,16 @@
 use std::rc::Rc;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Responder, Socket};
+use dkvs_net::Responder;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::ReplicaError;
-use dkvs_storage::Store;
 
 use super::{Dispatcher, answer};
 
-impl<S: Socket, T: Store> Dispatcher<S, T> {
+impl Dispatcher {
     pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {
         let replica = &self.owners.replica;
         match ask {

@@ -8,19 +8,17 @@ use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_core::ring::servers::{NameError, ServerName};
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{AdminAnswer, Change};
 use dkvs_proto::message::replica::Ask;
 use dkvs_proto::message::view::NameReport;
 use dkvs_replica::ReplicaError;
-use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use super::disks::Standings;
 use super::{ANSWER_MAX, Membership, Undecided};
 
-impl<S: Socket, T: Store> Membership<S, T> {
+impl Membership {
     /// Returns the current view, provided that the operator has seen its epoch.
     fn seen(&self, epoch: u64) -> Result<Rc<View>, Refusal> {
         let view = self.views.view();

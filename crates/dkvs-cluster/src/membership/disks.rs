@@ -17,11 +17,10 @@ use std::time::Duration;
 use dkvs_core::membership::view::{DiskId, View, Wish};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::message::replica::{ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::Standing;
 use dkvs_proto::message::{Answer, Request};
-use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -34,7 +33,7 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 /// Each server's report of its view and disk.
 pub(super) type Standings = BTreeMap<ServerName, Standing>;
 
-impl<S: Socket, T: Store> Membership<S, T> {
+impl Membership {
     pub(super) async fn replace_empty_disks(&self) {
         let peers = &self.owners.peers;
         loop {

@@ -13,14 +13,12 @@ use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport};
 use dkvs_replica::ReplicaError;
 use dkvs_replica::membership::Seat;
-use dkvs_storage::Store;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
@@ -28,7 +26,7 @@ use tokio::time::Instant;
 use super::{ANSWER_MAX, Membership};
 use crate::exclusion::Exclusion;
 
-impl<S: Socket, T: Store> Membership<S, T> {
+impl Membership {
     pub(super) fn question(&self) -> Ask {
         Ask::View { epoch: self.views.view().epoch, name: self.views.name.to_string() }
     }

@@ -10,14 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::register::acceptor::Highest;
 use dkvs_core::ring::placement;
-use dkvs_net::Socket;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::Ask;
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_replica::membership::Views;
 use dkvs_replica::{TOO_MANY_VERSIONS, Terms};
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +28,7 @@ const KEYS_AT_ONCE: usize = 32;
 const RETRY: Duration = Duration::from_millis(200);
 
 /// Returns once everything is on the new servers' disks. `answer_max` is the timeout of each call.
-pub(super) async fn run<S: Socket, T: Store>(owners: &Owners<S, T>, views: &Views<T>, answer_max: Duration) {
+pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     let Owners { peers, replica, .. } = owners;
     if !peers.ring.is_changing() || !peers.ring.layouts()[0].has(peers.me) {
         return;

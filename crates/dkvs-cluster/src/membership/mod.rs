@@ -38,7 +38,6 @@ use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::paxos::{Ballot, chosen};
 use dkvs_core::membership::view::{View, Wish};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{ClusterReport, MemberState};
 use dkvs_proto::message::register::Voting;
@@ -47,7 +46,6 @@ use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
 use dkvs_replica::ReplicaError;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::Views;
-use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -91,11 +89,11 @@ struct Undecided {
 }
 
 /// This server's part in membership changes, on one ring.
-pub(crate) struct Membership<S: Socket, T> {
-    pub(crate) owners: Rc<Owners<S, T>>,
+pub(crate) struct Membership {
+    pub(crate) owners: Rc<Owners>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
     pub(crate) register_anti_entropy: Rc<AntiEntropy>,
-    pub(crate) views: Rc<Views<T>>,
+    pub(crate) views: Rc<Views>,
     pub(crate) metrics: Arc<Metrics>,
     /// The newest protocol that this server speaks, and its setting.
     pub(crate) wish: Wish,
@@ -113,7 +111,7 @@ pub(crate) struct Membership<S: Socket, T> {
     pub(crate) entered: Rc<View>,
 }
 
-impl<S: Socket, T: Store> Membership<S, T> {
+impl Membership {
     /// Gossips and completes changes, until dropped. Also names the first disks, replaces empty ones, and upgrades the
     /// protocol once all servers speak a newer one. `message_max` caps a message's lifetime.
     pub(crate) async fn run(self: Rc<Self>, message_max: Duration) {

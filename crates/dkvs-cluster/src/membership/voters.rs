@@ -7,18 +7,17 @@
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::{Answer, Request};
-use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::disks::Standings;
 use super::{ANSWER_MAX, FINISH_LOOK, Membership};
 
-impl<S: Socket, T: Store> Membership<S, T> {
+impl Membership {
     /// Whether this server has lost votes, and no change needs it. It then holds up nothing.
     pub(crate) fn is_left_out(&self) -> bool {
         let is_needed = self.owners.peers.ring.is_changing() && !self.is_dispensable.get();

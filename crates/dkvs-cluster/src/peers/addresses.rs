@@ -7,14 +7,14 @@
 use std::net::SocketAddr;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, sleep_until};
 
 use super::Peers;
 
-impl<S: Socket> Peers<S> {
+impl Peers {
     /// Records that a peer has sent a datagram from this address.
     pub(crate) fn has_called(&self, server: ServerIndex, from: SocketAddr) {
         match self.addresses.current(server) {

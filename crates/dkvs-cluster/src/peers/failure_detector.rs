@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::{CallEnd, News, Reason, View};
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, Socket};
+use dkvs_net::CallError;
 
 use super::{Peers, neighbors};
 
-impl<S: Socket> Peers<S> {
+impl Peers {
     pub(crate) fn is_up(&self, server: ServerIndex) -> bool {
         self.detector.borrow().is_up(server)
     }

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::replica::Ask;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -50,7 +49,7 @@ impl Far {
     }
 }
 
-impl<S: Socket> Peers<S> {
+impl Peers {
     /// Whether a server is in another datacenter.
     pub(crate) fn is_far(&self, server: ServerIndex) -> bool {
         self.ring.is_far(self.me, server)

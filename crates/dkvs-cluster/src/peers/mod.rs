@@ -18,7 +18,7 @@ use dkvs_core::membership::failure_detector::{CallEnd, FailureDetector};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Ring, RingId, placement};
 use dkvs_net::pacer::Pacer;
-use dkvs_net::{Addresses, CallError, CallOptions, Endpoint, Socket};
+use dkvs_net::{Addresses, CallError, CallOptions, Endpoint};
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::repair::Compare;
@@ -64,12 +64,12 @@ impl ExtraRound {
     }
 }
 
-pub(crate) struct Peers<S: Socket> {
+pub(crate) struct Peers {
     pub(crate) ring: Arc<Ring>,
     /// See [`Ring::first_id`].
     pub(crate) first_id: Option<RingId>,
     pub(crate) me: ServerIndex,
-    pub(crate) endpoint: Endpoint<S>,
+    pub(crate) endpoint: Endpoint,
     pub(crate) addresses: Addresses,
     detector: RefCell<FailureDetector>,
     /// Indexed by `ServerIndex`.
@@ -97,11 +97,11 @@ pub(crate) struct Peers<S: Socket> {
     start: Instant,
 }
 
-impl<S: Socket> Peers<S> {
+impl Peers {
     pub(crate) fn new(
         ring: Arc<Ring>,
         me: ServerIndex,
-        endpoint: Endpoint<S>,
+        endpoint: Endpoint,
         addresses: Addresses,
         ping_interval: Duration,
     ) -> Self {
@@ -180,7 +180,7 @@ impl<S: Socket> Peers<S> {
     }
 
     /// The other servers, except those declared lost.
-    pub(crate) fn others(&self) -> impl Iterator<Item = ServerIndex> + use<'_, S> {
+    pub(crate) fn others(&self) -> impl Iterator<Item = ServerIndex> {
         let counts = |server| self.ring.layouts().iter().any(|layout| layout.has(server));
         self.ring.servers().indices().filter(move |&server| server != self.me && counts(server))
     }

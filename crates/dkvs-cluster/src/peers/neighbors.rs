@@ -7,7 +7,6 @@ use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
 use dkvs_core::membership::neighbors::{are_neighbors, turns};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use tokio::sync::SemaphorePermit;
 
 use super::Peers;
@@ -28,8 +27,8 @@ pub(super) fn of(ring: &Ring, server: ServerIndex) -> BTreeSet<ServerIndex> {
     places.map(|place| members[place]).filter(|&member| member != server).collect()
 }
 
-impl<S: Socket> Peers<S> {
-    pub(crate) fn neighbors(&self) -> impl Iterator<Item = ServerIndex> + use<'_, S> {
+impl Peers {
+    pub(crate) fn neighbors(&self) -> impl Iterator<Item = ServerIndex> {
         self.neighbors.iter().copied()
     }
 
@@ -38,7 +37,7 @@ impl<S: Socket> Peers<S> {
     }
 
     /// The other servers, from the next one in the list. Servers that work through them do not all ask the same one.
-    pub(crate) fn successors(&self) -> impl Iterator<Item = ServerIndex> + use<'_, S> {
+    pub(crate) fn successors(&self) -> impl Iterator<Item = ServerIndex> {
         self.others().filter(|&other| other > self.me).chain(self.others().filter(|&other| other < self.me))
     }
 

@@ -15,7 +15,6 @@ use dkvs_core::membership::failure_detector::CallEnd;
 use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
 use dkvs_core::membership::neighbors::turns;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Ask;
 use tokio::sync::Notify;
@@ -40,7 +39,7 @@ pub(super) struct PingState {
     pub(super) news: Notify,
 }
 
-impl<S: Socket> Peers<S> {
+impl Peers {
     /// Follows a server's liveness and address, until dropped.
     pub(crate) async fn watch(self: Rc<Self>, server: ServerIndex) {
         if self.is_neighbor(server) {

@@ -8,14 +8,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_commands::{Class, Command};
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_net::{Reach, Socket};
+use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted, Voting};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_proto::register::Accepted;
 use dkvs_replica::ReplicaError;
-use dkvs_storage::Store;
 use futures::stream::{self, StreamExt};
 
 use super::apply::read;
@@ -31,7 +30,7 @@ const STATES_LEN_MAX: usize = 4 << 20;
 
 type Answered<A> = Result<A, Refusal>;
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Answers a proposer.
     pub(crate) fn vote_all(
         self: &Rc<Self>,

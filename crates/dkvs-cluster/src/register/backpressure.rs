@@ -7,9 +7,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use dkvs_metrics::Permit;
-use dkvs_net::Socket;
 use dkvs_proto::message::register::Outcome;
-use dkvs_storage::Store;
 use tokio::time::timeout_at;
 
 use super::Registers;
@@ -21,7 +19,7 @@ pub(super) const PROPOSAL_BYTES_MAX: usize = 4 << 20;
 /// States up to this length bypass the budget.
 pub(super) const SHORT_LEN: usize = 32 << 10;
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Waits until a state of `len` bytes may be proposed. `None` if all commands have timed out meanwhile.
     pub(super) async fn await_budget(
         &self,

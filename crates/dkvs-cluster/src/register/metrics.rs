@@ -4,10 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
-use dkvs_net::Socket;
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
 use dkvs_replica::Totals;
-use dkvs_storage::Store;
 use tokio::time::sleep;
 
 use super::Registers;
@@ -122,7 +120,7 @@ impl RegisterMetrics {
     }
 }
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Copies the totals to the metrics, until dropped.
     pub(super) async fn publish_totals(&self) {
         loop {

@@ -52,11 +52,9 @@ use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::register::{DATABASES, partition_of};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::VoteCount;
 use dkvs_replica::membership::Views;
-use dkvs_storage::Store;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -74,9 +72,9 @@ use crate::owners::Owners;
 const CALL_MAX: Duration = Duration::from_secs(2);
 
 /// This server's part in registers, on one ring.
-pub(crate) struct Registers<S: Socket, T> {
-    owners: Rc<Owners<S, T>>,
-    views: Rc<Views<T>>,
+pub(crate) struct Registers {
+    owners: Rc<Owners>,
+    views: Rc<Views>,
     config: Rc<ServerConfig>,
     metrics: Arc<RegisterMetrics>,
     clock: Arc<ClusterClock>,
@@ -91,10 +89,10 @@ pub(crate) struct Registers<S: Socket, T> {
     start: Instant,
 }
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     pub(crate) fn new(
-        owners: Rc<Owners<S, T>>,
-        views: Rc<Views<T>>,
+        owners: Rc<Owners>,
+        views: Rc<Views>,
         config: Rc<ServerConfig>,
         metrics: Arc<RegisterMetrics>,
         clock: Arc<ClusterClock>,

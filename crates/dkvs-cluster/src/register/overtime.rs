@@ -1,15 +1,13 @@
 //! Decides which commands go on after their [deadline](crate::deadline): those whose client still waits, while a quorum
 //! of the register's owners shows signs of life.
 
-use dkvs_net::Socket;
 use dkvs_proto::message::register::Outcome;
-use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use super::Registers;
 use super::queue::{QueuedCommand, Request};
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Ends the commands whose time is up as `missed`. Returns the earliest deadline of the others.
     pub(super) fn end_overdue(
         &self,

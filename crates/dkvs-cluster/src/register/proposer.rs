@@ -13,11 +13,9 @@ use dkvs_core::register::state::{NO_TIMEKEEPER, Now, Proposal, State};
 use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Voted};
 use dkvs_proto::register::Accepted;
-use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::stream::{FuturesUnordered, Stream};
 use tokio::sync::oneshot;
@@ -52,7 +50,7 @@ struct OwnVote {
     commit: u64,
 }
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Gives each command its outcome. If the last one reserves the register, returns that reservation.
     pub(super) async fn decide(
         self: &Rc<Self>,
@@ -260,7 +258,7 @@ impl<S: Socket, T: Store> Registers<S, T> {
         name: &Bytes,
         phase: &Phase,
         mut own: Option<OwnVote>,
-    ) -> FuturesUnordered<impl Future<Output = (ServerIndex, Voted)> + use<S, T>> {
+    ) -> FuturesUnordered<impl Future<Output = (ServerIndex, Voted)> + use<>> {
         let ask = |&owner: &ServerIndex| {
             let own = own.take_if(|_| owner == self.owners.peers.me);
             let (registers, name, phase) = (self.clone(), name.clone(), phase.clone());

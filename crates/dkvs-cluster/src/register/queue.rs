@@ -17,10 +17,9 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
-use dkvs_net::{Lease, Socket};
+use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
-use dkvs_storage::Store;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -129,7 +128,7 @@ impl Job {
     }
 }
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Takes a request. It is answered when all its commands have ended, or at its deadline.
     pub(crate) fn propose(
         self: &Rc<Self>,

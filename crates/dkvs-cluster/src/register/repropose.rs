@@ -8,11 +8,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Lease, Socket};
+use dkvs_net::{CallOptions, Lease};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, Settled};
 use dkvs_proto::message::{Answer, Request};
-use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
@@ -24,7 +23,7 @@ const BATCH_LEN: usize = 16;
 /// Registers that are proposed at once. Each may have a megabyte.
 const AT_ONCE: usize = 4 * BATCH_LEN;
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Has each register's state proposed again. `None` if no proposer could.
     pub(crate) async fn repropose(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let mut settled = Vec::with_capacity(names.len());

@@ -23,12 +23,10 @@ use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::membership::witnesses::{Testimony, is_confirmed};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, VoteCount, Voting};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
-use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::{self, select_all};
@@ -68,7 +66,7 @@ impl DiskCheck {
     }
 }
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Returns once this server is an acceptor, which may be never.
     pub(super) async fn confirm_disk(&self) {
         let replica = &self.owners.replica;

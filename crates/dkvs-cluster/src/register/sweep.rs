@@ -17,14 +17,12 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::time_at;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, Settled, Tombstone};
 use dkvs_proto::message::replica::Ask;
 use dkvs_replica::Totals;
 use dkvs_replica::registers::Due;
-use dkvs_storage::Store;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,7 +35,7 @@ const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Has corrupt states replaced, until dropped.
     pub(super) async fn repair_corrupt(self: &Rc<Self>) {
         let (peers, replica) = (&self.owners.peers, &self.owners.replica);

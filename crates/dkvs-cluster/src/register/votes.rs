@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Capacity, Extension, Packed, Packer, Socket, others_first};
+use dkvs_net::{Capacity, Extension, Packed, Packer, others_first};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
-use dkvs_storage::Store;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
@@ -54,7 +53,7 @@ pub(super) struct Outbox {
 
 type Question = (Vote, oneshot::Sender<Voted>);
 
-impl<S: Socket, T: Store> Registers<S, T> {
+impl Registers {
     /// Asks an acceptor, and again after a failure that may pass. Only the caller's timeout ends that.
     pub(super) async fn ask(self: &Rc<Self>, to: ServerIndex, name: Bytes, phase: Phase) -> Voted {
         loop {

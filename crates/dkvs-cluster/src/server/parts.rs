@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::tombstone_gc::message_life;
-use dkvs_net::Socket;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Seat, Views};
 use dkvs_replica::{Clock, Replica, cleanup, expiry, merkle_rebuild, scrub};
-use dkvs_storage::{Keyspace, Start, Store};
+use dkvs_storage::{Keyspace, Start};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Mutex, Notify};
@@ -47,11 +46,11 @@ const LAG_NOTE_PAUSE: Duration = Duration::from_secs(30);
 pub(super) type Background = RefCell<JoinSet<()>>;
 
 /// The state that survives ring changes.
-pub(super) struct Parts<T: Store> {
+pub(super) struct Parts {
     pub(super) config: Rc<ServerConfig>,
-    pub(super) replica: Rc<Replica<T>>,
+    pub(super) replica: Rc<Replica>,
     pub(super) clock: Rc<Clock>,
-    pub(super) views: Rc<Views<T>>,
+    pub(super) views: Rc<Views>,
     pub(super) lags: Rc<Lags>,
     pub(super) metrics: OnceCell<Arc<Metrics>>,
     pub(super) scrubs: Rc<Cell<u64>>,
@@ -61,13 +60,9 @@ pub(super) struct Parts<T: Store> {
     pub(super) start: Instant,
 }
 
-impl<T: Store> Parts<T> {
+impl Parts {
     /// Builds the dispatcher of a ring. `before` is the previous ring's coordinator.
-    pub(super) fn dispatcher<S: Socket>(
-        &self,
-        peers: Peers<S>,
-        before: Option<&Coordinator<S, T>>,
-    ) -> Rc<Dispatcher<S, T>> {
+    pub(super) fn dispatcher(&self, peers: Peers, before: Option<&Coordinator>) -> Rc<Dispatcher> {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
         let (interval, pace) = (config.repair_interval, config.repair_bytes_per_s_max);
         let [anti_entropy, register_anti_entropy] = [Keyspace::Records, Keyspace::Registers]
@@ -133,7 +128,7 @@ impl<T: Store> Parts<T> {
         })
     }
 
-    fn background<S: Socket>(&self, dispatcher: &Dispatcher<S, T>) -> JoinSet<()> {
+    fn background(&self, dispatcher: &Dispatcher) -> JoinSet<()> {
         let Self { config, replica, clock, views, scrubs, .. } = self;
         let (owners, anti_entropy) = (&dispatcher.owners, &dispatcher.anti_entropy);
         let (ring, me) = (&owners.peers.ring, owners.peers.me);
@@ -213,9 +208,9 @@ impl<T: Store> Parts<T> {
     }
 
     /// Runs rollback detection, opens the dispatcher, and then enters each newer view.
-    pub(super) async fn follow_views<S: Socket>(
+    pub(super) async fn follow_views(
         self: Rc<Self>,
-        current: Rc<CurrentDispatcher<S, T>>,
+        current: Rc<CurrentDispatcher>,
         background: Rc<Background>,
         start: Start,
     ) {
@@ -267,7 +262,7 @@ impl<T: Store> Parts<T> {
     }
 
     /// Switches to the newest known view. `is_proven` says whether background tasks may start.
-    fn enter<S: Socket>(&self, current: &CurrentDispatcher<S, T>, background: &Background, is_proven: bool) {
+    fn enter(&self, current: &CurrentDispatcher, background: &Background, is_proven: bool) {
         let (view, dispatcher) = (self.views.view(), current.dispatcher());
         let before = &dispatcher.owners.peers;
         if view.epoch == before.ring.epoch() {
@@ -304,7 +299,7 @@ impl<T: Store> Parts<T> {
 }
 
 /// Stores the lags now and then, until dropped.
-async fn note_lags<S: Socket, T: Store>(owners: Rc<Owners<S, T>>, views: Rc<Views<T>>) {
+async fn note_lags(owners: Rc<Owners>, views: Rc<Views>) {
     loop {
         if let Err(error) =
             views.note_reached(&Lags::reached(&owners.lag(), owners.clock.now(), owners.call_max)).await

@@ -25,12 +25,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_net::{Responder, Socket};
+use dkvs_net::Responder;
 use dkvs_proto::codec::encoded_len;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::watch::{Notice, Notices, PARKED_MAX, Watch};
 use dkvs_proto::message::{Answer, Refusal};
-use dkvs_storage::Store;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -50,8 +49,8 @@ const SESSION_IDLE_MAX: Duration = Duration::from_secs(5);
 type SessionId = (u64, u64);
 
 /// The sessions on one ring.
-pub(crate) struct Watches<S: Socket, T> {
-    copies: Copies<S, T>,
+pub(crate) struct Watches {
+    copies: Copies,
     metrics: Arc<Metrics>,
     index: Rc<Index>,
     sessions: RefCell<BTreeMap<SessionId, Served>>,
@@ -64,12 +63,8 @@ struct Served {
     task: Option<AbortOnDropHandle<()>>,
 }
 
-impl<S: Socket, T: Store> Watches<S, T> {
-    pub(crate) fn new(
-        owners: Rc<Owners<S, T>>,
-        registers: Rc<Registers<S, T>>,
-        metrics: Arc<Metrics>,
-    ) -> Rc<Self> {
+impl Watches {
+    pub(crate) fn new(owners: Rc<Owners>, registers: Rc<Registers>, metrics: Arc<Metrics>) -> Rc<Self> {
         let index = Rc::<Index>::default();
         owners.replica.observe(Rc::<Index>::downgrade(&index));
         Rc::new(Self {

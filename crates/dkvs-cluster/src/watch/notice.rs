@@ -7,13 +7,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_commands::{Class, Command};
-use dkvs_net::Socket;
 use dkvs_proto::codec::encoded_len;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{PutBody, Token};
 use dkvs_proto::message::watch::{Interest, Notice};
 use dkvs_replica::client_view::values;
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 use tokio::time::Instant;
 
 use crate::dispatch::check_key;
@@ -59,9 +58,9 @@ pub(super) enum TimerClock {
 }
 
 /// This server's copies and clocks.
-pub(super) struct Copies<S: Socket, T> {
-    pub(super) owners: Rc<Owners<S, T>>,
-    pub(super) registers: Rc<Registers<S, T>>,
+pub(super) struct Copies {
+    pub(super) owners: Rc<Owners>,
+    pub(super) registers: Rc<Registers>,
     pub(super) start: Instant,
 }
 
@@ -96,7 +95,7 @@ impl Subject {
     }
 }
 
-impl<S: Socket, T: Store> Copies<S, T> {
+impl Copies {
     /// In milliseconds.
     pub(super) fn now(&self, clock: TimerClock) -> u64 {
         match clock {
