@@ -6,14 +6,14 @@
 use std::net::SocketAddr;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, CallOptions, Endpoint, Socket};
+use dkvs_net::{CallError, CallOptions, Endpoint};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::{Answer, Refusal, Request};
-use futures::future::join;
+use futures::future::{BoxFuture, join};
 use tokio::time::Instant;
 
-use crate::client::{Client, NONSENSE};
+use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::{Error, QuorumKind, in_words};
 use crate::snapshot::Snapshot;
 
@@ -24,8 +24,8 @@ pub(crate) fn has_met_another(error: &Error) -> bool {
 
 /// Sends an admin request in the form that the server takes. That is the plain one, which older servers know too,
 /// unless the cluster has datacenters.
-pub(crate) async fn call<S: Socket>(
-    endpoint: &Endpoint<S>,
+pub(crate) async fn call(
+    endpoint: &Endpoint,
     to: SocketAddr,
     request: AdminRequest,
     has_datacenters: bool,
@@ -40,26 +40,28 @@ pub(crate) async fn call<S: Socket>(
     endpoint.call(to, &Request::Admin(request.aware()), options).await
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Sends an admin request to one server. A scan goes over TCP.
-    pub(crate) async fn ask_admin(
-        &self,
-        snapshot: &Snapshot,
+    pub(crate) fn ask_admin<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
         server: ServerIndex,
         request: AdminRequest,
-    ) -> Result<AdminAnswer, Error> {
-        if !snapshot.knows(server) {
-            return Err(Error::Usage(format!("there is no server {server}")));
-        }
-        let may_be_another = snapshot.name(server).ip().is_none() && asks_for_own_data(&request);
-        let answer = self.call_admin(snapshot, server, request);
-        if !may_be_another {
-            return answer.await;
-        }
-        match join(answer, self.call_admin(snapshot, server, AdminRequest::Status)).await {
-            (_, Err(error)) if has_met_another(&error) => Err(error),
-            (answer, _) => answer,
-        }
+    ) -> BoxFuture<'a, Result<AdminAnswer, Error>> {
+        Box::pin(async move {
+            if !snapshot.knows(server) {
+                return Err(Error::Usage(format!("there is no server {server}")));
+            }
+            let may_be_another = snapshot.name(server).ip().is_none() && asks_for_own_data(&request);
+            let answer = self.call_admin(snapshot, server, request);
+            if !may_be_another {
+                return answer.await;
+            }
+            match join(answer, self.call_admin(snapshot, server, AdminRequest::Status)).await {
+                (_, Err(error)) if has_met_another(&error) => Err(error),
+                (answer, _) => answer,
+            }
+        })
     }
 
     async fn call_admin(

@@ -1,92 +1,39 @@
-//! The client, and the state that its clones share.
+//! The client's public type. Each operation adds its methods in its own file.
 
+use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::causal::record::OpId;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
-use dkvs_net::{Addresses, Answered, CallError, CallOptions, Calling, Endpoint, Extension, Port, Socket};
-use dkvs_proto::message::Request;
-use dkvs_proto::message::client::ClientRequest;
-use futures::future::{Either, ready};
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-use tokio::time::Instant;
+use dkvs_net::{Addresses, DynSocket, Port, Socket};
 
+use crate::client_core::ClientCore;
 use crate::config::ClientConfig;
-use crate::error::{Error, OwnerReport, QuorumKind};
-use crate::progress::ProgressLimits;
-use crate::read::batching::Batching;
-use crate::read::hedge_budget::HedgeBudget;
-use crate::read::options::WaitingGets;
-use crate::register::shared::Shared;
-use crate::snapshot::{Asked, Chosen, Snapshot};
-use crate::watch::shared::Watching;
-use crate::window::Window;
-
-/// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
-pub(crate) const SILENCE_SHARE: u32 = 4;
-
-/// The error text for an answer of the wrong type.
-pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
+use crate::error::Error;
+use crate::snapshot::Snapshot;
 
 /// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
 pub struct Client<S: Socket = Port> {
-    inner: Arc<Inner<S>>,
-    scope: Option<Scope>,
+    pub(crate) core: ClientCore,
+    socket: PhantomData<fn() -> S>,
 }
 
 impl<S: Socket> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), scope: self.scope }
+        Self::of(self.core.clone())
     }
 }
 
 impl<S: Socket> std::fmt::Debug for Client<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Client of {:?}", self.ring())
+        self.core.fmt(f)
     }
-}
-
-struct Inner<S: Socket> {
-    /// The latest snapshot. Only the module `follow` replaces it.
-    snapshot: RwLock<Arc<Snapshot>>,
-    /// Held during a fetch of the ring, so that concurrent failures share one fetch.
-    asked: tokio::sync::Mutex<Option<Asked>>,
-    endpoint: Endpoint<S>,
-    config: ClientConfig,
-    /// Separate windows, so that reads do not queue behind writes.
-    read_window: Arc<Window>,
-    write_window: Arc<Window>,
-    client_id: u64,
-    operations: AtomicU64,
-    /// Counts gets, to spread them over a key's owners round-robin.
-    reads: AtomicUsize,
-    batching: Batching,
-    hedges: HedgeBudget,
-    waiting_gets: WaitingGets,
-    registers: Shared,
-    watching: Watching,
-    /// The servers of this process.
-    local: OnceLock<Vec<ServerName>>,
-    /// Whether some put has preferred one of them as its coordinator.
-    puts_locally: AtomicBool,
-    /// Set if operations wait for progress.
-    progress_limits: OnceLock<ProgressLimits>,
-}
-
-pub(crate) fn endpoint<S: Socket>(socket: S, config: &ClientConfig) -> Result<(Endpoint<S>, StdRng), Error> {
-    let mut random = StdRng::seed_from_u64(config.seed.unwrap_or_else(rand::random));
-    let transport = config.endpoint.clone().validated()?;
-    let endpoint = Endpoint::start(socket, transport, random.next_u64());
-    Ok((endpoint, random))
 }
 
 impl<S: Socket> Client<S> {
@@ -108,84 +55,64 @@ impl<S: Socket> Client<S> {
             let (given, servers) = (addresses.len(), ring.servers().len());
             return Err(Error::Usage(format!("{given} addresses for a ring of {servers} servers")));
         }
-        Self::of(socket, Snapshot::new(ring, addresses, defaults), config)
+        let snapshot = Snapshot::new(ring, addresses, defaults);
+        ClientCore::new(DynSocket::new(socket), snapshot, config).map(Self::of)
     }
 
-    pub(crate) fn of(socket: S, mut snapshot: Snapshot, config: ClientConfig) -> Result<Self, Error> {
-        snapshot.home.follow(&snapshot.ring, &[]);
-        let (endpoint, mut random) = endpoint(socket, &config)?;
-        let inner = Inner {
-            snapshot: RwLock::new(Arc::new(snapshot)),
-            asked: tokio::sync::Mutex::default(),
-            endpoint,
-            read_window: Window::new(config.operations_max)?,
-            write_window: Window::new(config.operations_max)?,
-            config,
-            client_id: random.next_u64(),
-            operations: AtomicU64::new(0),
-            reads: AtomicUsize::new(0),
-            batching: Batching::new(),
-            hedges: HedgeBudget::default(),
-            waiting_gets: WaitingGets::default(),
-            registers: Shared::default(),
-            watching: Watching::default(),
-            local: OnceLock::new(),
-            puts_locally: AtomicBool::new(false),
-            progress_limits: OnceLock::new(),
-        };
-        Ok(Self { inner: Arc::new(inner), scope: None })
+    pub(crate) fn of(core: ClientCore) -> Self {
+        Self { core, socket: PhantomData }
+    }
+
+    /// The same client, still on its socket, as the type that code without a parameter takes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_socket_type(self) -> Client {
+        Client::of(self.core)
     }
 
     /// A clone whose requests and listings have this scope, unless they choose one.
     #[must_use]
     pub fn in_scope(&self, scope: Scope) -> Self {
-        Self { scope: Some(scope), ..self.clone() }
+        let mut client = self.clone();
+        client.core.set_scope(scope);
+        client
     }
 
     /// The scope of the requests that choose none: this clone's, or else the cluster's.
     #[must_use]
     pub fn scope(&self) -> Scope {
-        self.scope.unwrap_or_else(|| self.snapshot().scope)
-    }
-
-    pub(crate) fn set_scope(&mut self, scope: Scope) {
-        self.scope = Some(scope);
+        self.core.scope()
     }
 
     /// This client's id in the records that it writes. Each record also carries a sequence number, which starts at 0
     /// with the client's first put or delete.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.inner.client_id
+        self.core.id()
     }
 
     /// The default timeout of an operation.
     #[must_use]
     pub fn timeout(&self) -> Duration {
-        self.inner.config.timeout
+        self.core.timeout()
     }
 
     /// The current level and the high-water mark of each bounded resource.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
-        let mut levels = self.inner.endpoint.levels();
-        levels.push(self.snapshot().suspects_level());
-        levels.extend(self.inner.read_window.levels(["reads", "waiting_reads"]));
-        levels.extend(self.inner.write_window.levels(["writes", "waiting_writes"]));
-        levels.push(self.inner.watching.watchers.level("watchers"));
-        levels
+        self.core.levels()
     }
 
     /// The current ring. A membership change replaces it, and a [`ServerIndex`] is valid in one ring only.
     #[must_use]
     pub fn ring(&self) -> Arc<Ring> {
-        self.snapshot().ring.clone()
+        self.core.ring()
     }
 
     /// The address of a server of the ring; `None` while its name does not resolve.
     #[must_use]
     pub fn address(&self, server: ServerIndex) -> Option<SocketAddr> {
-        let snapshot = self.snapshot();
+        let snapshot = self.core.snapshot();
         if snapshot.knows(server) { snapshot.address_of(server).ok() } else { None }
     }
 
@@ -196,147 +123,20 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Usage`] if the numbers are impossible on this ring.
     pub fn quorum(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Result<Quorum, Error> {
-        Ok(self.snapshot().quorum(self.chosen(n, r, w))?)
-    }
-
-    /// Fills in a request's missing N, R and W from the client's configuration.
-    pub(crate) fn chosen(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Chosen {
-        let config = &self.inner.config;
-        Chosen { n: n.or(config.n), r: r.or(config.r), w: w.or(config.w), scope: self.scope }
-    }
-
-    /// The request's choice wins, then the client's configuration, then the cluster's. The default is strict.
-    pub(crate) fn is_sloppy(&self, asked: Option<bool>, snapshot: &Snapshot) -> bool {
-        asked.or(self.inner.config.sloppy).unwrap_or(snapshot.is_sloppy)
-    }
-
-    /// The latest snapshot. An operation takes a fresh one for each attempt.
-    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
-        self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn replace_snapshot(&self, mut next: Snapshot) {
-        next.home.follow(&next.ring, &self.local_servers(&next));
-        *self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
-    }
-
-    pub(crate) fn asked(&self) -> &tokio::sync::Mutex<Option<Asked>> {
-        &self.inner.asked
+        Ok(self.core.snapshot().quorum(self.core.chosen(n, r, w))?)
     }
 
     /// The longest value that this client writes, in bytes.
     #[must_use]
     pub fn value_len_max(&self) -> usize {
-        self.inner.config.value_len_max
-    }
-
-    pub(crate) fn config(&self) -> &ClientConfig {
-        &self.inner.config
-    }
-
-    pub(crate) fn endpoint(&self) -> &Endpoint<S> {
-        &self.inner.endpoint
-    }
-
-    pub(crate) fn window(&self, kind: QuorumKind) -> &Arc<Window> {
-        if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
-    }
-
-    pub(crate) fn reads(&self) -> &AtomicUsize {
-        &self.inner.reads
-    }
-
-    pub(crate) fn local(&self) -> &OnceLock<Vec<ServerName>> {
-        &self.inner.local
-    }
-
-    pub(crate) fn puts_locally(&self) -> &AtomicBool {
-        &self.inner.puts_locally
+        self.core.config().value_len_max
     }
 
     /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
     /// all clones. Only the first call has an effect.
     #[doc(hidden)]
     pub fn wait_for_progress(&self, operation_max: Duration) {
-        self.inner.progress_limits.get_or_init(|| ProgressLimits::new(operation_max));
-        self.window(QuorumKind::Read).wait_for_progress();
-        self.window(QuorumKind::Write).wait_for_progress();
-    }
-
-    pub(crate) fn waits_for_progress(&self) -> bool {
-        self.inner.progress_limits.get().is_some()
-    }
-
-    pub(crate) fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
-        self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
-    }
-
-    pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
-        self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
-    }
-
-    pub(crate) fn batching(&self) -> &Batching {
-        &self.inner.batching
-    }
-
-    pub(crate) fn hedges(&self) -> &HedgeBudget {
-        &self.inner.hedges
-    }
-
-    pub(crate) fn waiting_gets(&self) -> &WaitingGets {
-        &self.inner.waiting_gets
-    }
-
-    pub(crate) fn registers(&self) -> &Shared {
-        &self.inner.registers
-    }
-
-    pub(crate) fn watching(&self) -> &Watching {
-        &self.inner.watching
-    }
-
-    /// Runs a task on the client's own runtime.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.read_window.runtime.spawn(task);
-    }
-
-    pub(crate) fn next_op(&self) -> OpId {
-        let sequence = self.inner.operations.fetch_add(1, Ordering::Relaxed);
-        OpId { client: self.inner.client_id, sequence }
-    }
-
-    /// How long a server may be silent, out of the `time` of an operation.
-    pub(crate) fn silence(&self, time: Duration) -> Duration {
-        (time / SILENCE_SHARE).min(self.inner.config.silence_max)
-    }
-
-    /// Calls a server of the ring. `has_failover` says that the operation can do without it.
-    pub(crate) fn call(
-        &self,
-        snapshot: &Snapshot,
-        server: ServerIndex,
-        request: ClientRequest,
-        options: CallOptions,
-        has_failover: bool,
-    ) -> Result<Calling<S>, CallError> {
-        let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
-        Ok(self.inner.endpoint.ask_owned(to, Request::Client(request), options).with_failover(has_failover))
-    }
-
-    /// As [`Client::call`], with a deadline that signs of life may extend.
-    pub(crate) fn call_extended(
-        &self,
-        snapshot: &Snapshot,
-        server: ServerIndex,
-        request: ClientRequest,
-        options: CallOptions,
-        has_failover: bool,
-        extension: Option<Extension>,
-    ) -> impl Future<Output = Result<Answered, CallError>> + use<S> {
-        match self.call(snapshot, server, request, options, has_failover) {
-            Ok(call) => Either::Left(call.with_extension(extension)),
-            Err(error) => Either::Right(ready(Err(error))),
-        }
+        self.core.wait_for_progress(operation_max);
     }
 }
 
@@ -350,21 +150,5 @@ pub fn check_key(key: &[u8]) -> Result<(), Error> {
         0 => Err(Error::Usage("the key is empty; it must have at least 1 byte".into())),
         1..=KEY_LEN_MAX => Ok(()),
         len => Err(Error::Usage(format!("the key has {len} bytes; at most {KEY_LEN_MAX} are allowed"))),
-    }
-}
-
-pub(crate) fn silent(error: &CallError) -> OwnerReport {
-    match error {
-        CallError::Silent(_) | CallError::Absent(_) | CallError::TimedOut => OwnerReport::TimedOut,
-        CallError::NoStream { port, .. } => OwnerReport::NoStream { port: *port },
-        CallError::Broken(_) | CallError::Ended => OwnerReport::Closed,
-        CallError::NoAddress(_)
-        | CallError::Full
-        | CallError::Overloaded { .. }
-        | CallError::TooLong { .. }
-        | CallError::LongAnswer
-        | CallError::Closed
-        | CallError::Restarted
-        | CallError::Malformed(_) => OwnerReport::Failed(error.to_string()),
     }
 }

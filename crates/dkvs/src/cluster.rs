@@ -32,10 +32,12 @@ pub use dkvs_proto::message::admin::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterReport};
 use dkvs_proto::message::view::{LayoutReport, NameReport};
 use dkvs_proto::message::{Answer, Refusal};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin;
-use crate::client::{Client, NONSENSE, silent};
+use crate::client::Client;
+use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::follow::first_answer;
 use crate::snapshot::Snapshot;
@@ -135,19 +137,64 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
-        loop {
-            self.refresh().await?;
-            let (snapshot, elsewhere) = (self.snapshot(), Mutex::default());
-            let error = match self.cluster_on(&snapshot, &elsewhere).await {
-                Ok(status) => return Ok(status),
-                Err(error) => error,
-            };
-            // The server that has confirmed the client's ring may have missed the change in which all these left.
-            self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
-            if self.snapshot().epoch <= snapshot.epoch {
-                return Err(error);
-            }
+        self.core.cluster().await
+    }
+
+    /// Starts a membership change to `goal`; `None` aborts the change in progress. `epoch` is that of the view from
+    /// which `goal` was derived: the servers refuse if the view has changed since. `lost` names servers whose disks are
+    /// lost. Writes that only those servers had are lost too.
+    ///
+    /// Returns the new epoch once the change has begun; [`Client::cluster`] reports its progress. The epoch stays the
+    /// same if the servers have already replaced the lost disks and the command asks for nothing else.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] and [`Error::Unavailable`] if nothing has changed. After [`Error::Unknown`] the change may
+    /// have begun, or may still begin: check [`Client::cluster`].
+    pub async fn change(
+        &self,
+        epoch: u64,
+        goal: Option<Layout>,
+        lost: &BTreeSet<ServerName>,
+    ) -> Result<u64, Error> {
+        if goal.as_ref().is_some_and(|goal| !goal.datacenters().is_empty()) {
+            // An older server would drop the zones that it cannot read.
+            self.core.with_protocol(DATACENTERS_PROTOCOL, "datacenters").await?;
         }
+        let change = Change { epoch, goal: goal.as_ref().map(LayoutReport::from), lost: reports(lost) };
+        let is_done = |view: &View| {
+            goal.as_ref() == Some(view.goal()) && (lost.is_subset(&view.lost) || view.new.is_none())
+        };
+        self.core.command(AdminRequest::Change(change), epoch, is_done).await
+    }
+
+    /// Forces the surviving servers to continue alone, when too few remain to agree on a change. `lost` names the
+    /// others. Writes that only those had are lost too. If one of them is in fact running, the cluster splits in two.
+    ///
+    /// # Errors
+    /// As [`Client::change`].
+    pub async fn recover(&self, epoch: u64, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
+        let is_done = |view: &View| lost.iter().all(|name| view.goal().servers.position(name).is_none());
+        self.core.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
+    }
+}
+
+impl ClientCore {
+    pub(crate) fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, Error>> {
+        Box::pin(async move {
+            loop {
+                self.refresh().await?;
+                let (snapshot, elsewhere) = (self.snapshot(), Mutex::default());
+                let error = match self.cluster_on(&snapshot, &elsewhere).await {
+                    Ok(status) => return Ok(status),
+                    Err(error) => error,
+                };
+                // The server that has confirmed the client's ring may have missed the change in which all these left.
+                self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
+                if self.snapshot().epoch <= snapshot.epoch {
+                    return Err(error);
+                }
+            }
+        })
     }
 
     /// Asks the servers of one ring for the cluster's status, and notes those that are on another ring.
@@ -189,43 +236,6 @@ impl<S: Socket> Client<S> {
             let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
             Error::Unavailable(no_server(in_vain.collect(), start))
         })
-    }
-
-    /// Starts a membership change to `goal`; `None` aborts the change in progress. `epoch` is that of the view from
-    /// which `goal` was derived: the servers refuse if the view has changed since. `lost` names servers whose disks are
-    /// lost. Writes that only those servers had are lost too.
-    ///
-    /// Returns the new epoch once the change has begun; [`Client::cluster`] reports its progress. The epoch stays the
-    /// same if the servers have already replaced the lost disks and the command asks for nothing else.
-    ///
-    /// # Errors
-    /// [`Error::Refused`] and [`Error::Unavailable`] if nothing has changed. After [`Error::Unknown`] the change may
-    /// have begun, or may still begin: check [`Client::cluster`].
-    pub async fn change(
-        &self,
-        epoch: u64,
-        goal: Option<Layout>,
-        lost: &BTreeSet<ServerName>,
-    ) -> Result<u64, Error> {
-        if goal.as_ref().is_some_and(|goal| !goal.datacenters().is_empty()) {
-            // An older server would drop the zones that it cannot read.
-            self.with_protocol(DATACENTERS_PROTOCOL, "datacenters").await?;
-        }
-        let change = Change { epoch, goal: goal.as_ref().map(LayoutReport::from), lost: reports(lost) };
-        let is_done = |view: &View| {
-            goal.as_ref() == Some(view.goal()) && (lost.is_subset(&view.lost) || view.new.is_none())
-        };
-        self.command(AdminRequest::Change(change), epoch, is_done).await
-    }
-
-    /// Forces the surviving servers to continue alone, when too few remain to agree on a change. `lost` names the
-    /// others. Writes that only those had are lost too. If one of them is in fact running, the cluster splits in two.
-    ///
-    /// # Errors
-    /// As [`Client::change`].
-    pub async fn recover(&self, epoch: u64, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
-        let is_done = |view: &View| lost.iter().all(|name| view.goal().servers.position(name).is_none());
-        self.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
     }
 
     pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {

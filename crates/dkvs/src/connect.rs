@@ -8,12 +8,14 @@ use std::time::Duration;
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerList, ServerName};
-use dkvs_net::{Addresses, CallOptions, Port, resolve};
+use dkvs_net::{Addresses, CallOptions, DynSocket, Port, resolve};
 use dkvs_proto::message::admin::AdminRequest;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin;
-use crate::client::{Client, SILENCE_SHARE, endpoint};
+use crate::client::Client;
+use crate::client_core::{ClientCore, SILENCE_SHARE, endpoint};
 use crate::config::ClientConfig;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::follow::{first_answer, ring_in};
@@ -35,17 +37,7 @@ impl Client {
     /// # Errors
     /// As [`Client::connect`].
     pub async fn connect_with(servers: &str, config: ClientConfig) -> Result<Self, Error> {
-        let names: Vec<ServerName> =
-            servers.split(',').map(|name| name.trim().parse()).collect::<Result<_, _>>()?;
-        let report = ask_for_ring(&names, &config).await?;
-        let unusable = |reason| Error::Connect { server: servers.to_owned(), reason };
-        let view = View::try_from(&report.ring.view).map_err(unusable)?;
-        let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
-        let (addresses, port) = reach(ring.servers()).await?;
-        let client = Self::of(port, Snapshot::told(ring, addresses, &report), config)?;
-        // If this fails, the first operation tries again.
-        let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
-        Ok(client)
+        ClientCore::connect(servers, config).await.map(Self::of)
     }
 
     /// Creates a client from the list in a `servers.txt`, without contacting any server. A server whose name does not
@@ -56,6 +48,24 @@ impl Client {
     pub async fn with_servers(servers: ServerList, config: ClientConfig) -> Result<Self, Error> {
         let (addresses, port) = reach(&servers).await?;
         Self::with_socket(port, Ring::new(servers), addresses, None, config)
+    }
+}
+
+impl ClientCore {
+    fn connect(servers: &str, config: ClientConfig) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(async move {
+            let names: Vec<ServerName> =
+                servers.split(',').map(|name| name.trim().parse()).collect::<Result<_, _>>()?;
+            let report = ask_for_ring(&names, &config).await?;
+            let unusable = |reason| Error::Connect { server: servers.to_owned(), reason };
+            let view = View::try_from(&report.ring.view).map_err(unusable)?;
+            let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
+            let (addresses, port) = reach(ring.servers()).await?;
+            let client = Self::new(DynSocket::new(port), Snapshot::told(ring, addresses, &report), config)?;
+            // If this fails, the first operation tries again.
+            let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
+            Ok(client)
+        })
     }
 }
 
@@ -101,6 +111,6 @@ async fn ask(server: &ServerName, config: &ClientConfig, deadline: Instant) -> R
     let failed = |reason: &dyn ToString| OwnerReport::Failed(reason.to_string());
     let to = resolve(&server.host().to_string(), server.port()).await.map_err(|error| failed(&error))?;
     let port = Port::for_calls(&[to]).map_err(|error| failed(&error))?;
-    let (endpoint, _) = endpoint(port, config).map_err(|error| failed(&error))?;
+    let (endpoint, _) = endpoint(DynSocket::new(port), config).map_err(|error| failed(&error))?;
     ring_in(admin::call(&endpoint, to, AdminRequest::Ring, false, CallOptions::until(deadline)).await)
 }

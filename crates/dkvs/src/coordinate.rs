@@ -8,12 +8,12 @@ use std::time::Duration;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Extension, Socket, TIMER_INTERVAL};
+use dkvs_net::{Answered, CallError, CallOptions, Extension, TIMER_INTERVAL};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, NONSENSE, silent};
+use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::failover::{Attempt, Attempts, Operation};
 use crate::progress::OVERLOAD_PAUSE;
@@ -44,8 +44,8 @@ pub(crate) struct Done<A> {
 }
 
 /// A task under way. `request` builds the message of each attempt, and `read` extracts the result from its answer.
-struct Coordination<'a, S: Socket, Q, R> {
-    client: &'a Client<S>,
+struct Coordination<'a, Q, R> {
+    client: &'a ClientCore,
     task: Task<'a>,
     request: Q,
     read: R,
@@ -63,7 +63,7 @@ struct Candidates {
     has_overloaded: bool,
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     pub(crate) async fn coordinate<A>(
         &self,
         task: Task<'_>,
@@ -117,7 +117,7 @@ impl<S: Socket> Client<S> {
 /// An attempt that may have been applied, and cannot begin any more.
 const MAYBE_DONE: RouteReply = RouteReply::Unanswered { maybe_done: true, may_begin: false };
 
-impl<S: Socket, A, Q, R> Operation for Coordination<'_, S, Q, R>
+impl<A, Q, R> Operation for Coordination<'_, Q, R>
 where
     Q: Fn(Terms) -> ClientRequest,
     R: Fn(ClientAnswer) -> Option<A>,

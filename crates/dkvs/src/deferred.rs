@@ -1,18 +1,18 @@
 //! Sends a client's batches once all tasks that are ready have added their operations.
 
-use dkvs_net::{Socket, others_first};
+use dkvs_net::others_first;
 use futures::{StreamExt, stream};
 
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::QuorumKind;
 
 /// The duty to send the open batches. If the runtime drops it first, their operations hear of that, and go on alone.
-struct Unsent<S: Socket, B> {
-    client: Option<Client<S>>,
-    take: fn(&Client<S>) -> B,
+struct Unsent<B> {
+    client: Option<ClientCore>,
+    take: fn(&ClientCore) -> B,
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Call it for the first operation of the open batches. A task of its own takes and sends them, so that no
     /// operation waits for another one to be polled.
     pub(crate) fn send_soon<B, F>(&self, kind: QuorumKind, take: fn(&Self) -> B, send: fn(Self, B::Item) -> F)
@@ -30,13 +30,13 @@ impl<S: Socket> Client<S> {
     }
 }
 
-impl<S: Socket, B> Unsent<S, B> {
-    fn into_client(mut self) -> Option<Client<S>> {
+impl<B> Unsent<B> {
+    fn into_client(mut self) -> Option<ClientCore> {
         self.client.take()
     }
 }
 
-impl<S: Socket, B> Drop for Unsent<S, B> {
+impl<B> Drop for Unsent<B> {
     fn drop(&mut self) {
         self.client.iter().for_each(|client| drop((self.take)(client)));
     }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{Extension, Socket};
+use dkvs_net::Extension;
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::{Error, OwnerReport, QuorumKind, no_server};
 use crate::snapshot::Snapshot;
 
@@ -51,7 +51,7 @@ pub(crate) struct Attempts {
     pub(crate) needed: Option<usize>,
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     pub(crate) async fn fail_over<O: Operation>(
         &self,
         operation: &mut O,

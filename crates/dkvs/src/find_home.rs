@@ -9,6 +9,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::distance::NEAR;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::home::Home;
@@ -25,13 +26,13 @@ impl<S: Socket> Client<S> {
     /// [`Error::Usage`] if the cluster has no such datacenter.
     pub async fn set_datacenter(&self, name: &str) -> Result<(), Error> {
         let has_it = |snapshot: &Snapshot| snapshot.ring.datacenter_named(name).is_some();
-        if !has_it(&self.snapshot()) {
-            self.refresh().await?;
-        } else if self.snapshot().lacks_defaults() {
-            self.learn_defaults(Instant::now() + self.timeout()).await;
+        if !has_it(&self.core.snapshot()) {
+            self.core.refresh().await?;
+        } else if self.core.snapshot().lacks_defaults() {
+            self.core.learn_defaults(Instant::now() + self.core.timeout()).await;
         }
-        let _asked = self.asked().lock().await;
-        let snapshot = self.snapshot();
+        let _asked = self.core.asked().lock().await;
+        let snapshot = self.core.snapshot();
         if !has_it(&snapshot) {
             snapshot
                 .ring
@@ -39,17 +40,19 @@ impl<S: Socket> Client<S> {
                 .check_datacenter(name)
                 .map_err(|fault| Error::Usage(fault.to_string()))?;
         }
-        self.replace_snapshot(snapshot.with_home(Home::told(name)));
+        self.core.replace_snapshot(snapshot.with_home(Home::told(name)));
         Ok(())
     }
 
     /// The client's datacenter. `None` if the cluster has none, or the client has yet to find the nearest.
     #[must_use]
     pub fn datacenter(&self) -> Option<String> {
-        let snapshot = self.snapshot();
+        let snapshot = self.core.snapshot();
         snapshot.home.name().filter(|_| snapshot.ring.has_datacenters()).map(String::from)
     }
+}
 
+impl ClientCore {
     /// Takes the nearest datacenter, unless the client has one. Among equally near ones, that of `contacts` wins.
     pub(crate) async fn find_home(&self, contacts: &[ServerName], deadline: Instant) -> Result<(), Error> {
         let is_open = |snapshot: &Snapshot| snapshot.home.is_open(&snapshot.ring);

@@ -25,11 +25,13 @@ use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin;
-use crate::client::{Client, NONSENSE, silent};
+use crate::client::Client;
+use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::snapshot::{Asked, Outcome, Reported, Snapshot};
 
@@ -49,53 +51,68 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
     pub async fn refresh(&self) -> Result<(), Error> {
-        let start = Instant::now();
-        let deadline = start + self.config().timeout;
-        // While this is held, no other task replaces the snapshot.
-        let _asked = self.asked().lock().await;
-        loop {
-            let snapshot = &self.snapshot();
-            let (stranger, foreign) = (&OnceLock::new(), &OnceLock::new());
-            // A server that has left may have started a new cluster, or know only an old ring.
-            let ask = |server| async move {
-                let report = self.ask_one_for_ring(snapshot, server, deadline).await?;
-                let outcome = self.take(snapshot, &report);
-                if matches!(outcome, Outcome::Newer | Outcome::Same) {
-                    return Ok(outcome);
-                }
-                stranger.get_or_init(|| server);
-                if outcome == Outcome::Foreign {
-                    foreign.get_or_init(|| report);
-                }
-                Err(OwnerReport::Failed("it is on another ring".into()))
-            };
-            match hedged(snapshot.best_first(), deadline, ask).await {
-                // The answer may come from a server that has left. Ask again on the ring that it sent.
-                Ok(Outcome::Newer) => {}
-                Ok(_) => return Ok(()),
-                Err(_) if foreign.get().is_some_and(|report| self.take_foreign(snapshot, report)) => {}
-                Err(_) if stranger.get().is_some() => return Ok(()),
-                Err(in_vain) => {
-                    let in_vain = in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
-                    return Err(Error::Unavailable(no_server(in_vain.collect(), start)));
-                }
-            }
-        }
+        self.core.refresh().await
     }
 
     /// Like [`Client::refresh`], but a server of this process is asked first.
     #[doc(hidden)]
     pub async fn refresh_locally(&self) -> Result<(), Error> {
-        let asked = self.asked().lock().await;
-        let (snapshot, deadline) = (self.snapshot(), Instant::now() + self.config().timeout);
-        if let Some(&server) = self.local_servers(&snapshot).first()
-            && let Ok(report) = self.ask_one_for_ring(&snapshot, server, deadline).await
-            && matches!(self.take(&snapshot, &report), Outcome::Newer | Outcome::Same)
-        {
-            return Ok(());
-        }
-        drop(asked);
-        self.refresh().await
+        self.core.refresh_locally().await
+    }
+}
+
+impl ClientCore {
+    pub(crate) fn refresh(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let start = Instant::now();
+            let deadline = start + self.config().timeout;
+            // While this is held, no other task replaces the snapshot.
+            let _asked = self.asked().lock().await;
+            loop {
+                let snapshot = &self.snapshot();
+                let (stranger, foreign) = (&OnceLock::new(), &OnceLock::new());
+                // A server that has left may have started a new cluster, or know only an old ring.
+                let ask = |server| async move {
+                    let report = self.ask_one_for_ring(snapshot, server, deadline).await?;
+                    let outcome = self.take(snapshot, &report);
+                    if matches!(outcome, Outcome::Newer | Outcome::Same) {
+                        return Ok(outcome);
+                    }
+                    stranger.get_or_init(|| server);
+                    if outcome == Outcome::Foreign {
+                        foreign.get_or_init(|| report);
+                    }
+                    Err(OwnerReport::Failed("it is on another ring".into()))
+                };
+                match hedged(snapshot.best_first(), deadline, ask).await {
+                    // The answer may come from a server that has left. Ask again on the ring that it sent.
+                    Ok(Outcome::Newer) => {}
+                    Ok(_) => return Ok(()),
+                    Err(_) if foreign.get().is_some_and(|report| self.take_foreign(snapshot, report)) => {}
+                    Err(_) if stranger.get().is_some() => return Ok(()),
+                    Err(in_vain) => {
+                        let in_vain =
+                            in_vain.into_iter().map(|(server, report)| (snapshot.name(server), report));
+                        return Err(Error::Unavailable(no_server(in_vain.collect(), start)));
+                    }
+                }
+            }
+        })
+    }
+
+    fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let asked = self.asked().lock().await;
+            let (snapshot, deadline) = (self.snapshot(), Instant::now() + self.config().timeout);
+            if let Some(&server) = self.local_servers(&snapshot).first()
+                && let Ok(report) = self.ask_one_for_ring(&snapshot, server, deadline).await
+                && matches!(self.take(&snapshot, &report), Outcome::Newer | Outcome::Same)
+            {
+                return Ok(());
+            }
+            drop(asked);
+            self.refresh().await
+        })
     }
 
     /// Fetches the cluster's default quorum if it is unknown. Without an answer, the client uses majorities.
@@ -118,34 +135,36 @@ impl<S: Socket> Client<S> {
     ///
     /// # Errors
     /// `refused`, if the failure is final.
-    pub(crate) async fn follow(
-        &self,
-        snapshot: &Arc<Snapshot>,
+    pub(crate) fn follow<'a>(
+        &'a self,
+        snapshot: &'a Arc<Snapshot>,
         refused: Error,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        if matches!(refused, Error::Usage(_)) {
-            if snapshot.home.is_open(&snapshot.ring) {
-                return self.find_home(&[], deadline).await;
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if matches!(refused, Error::Usage(_)) {
+                if snapshot.home.is_open(&snapshot.ring) {
+                    return self.find_home(&[], deadline).await;
+                }
+                // The cluster may have grown.
+                let deadline = deadline.min(Instant::now() + self.config().silence_max);
+                let _ = timeout_at(deadline, self.refresh()).await;
+                return if Arc::ptr_eq(snapshot, &self.snapshot()) { Err(refused) } else { Ok(()) };
             }
-            // The cluster may have grown.
-            let deadline = deadline.min(Instant::now() + self.config().silence_max);
-            let _ = timeout_at(deadline, self.refresh()).await;
-            return if Arc::ptr_eq(snapshot, &self.snapshot()) { Err(refused) } else { Ok(()) };
-        }
-        let Error::WrongRing { server, .. } = &refused else { return Err(refused) };
-        let Some(index) = snapshot.ring.servers().position(server) else { return Err(refused) };
-        match timeout_at(deadline, self.outcome(snapshot, index, deadline)).await {
-            Ok(Outcome::Newer) => return Ok(()),
-            Ok(Outcome::Foreign) | Err(_) => return Err(refused),
-            // A server that has this view and still refuses is not a member of it, or is about to install it.
-            Ok(Outcome::Behind | Outcome::Same) => snapshot.is_behind(index),
-        }
-        if Instant::now() + PAUSE >= deadline {
-            return Err(refused);
-        }
-        sleep(PAUSE).await;
-        Ok(())
+            let Error::WrongRing { server, .. } = &refused else { return Err(refused) };
+            let Some(index) = snapshot.ring.servers().position(server) else { return Err(refused) };
+            match timeout_at(deadline, self.outcome(snapshot, index, deadline)).await {
+                Ok(Outcome::Newer) => return Ok(()),
+                Ok(Outcome::Foreign) | Err(_) => return Err(refused),
+                // A server that has this view and still refuses is not a member of it, or is about to install it.
+                Ok(Outcome::Behind | Outcome::Same) => snapshot.is_behind(index),
+            }
+            if Instant::now() + PAUSE >= deadline {
+                return Err(refused);
+            }
+            sleep(PAUSE).await;
+            Ok(())
+        })
     }
 
     /// Fetches the view of a server on another ring, and adopts it if it is newer.

@@ -17,8 +17,8 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
-        let snapshot = self.snapshot();
-        let (ring, local) = (&snapshot.ring, self.local_servers(&snapshot));
+        let snapshot = self.core.snapshot();
+        let (ring, local) = (&snapshot.ring, self.core.local_servers(&snapshot));
         let counts = |server: &_| ring.layouts().iter().any(|layout| layout.has(*server));
         let remote = ring.servers().indices().filter(|server| counts(server) && !local.contains(server));
         (remote.map(|server| snapshot.name(server)).collect(), local.len())
@@ -28,8 +28,8 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn own_servers(&self) -> Vec<ServerName> {
-        let snapshot = self.snapshot();
-        self.local_servers(&snapshot).into_iter().map(|server| snapshot.name(server)).collect()
+        let snapshot = self.core.snapshot();
+        self.core.local_servers(&snapshot).into_iter().map(|server| snapshot.name(server)).collect()
     }
 
     /// Waits until all servers are known to understand [`Client::ask_front_end`].
@@ -38,19 +38,20 @@ impl<S: Socket> Client<S> {
     /// Why they are not, after the client's timeout.
     #[doc(hidden)]
     pub async fn await_protocol(&self) -> Result<(), Error> {
-        self.with_registers(Instant::now() + self.timeout()).await.map(drop)
+        self.core.with_registers(Instant::now() + self.core.timeout()).await.map(drop)
     }
 
     /// Asks the front end of a server. `None` without an answer, whether or not it has run the request.
     #[doc(hidden)]
     pub async fn ask_front_end(&self, server: &ServerName, ask: FrontEndAsk) -> Option<FrontEndAnswer> {
-        let snapshot = self.snapshot();
+        let snapshot = self.core.snapshot();
         let server = snapshot.ring.servers().position(server)?;
         // Subscribers of a restarted server may have had the message from its last process.
         let passed_on = ask.is_publish();
-        let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.timeout()) };
+        let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.core.timeout()) };
         let request = Request::Client(ClientRequest::FrontEnd(ask));
-        let answered = self.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;
+        let answered =
+            self.core.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;
         if let Ok(Answer::Client(ClientAnswer::FrontEnd(answer))) = answered.map(|answered| answered.answer) {
             return Some(answer);
         }
@@ -61,10 +62,10 @@ impl<S: Socket> Client<S> {
     /// Whether a server's machine refuses connections to its port, so that it is known not to run.
     #[doc(hidden)]
     pub async fn has_stopped(&self, server: &ServerName) -> bool {
-        let snapshot = self.snapshot();
+        let snapshot = self.core.snapshot();
         let address = snapshot.ring.servers().position(server).and_then(|at| snapshot.address_of(at).ok());
         let Some(address) = address else { return false };
-        let connected = timeout(self.timeout(), self.endpoint().probe_tcp(address)).await;
+        let connected = timeout(self.core.timeout(), self.core.endpoint().probe_tcp(address)).await;
         matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 }

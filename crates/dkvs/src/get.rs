@@ -3,6 +3,7 @@
 //! A get first tries the [quorum read](crate::read), in a batch if other gets are under way. If the owners differ, or
 //! the get is sloppy, a server coordinates it.
 
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::client::{Client, check_key};
+use crate::client_core::ClientCore;
 use crate::context::Context;
 use crate::coordinate::{Done, Task};
 use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
@@ -31,7 +33,14 @@ use crate::watch::{Cursor, Watch};
 #[must_use = "an operation is sent when it is awaited"]
 #[derive(Debug)]
 pub struct Get<S: Socket = Port> {
-    client: Client<S>,
+    core: GetCore,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// The settings of a [`Get`].
+#[derive(Clone, Debug)]
+struct GetCore {
+    client: ClientCore,
     key: Bytes,
     n: Option<usize>,
     r: Option<usize>,
@@ -43,16 +52,7 @@ pub struct Get<S: Socket = Port> {
 impl<S: Socket> Client<S> {
     /// Reads a key. Await the builder to send it. Gets that run at the same time share messages.
     pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get<S> {
-        let key = key.into_bytes();
-        Get {
-            client: self.clone(),
-            key,
-            n: None,
-            r: None,
-            sloppy: None,
-            after: None,
-            timeout: self.timeout(),
-        }
+        Get { core: GetCore::new(self.core.clone(), key.into_bytes()), socket: PhantomData }
     }
 
     /// Reads any number of keys with few messages. Returns a result for each key, in their order. Each is what
@@ -60,7 +60,7 @@ impl<S: Socket> Client<S> {
     pub async fn get_many<K>(&self, keys: impl IntoIterator<Item: IntoBytes<K>>) -> Vec<Result<Got, Error>> {
         let gets: Vec<_> = keys.into_iter().map(|key| self.get(key)).collect();
         // More would wait for the window, and use up their timeouts there.
-        let at_once = self.config().operations_max.min(BATCH_KEYS_MAX);
+        let at_once = self.core.config().operations_max.min(BATCH_KEYS_MAX);
         stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
     }
 
@@ -87,25 +87,42 @@ impl<S: Socket> Client<S> {
         r: Option<usize>,
         mut found: impl FnMut(usize, Got),
     ) {
-        let snapshot = self.snapshot();
+        let snapshot = self.core.snapshot();
         let start = Instant::now();
-        let timeout = self.timeout();
+        let timeout = self.core.timeout();
         let fits = |(_, key): &(usize, Bytes)| (1..=BATCH_KEY_LEN_MAX).contains(&key.len());
         let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
         if keys.len() > 1
-            && !self.is_sloppy(None, &snapshot)
-            && let Ok(permit) = self.window(QuorumKind::Read).enter(start, timeout).await
+            && !self.core.is_sloppy(None, &snapshot)
+            && let Ok(permit) = self.core.window(QuorumKind::Read).enter(start, timeout).await
         {
-            let chosen = self.chosen(n, r, None);
+            let chosen = self.core.chosen(n, r, None);
             let (start, deadline) = (permit.start, permit.start + timeout);
             let done = |index: usize, outcome| {
                 if let ReadOutcome::Agreed(got) = outcome {
                     found(indices[index], got);
                 }
             };
-            self.read(&snapshot, &keys, ReadOptions { chosen, start, deadline, is_short_only: false }, done)
+            self.core
+                .read(&snapshot, &keys, ReadOptions { chosen, start, deadline, is_short_only: false }, done)
                 .await;
         }
+    }
+}
+
+impl ClientCore {
+    /// A get for the library's own use. What `chosen` and `sloppy` leave open is as in any get of this client.
+    pub(crate) async fn get_as(
+        &self,
+        key: Bytes,
+        chosen: Chosen,
+        sloppy: Option<bool>,
+    ) -> Result<Got, Error> {
+        let mut get = GetCore { n: chosen.n, r: chosen.r, sloppy, ..GetCore::new(self.clone(), key) };
+        if let Some(scope) = chosen.scope {
+            get.client.set_scope(scope);
+        }
+        get.begin().await
     }
 
     async fn send_batch(self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
@@ -126,19 +143,19 @@ impl<S: Socket> Client<S> {
 impl<S: Socket> Get<S> {
     /// Sets the number of copies.
     pub fn n(mut self, n: usize) -> Self {
-        self.n = Some(n);
+        self.core.n = Some(n);
         self
     }
 
     /// Sets the number of copies that must agree.
     pub fn r(mut self, r: usize) -> Self {
-        self.r = Some(r);
+        self.core.r = Some(r);
         self
     }
 
     /// Sets the datacenters in which N and R count.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.client.set_scope(scope);
+        self.core.client.set_scope(scope);
         self
     }
 
@@ -146,13 +163,13 @@ impl<S: Socket> Get<S> {
     /// for them. Then a get may miss the latest write, even if R + W > N. See docs/consistency.md, *Sloppy
     /// quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
-        self.sloppy = Some(sloppy);
+        self.core.sloppy = Some(sloppy);
         self
     }
 
     /// Sets the longest time of the request, with all retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.core.timeout = timeout;
         self
     }
 
@@ -160,36 +177,19 @@ impl<S: Socket> Get<S> {
     /// also after W = 1 or in another datacenter. If it does not arrive in time, the get fails as
     /// [unavailable](ErrorKind::Unavailable).
     pub fn after(mut self, context: &Context) -> Self {
-        self.after = Some(Box::new(context.clone()));
+        self.core.after = Some(Box::new(context.clone()));
         self
     }
 
     /// The key's present state, and then each later one. A watch uses this get's N and scope. Its quorum is strict, and
     /// at least a majority. To begin at a context, use [`Get::watch_after`].
     pub fn watch(self) -> Watch<Got> {
-        self.watched().watch(None)
+        self.core.watched().watch(None)
     }
 
     /// The states after the one that the reader has: a [`Got::cursor`], or the context of a get or put.
     pub fn watch_after(self, seen: impl Into<Cursor>) -> Watch<Got> {
-        self.watched().watch(Some(seen.into()))
-    }
-
-    fn watched(&self) -> WatchedKey<S> {
-        WatchedKey {
-            client: self.client.clone(),
-            key: self.key.clone(),
-            chosen: self.client.chosen(self.n, self.r, None),
-        }
-    }
-
-    pub(crate) fn with(self, Chosen { n, r, scope, .. }: Chosen) -> Self {
-        scope.into_iter().fold(Self { n, r, ..self }, Self::scope)
-    }
-
-    fn send_after(self, context: Context, is_short_only: bool) -> BoxFuture<'static, Result<Got, Error>> {
-        let (watched, timeout) = (self.watched(), self.timeout);
-        Box::pin(watched.get_after(context, Box::pin(self.send(is_short_only)), timeout))
+        self.core.watched().watch(Some(seen.into()))
     }
 
     /// Does nothing: every get returns all siblings.
@@ -203,22 +203,55 @@ impl<S: Socket> Get<S> {
     ///
     /// # Errors
     /// As any get.
-    pub async fn if_short(mut self) -> Result<Option<Got>, Error> {
-        let got = match self.after.take() {
-            Some(context) => self.send_after(*context, true).await,
-            None => self.send(true).await,
-        };
-        match got {
-            Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
-            got => got.map(Some),
+    pub async fn if_short(self) -> Result<Option<Got>, Error> {
+        self.core.if_short().await
+    }
+}
+
+impl GetCore {
+    fn new(client: ClientCore, key: Bytes) -> Self {
+        let timeout = client.timeout();
+        Self { client, key, n: None, r: None, sloppy: None, after: None, timeout }
+    }
+
+    fn begin(mut self) -> BoxFuture<'static, Result<Got, Error>> {
+        match self.after.take() {
+            Some(context) => self.send_after(*context, false),
+            None => Box::pin(self.send(false)),
         }
+    }
+
+    fn watched(&self) -> WatchedKey {
+        WatchedKey {
+            client: self.client.clone(),
+            key: self.key.clone(),
+            chosen: self.client.chosen(self.n, self.r, None),
+        }
+    }
+
+    fn send_after(self, context: Context, is_short_only: bool) -> BoxFuture<'static, Result<Got, Error>> {
+        let (watched, timeout) = (self.watched(), self.timeout);
+        Box::pin(watched.get_after(context, Box::pin(self.send(is_short_only)), timeout))
+    }
+
+    fn if_short(mut self) -> BoxFuture<'static, Result<Option<Got>, Error>> {
+        Box::pin(async move {
+            let got = match self.after.take() {
+                Some(context) => self.send_after(*context, true).await,
+                None => self.send(true).await,
+            };
+            match got {
+                Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
+                got => got.map(Some),
+            }
+        })
     }
 
     fn join_batch(&self, options: ReadOptions) -> oneshot::Receiver<ReadOutcome> {
         let client = &self.client;
         let (get, outcome) = oneshot::channel();
         if client.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
-            client.send_soon(QuorumKind::Read, |client| client.waiting_gets().take(), Client::send_batch);
+            client.send_soon(QuorumKind::Read, |client| client.waiting_gets().take(), ClientCore::send_batch);
         }
         outcome
     }
@@ -255,10 +288,7 @@ impl<S: Socket> Get<S> {
                 ReadOutcome::Failed(Error::Unavailable(_)) if self.client.waits_for_progress() => {
                     break;
                 }
-                // Boxed, like the coordinator below.
-                ReadOutcome::Failed(error) => {
-                    Box::pin(self.client.follow(&snapshot, error, deadline)).await?;
-                }
+                ReadOutcome::Failed(error) => self.client.follow(&snapshot, error, deadline).await?,
             }
         }
         let request = |Terms { ring, n, r, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
@@ -286,7 +316,7 @@ impl<S: Socket> Get<S> {
 // A derived `Clone` would ask for a socket that can be cloned.
 impl<S: Socket> Clone for Get<S> {
     fn clone(&self) -> Self {
-        Self { client: self.client.clone(), key: self.key.clone(), after: self.after.clone(), ..*self }
+        Self { core: self.core.clone(), socket: PhantomData }
     }
 }
 
@@ -294,11 +324,8 @@ impl<S: Socket> IntoFuture for Get<S> {
     type Output = Result<Got, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(mut self) -> Self::IntoFuture {
-        match self.after.take() {
-            Some(context) => self.send_after(*context, false),
-            None => Box::pin(self.send(false)),
-        }
+    fn into_future(self) -> Self::IntoFuture {
+        self.core.begin()
     }
 }
 

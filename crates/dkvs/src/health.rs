@@ -16,7 +16,8 @@ use futures::future::{join_all, join3};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::has_met_another;
-use crate::client::{Client, NONSENSE};
+use crate::client::Client;
+use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::Error;
 use crate::inspect::{Lag, Status};
 use crate::snapshot::Snapshot;
@@ -41,8 +42,8 @@ impl<S: Socket> Client<S> {
     pub async fn health(&self, timeout: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
-            let snapshot = self.snapshot();
-            let servers = self.health_on(&snapshot, timeout).await;
+            let snapshot = self.core.snapshot();
+            let servers = self.core.health_on(&snapshot, timeout).await;
             let is_elsewhere = |server: &ServerHealth| {
                 server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
             };
@@ -50,10 +51,12 @@ impl<S: Socket> Client<S> {
                 return (snapshot.ring.clone(), servers);
             };
             sleep(pause).await;
-            self.newer_than(&snapshot, timeout).await;
+            self.core.newer_than(&snapshot, timeout).await;
         }
     }
+}
 
+impl ClientCore {
     async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
         let deadline = Instant::now() + timeout.min(self.config().timeout);
         let ask = |server| self.ask_for_health(snapshot, server, deadline);

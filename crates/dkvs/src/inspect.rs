@@ -18,6 +18,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::{Client, check_key};
+use crate::client_core::ClientCore;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::snapshot::Snapshot;
@@ -172,11 +173,11 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
     pub async fn status(&self, server: impl Into<ServerRef>) -> Result<Status, Error> {
-        let (snapshot, server) = self.find(server.into()).await?;
-        let status = self.status_on(&snapshot, server).await?;
+        let (snapshot, server) = self.core.find(server.into()).await?;
+        let status = self.core.status_on(&snapshot, server).await?;
         if status.ring != snapshot.ring.id().to_string() {
-            let deadline = Instant::now() + self.config().silence_max;
-            let _ = timeout_at(deadline, self.outcome(&snapshot, server, deadline)).await;
+            let deadline = Instant::now() + self.core.config().silence_max;
+            let _ = timeout_at(deadline, self.core.outcome(&snapshot, server, deadline)).await;
         }
         Ok(status)
     }
@@ -184,18 +185,67 @@ impl<S: Socket> Client<S> {
     /// Fetches the status of all servers concurrently, in the order of the returned ring. A server that takes longer
     /// than `time_max` counts as down. If a server has a newer ring, the client adopts it and asks again.
     pub async fn statuses(&self, time_max: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
-        let snapshot = self.snapshot();
-        let statuses = self.statuses_on(&snapshot, time_max).await;
+        let snapshot = self.core.snapshot();
+        let statuses = self.core.statuses_on(&snapshot, time_max).await;
         let id = snapshot.ring.id().to_string();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
         if statuses.iter().any(is_elsewhere)
-            && let Some(newer) = self.newer_than(&snapshot, time_max).await
+            && let Some(newer) = self.core.newer_than(&snapshot, time_max).await
         {
-            return (newer.ring.clone(), self.statuses_on(&newer, time_max).await);
+            return (newer.ring.clone(), self.core.statuses_on(&newer, time_max).await);
         }
         (snapshot.ring.clone(), statuses)
     }
 
+    /// How far each other datacenter may be behind a server. Empty unless the cluster has several.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] when the server does not answer, or is not in the cluster.
+    pub async fn lags(&self, server: impl Into<ServerRef>) -> Result<Vec<Lag>, Error> {
+        let (snapshot, server) = self.core.find(server.into()).await?;
+        self.core.lags_on(&snapshot, server).await
+    }
+
+    /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and
+    /// continue with the page's `next`.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] when it does not answer.
+    pub async fn page(&self, server: impl Into<ServerRef>, after: Option<Bytes>) -> Result<Page, Error> {
+        let request = AdminRequest::Scan { after: after.map(Token), len_max: PAGE_LEN };
+        let (snapshot, server) = self.core.find(server.into()).await?;
+        let answer = self.core.ask_admin(&snapshot, server, request).await?;
+        let AdminAnswer::Page(page) = answer else { return Err(nonsense(&snapshot, server)) };
+        Ok(read_page(page))
+    }
+
+    /// Describes one server's replica of a key, without the values. Ask every owner to compare the replicas.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] when the key's length is not allowed, [`Error::Connect`] when the server does not
+    /// answer.
+    pub async fn explain<K>(
+        &self,
+        server: impl Into<ServerRef>,
+        key: impl IntoBytes<K>,
+    ) -> Result<KeyReport, Error> {
+        let key = key.into_bytes();
+        check_key(&key)?;
+        let deadline = Instant::now() + self.core.config().timeout;
+        let (mut snapshot, mut server) = self.core.find(server.into()).await?;
+        loop {
+            let request = AdminRequest::Explain { ring: snapshot.ring.id(), key: key.clone() };
+            match self.core.ask_admin(&snapshot, server, request).await {
+                Ok(AdminAnswer::Key(report)) => return Ok(report),
+                Ok(_) => return Err(nonsense(&snapshot, server)),
+                Err(error) => self.core.follow(&snapshot, error, deadline).await?,
+            }
+            (snapshot, server) = self.core.find(ServerRef::Name(snapshot.name(server))).await?;
+        }
+    }
+}
+
+impl ClientCore {
     /// Refreshes the ring within `time_max`, and returns the new snapshot if the ring has changed.
     pub(crate) async fn newer_than(&self, snapshot: &Snapshot, time_max: Duration) -> Option<Arc<Snapshot>> {
         timeout(time_max, self.refresh()).await.ok()?.ok()?;
@@ -222,15 +272,6 @@ impl<S: Socket> Client<S> {
         Ok(status(*report))
     }
 
-    /// How far each other datacenter may be behind a server. Empty unless the cluster has several.
-    ///
-    /// # Errors
-    /// [`Error::Connect`] when the server does not answer, or is not in the cluster.
-    pub async fn lags(&self, server: impl Into<ServerRef>) -> Result<Vec<Lag>, Error> {
-        let (snapshot, server) = self.find(server.into()).await?;
-        self.lags_on(&snapshot, server).await
-    }
-
     pub(crate) async fn lags_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Vec<Lag>, Error> {
         if snapshot.ring.datacenters().len() < 2 {
             return Ok(Vec::new());
@@ -239,44 +280,6 @@ impl<S: Socket> Client<S> {
         let AdminAnswer::Lag(reports) = answer else { return Err(nonsense(snapshot, server)) };
         let lag = |LagReport { datacenter, lag_ms }| Lag { datacenter, age: Duration::from_millis(lag_ms) };
         Ok(reports.into_iter().map(lag).collect())
-    }
-
-    /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and
-    /// continue with the page's `next`.
-    ///
-    /// # Errors
-    /// [`Error::Connect`] when it does not answer.
-    pub async fn page(&self, server: impl Into<ServerRef>, after: Option<Bytes>) -> Result<Page, Error> {
-        let request = AdminRequest::Scan { after: after.map(Token), len_max: PAGE_LEN };
-        let (snapshot, server) = self.find(server.into()).await?;
-        let answer = self.ask_admin(&snapshot, server, request).await?;
-        let AdminAnswer::Page(page) = answer else { return Err(nonsense(&snapshot, server)) };
-        Ok(read_page(page))
-    }
-
-    /// Describes one server's replica of a key, without the values. Ask every owner to compare the replicas.
-    ///
-    /// # Errors
-    /// [`Error::Usage`] when the key's length is not allowed, [`Error::Connect`] when the server does not
-    /// answer.
-    pub async fn explain<K>(
-        &self,
-        server: impl Into<ServerRef>,
-        key: impl IntoBytes<K>,
-    ) -> Result<KeyReport, Error> {
-        let key = key.into_bytes();
-        check_key(&key)?;
-        let deadline = Instant::now() + self.config().timeout;
-        let (mut snapshot, mut server) = self.find(server.into()).await?;
-        loop {
-            let request = AdminRequest::Explain { ring: snapshot.ring.id(), key: key.clone() };
-            match self.ask_admin(&snapshot, server, request).await {
-                Ok(AdminAnswer::Key(report)) => return Ok(report),
-                Ok(_) => return Err(nonsense(&snapshot, server)),
-                Err(error) => self.follow(&snapshot, error, deadline).await?,
-            }
-            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
-        }
     }
 
     /// Looks up a server's index in the latest ring.

@@ -12,6 +12,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::{Error, ErrorKind};
 use crate::keys::{KeyPage, Listing};
 use crate::page_pace::{Pace, RECORDS_MAX};
@@ -60,13 +61,19 @@ impl<S: Socket> Client<S> {
     }
 
     fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
-        let pages = self.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
+        let pages = self.core.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
         pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
     }
 
     /// Streams the pages of a walk. It ends after its first error.
     #[doc(hidden)]
     pub fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
+        self.core.walk_keys(walk)
+    }
+}
+
+impl ClientCore {
+    fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
         let step = |(client, walk, mut pace): (Self, Option<KeyWalk>, Pace)| async move {
             let Some(walk) = walk else { return Ok(None) };
             let page = client.retry_page(walk, &mut pace).await?;

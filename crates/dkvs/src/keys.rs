@@ -23,16 +23,17 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{CallError, CallOptions, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use dkvs_proto::message::{Answer, Request};
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
-use crate::client::{Client, NONSENSE, silent};
+use crate::client::Client;
+use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::page_pace::Pace;
 use crate::register::check_db;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Chosen, Snapshot};
 
 /// The maximum of concurrent gets for keys on which the owners differ.
 const GETS_MAX: usize = 32;
@@ -77,7 +78,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if too few owners answer.
     pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, &mut Pace::new(records, records, self.timeout()), Listing::Keys).await
+        self.core.key_page(from, &mut Pace::new(records, records, self.core.timeout()), Listing::Keys).await
     }
 
     /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
@@ -86,7 +87,9 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// As [`Client::keys`].
     pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, &mut Pace::new(records, records, self.timeout()), Listing::LastWrites).await
+        self.core
+            .key_page(from, &mut Pace::new(records, records, self.core.timeout()), Listing::LastWrites)
+            .await
     }
 
     /// [`Client::keys`] for the registers of a database.
@@ -94,28 +97,34 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] without a majority of the owners.
     pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.key_page(from, &mut Pace::new(records, records, self.timeout()), Listing::Registers(db)).await
+        self.core
+            .key_page(from, &mut Pace::new(records, records, self.core.timeout()), Listing::Registers(db))
+            .await
     }
+}
 
+impl ClientCore {
     /// Lists one page.
-    pub(crate) async fn key_page(
-        &self,
+    pub(crate) fn key_page<'a>(
+        &'a self,
         from: Partition,
-        pace: &mut Pace,
+        pace: &'a mut Pace,
         listing: Listing,
-    ) -> Result<KeyPage, Error> {
-        pace.begin();
-        if let Listing::Registers(db) = listing {
-            check_db(db)?;
-            self.with_registers(pace.deadline()).await?;
-        }
-        loop {
-            let snapshot = self.snapshot();
-            match self.keys_in(&snapshot, from, pace, listing).await {
-                Ok(page) => return Ok(page),
-                Err(error) => self.follow(&snapshot, error, pace.deadline()).await?,
+    ) -> BoxFuture<'a, Result<KeyPage, Error>> {
+        Box::pin(async move {
+            pace.begin();
+            if let Listing::Registers(db) = listing {
+                check_db(db)?;
+                self.with_registers(pace.deadline()).await?;
             }
-        }
+            loop {
+                let snapshot = self.snapshot();
+                match self.keys_in(&snapshot, from, pace, listing).await {
+                    Ok(page) => return Ok(page),
+                    Err(error) => self.follow(&snapshot, error, pace.deadline()).await?,
+                }
+            }
+        })
     }
 
     async fn keys_in(
@@ -274,10 +283,18 @@ impl<S: Socket> Client<S> {
 
     async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
         Ok(match listing {
-            Listing::Keys => self.get(key.clone()).await?.siblings().iter().any(Option::is_some),
-            Listing::LastWrites => {
-                self.get(key.clone()).await?.versions().first().is_some_and(|last| last.value.is_some())
-            }
+            Listing::Keys => self
+                .get_as(key.clone(), Chosen::default(), None)
+                .await?
+                .siblings()
+                .iter()
+                .any(Option::is_some),
+            Listing::LastWrites => self
+                .get_as(key.clone(), Chosen::default(), None)
+                .await?
+                .versions()
+                .first()
+                .is_some_and(|last| last.value.is_some()),
             Listing::Registers(db) => {
                 self.register(db, key.clone()).run(&Command::FetchShort(0)).await?.result
                     != Reply::Whole(None)

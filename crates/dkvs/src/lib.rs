@@ -98,6 +98,7 @@
 
 mod admin;
 mod client;
+mod client_core;
 pub mod cluster;
 
 mod config;

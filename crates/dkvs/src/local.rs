@@ -7,14 +7,15 @@ use dkvs_net::{Addresses, LocalServer, Socket, resolve};
 use smallvec::SmallVec;
 
 use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::snapshot::Snapshot;
 
 impl<S: Socket> Client<S> {
     /// Shares the addresses that a server of this process learns. See [`Addresses::shared`]. Call it first.
     #[doc(hidden)]
     pub fn share_addresses(&self, server: &Addresses, own: &[(ServerName, SocketAddr)]) {
-        let snapshot = self.snapshot();
-        self.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
+        let snapshot = self.core.snapshot();
+        self.core.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
     }
 
     /// Reaches these servers of this process without the network. A get then takes its values from one of them if that
@@ -22,7 +23,7 @@ impl<S: Socket> Client<S> {
     ///
     /// Call it once, before the first operation. A server whose name does not resolve is left out.
     pub async fn link_locally(&self, servers: Vec<(ServerName, LocalServer)>) {
-        let (snapshot, mut names, mut links) = (self.snapshot(), Vec::new(), Vec::new());
+        let (snapshot, mut names, mut links) = (self.core.snapshot(), Vec::new(), Vec::new());
         for (name, server) in servers {
             // A server that is about to join is not in the ring yet.
             let address = match (snapshot.ring.servers().position(&name), snapshot.addresses.own(&name)) {
@@ -35,12 +36,12 @@ impl<S: Socket> Client<S> {
                 links.push((address, server));
             }
         }
-        if self.local().set(names).is_ok() {
-            self.endpoint().link_locally(links);
-            let _asked = self.asked().lock().await;
-            let snapshot = self.snapshot();
+        if self.core.local().set(names).is_ok() {
+            self.core.endpoint().link_locally(links);
+            let _asked = self.core.asked().lock().await;
+            let snapshot = self.core.snapshot();
             if snapshot.ring.has_datacenters() {
-                self.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
+                self.core.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
             }
         }
     }
@@ -48,9 +49,11 @@ impl<S: Socket> Client<S> {
     /// Lets gets with R = 1 ask an owner in this process, because other clients have it coordinate their puts.
     #[doc(hidden)]
     pub fn expect_local_puts(&self) {
-        self.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
+        self.core.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
     }
+}
 
+impl ClientCore {
     /// The servers of this process that are in the snapshot's ring.
     pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
         let names = self.local().get().into_iter().flatten();

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallOptions, Endpoint, Socket};
+use dkvs_net::{Answered, CallOptions, Endpoint};
 use dkvs_proto::message::Request;
 use dkvs_proto::message::client::{ClientRequest, ReadMany};
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::distance::{Measured, NEAR};
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
@@ -28,7 +28,7 @@ pub(crate) struct Probed {
     pub(crate) took: Duration,
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Notes that a server has answered a call that began at `began`.
     pub(crate) fn note_answer(&self, snapshot: &Snapshot, server: ServerIndex, began: Instant) {
         let now = Instant::now();
@@ -79,7 +79,7 @@ impl<S: Socket> Client<S> {
         snapshot: &Snapshot,
         server: ServerIndex,
         expected: Duration,
-    ) -> impl Future<Output = Option<Probed>> + use<S> {
+    ) -> impl Future<Output = Option<Probed>> + use<> {
         let (endpoint, timeout, to) = (self.endpoint().clone(), self.timeout(), snapshot.address_of(server));
         let probe =
             ReadMany { ring: snapshot.ring.id(), owner: server, keys: Vec::new(), with_values: false };
@@ -88,8 +88,8 @@ impl<S: Socket> Client<S> {
 }
 
 /// The quickest of a few probes, or the first that takes less than `expected`. `None` if the server is silent.
-async fn quickest<S: Socket>(
-    endpoint: &Endpoint<S>,
+async fn quickest(
+    endpoint: &Endpoint,
     to: SocketAddr,
     probe: ReadMany,
     timeout: Duration,

@@ -1,5 +1,6 @@
 //! Puts and deletes. A builder collects the settings, and `await` sends the request.
 
+use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::{Client, check_key};
+use crate::client_core::ClientCore;
 use crate::context::Context;
 use crate::coordinate::{Done, Task};
 use crate::error::{Error, QuorumKind, StandIn};
@@ -34,7 +36,14 @@ const ONLY_VALUES_EXPIRE: &str = "a deletion does not expire";
 #[must_use = "an operation is sent when it is awaited"]
 #[derive(Debug)]
 pub struct Put<S: Socket = Port> {
-    client: Client<S>,
+    core: PutCore,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// The settings of a [`Put`].
+#[derive(Clone, Debug)]
+struct PutCore {
+    client: ClientCore,
     key: Bytes,
     body: PutBody,
     context: Option<Context>,
@@ -90,17 +99,106 @@ impl Written {
 impl<S: Socket> Client<S> {
     /// Writes a value. Await the builder to send it.
     pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put<S> {
-        Put::new(self.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()))
+        let core = PutCore::new(self.core.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()));
+        Put { core, socket: PhantomData }
     }
 
     /// Deletes a key; deleting one that does not exist succeeds. Await the builder to send it.
     pub fn delete<K>(&self, key: impl IntoBytes<K>) -> Put<S> {
-        Put::new(self.clone(), key.into_bytes(), PutBody::Tombstone)
+        let core = PutCore::new(self.core.clone(), key.into_bytes(), PutBody::Tombstone);
+        Put { core, socket: PhantomData }
     }
 }
 
 impl<S: Socket> Put<S> {
-    fn new(client: Client<S>, key: Bytes, body: PutBody) -> Self {
+    /// Sets N, the number of replicas.
+    pub fn n(mut self, n: usize) -> Self {
+        self.core.n = Some(n);
+        self
+    }
+
+    /// Sets W, the number of acknowledgements that the write waits for.
+    pub fn w(mut self, w: usize) -> Self {
+        self.core.w = Some(w);
+        self
+    }
+
+    /// Sets the datacenters in which N and W count. All owners get the write, whatever the scope.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.core.client.set_scope(scope);
+        self
+    }
+
+    /// Sets how durable the write must be before a server acknowledges it. The server's own setting is the minimum.
+    pub fn durability(mut self, durability: Durability) -> Self {
+        self.core.durability = durability;
+        self
+    }
+
+    /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value,
+    /// subject to clock skew between servers. A delete cannot expire.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.core.ttl = Some(ttl);
+        self.core.expires_at = None;
+        self
+    }
+
+    /// Sets the expiry time, in milliseconds since the Unix epoch, up to [`EXPIRES_MAX`]. Gets never return an expired
+    /// value. A delete cannot expire.
+    pub fn expires_at(mut self, time: WallMs) -> Self {
+        self.core.ttl = None;
+        self.core.expires_at = Some(time);
+        self
+    }
+
+    /// Keeps the timestamp of a value that was [read](crate::Got::versions) and is rewritten, for example to extend its
+    /// TTL. With a new timestamp it would look newer than a write made in between, and hide it. Gets collapse siblings
+    /// with the same timestamp and value into one.
+    pub fn written(mut self, time: Hlc) -> Self {
+        self.core.written = Some(time);
+        self
+    }
+
+    /// Sets an idempotency key: gets collapse writes of one key with the same name into one. After an unknown outcome,
+    /// a program can therefore retry a put with a context, even after a restart, without adding a sibling. Different
+    /// values must never share a name; a hash of the value and its origin is a good choice.
+    pub fn named(mut self, name: u128) -> Self {
+        self.core.name = Some(name);
+        self
+    }
+
+    /// Allows a sloppy quorum: other servers may stand in for owners that are down, and keep the write as a hint. Until
+    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See docs/consistency.md,
+    /// *Sloppy quorums*.
+    pub fn sloppy(mut self, sloppy: bool) -> Self {
+        self.core.sloppy = Some(sloppy);
+        self
+    }
+
+    /// Replaces exactly the values that `context` covers. Without one, the write replaces all acknowledged values.
+    pub fn context(mut self, context: &Context) -> Self {
+        self.core.context = Some(context.clone());
+        self
+    }
+
+    /// Sets the timeout of the request, including all retries.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.core.timeout = timeout;
+        self
+    }
+
+    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the
+    /// key's first owner does, and so orders most concurrent writes without a context. With several coordinators, such
+    /// writes become siblings more often.
+    pub fn prefer_local(mut self) -> Self {
+        self.core.prefers_local = true;
+        self.core.client.puts_locally().store(true, Ordering::Relaxed);
+        self
+    }
+}
+
+impl PutCore {
+    fn new(client: ClientCore, key: Bytes, body: PutBody) -> Self {
         let timeout = client.config().timeout;
         Self {
             client,
@@ -120,87 +218,8 @@ impl<S: Socket> Put<S> {
         }
     }
 
-    /// Sets N, the number of replicas.
-    pub fn n(mut self, n: usize) -> Self {
-        self.n = Some(n);
-        self
-    }
-
-    /// Sets W, the number of acknowledgements that the write waits for.
-    pub fn w(mut self, w: usize) -> Self {
-        self.w = Some(w);
-        self
-    }
-
-    /// Sets the datacenters in which N and W count. All owners get the write, whatever the scope.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.client.set_scope(scope);
-        self
-    }
-
-    /// Sets how durable the write must be before a server acknowledges it. The server's own setting is the minimum.
-    pub fn durability(mut self, durability: Durability) -> Self {
-        self.durability = durability;
-        self
-    }
-
-    /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value,
-    /// subject to clock skew between servers. A delete cannot expire.
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        (self.ttl, self.expires_at) = (Some(ttl), None);
-        self
-    }
-
-    /// Sets the expiry time, in milliseconds since the Unix epoch, up to [`EXPIRES_MAX`]. Gets never return an expired
-    /// value. A delete cannot expire.
-    pub fn expires_at(mut self, time: WallMs) -> Self {
-        (self.ttl, self.expires_at) = (None, Some(time));
-        self
-    }
-
-    /// Keeps the timestamp of a value that was [read](crate::Got::versions) and is rewritten, for example to extend its
-    /// TTL. With a new timestamp it would look newer than a write made in between, and hide it. Gets collapse siblings
-    /// with the same timestamp and value into one.
-    pub fn written(mut self, time: Hlc) -> Self {
-        self.written = Some(time);
-        self
-    }
-
-    /// Sets an idempotency key: gets collapse writes of one key with the same name into one. After an unknown outcome,
-    /// a program can therefore retry a put with a context, even after a restart, without adding a sibling. Different
-    /// values must never share a name; a hash of the value and its origin is a good choice.
-    pub fn named(mut self, name: u128) -> Self {
-        self.name = Some(name);
-        self
-    }
-
-    /// Allows a sloppy quorum: other servers may stand in for owners that are down, and keep the write as a hint. Until
-    /// the owners are back, only sloppy gets can find the write, and even they may miss it. See docs/consistency.md,
-    /// *Sloppy quorums*.
-    pub fn sloppy(mut self, sloppy: bool) -> Self {
-        self.sloppy = Some(sloppy);
-        self
-    }
-
-    /// Replaces exactly the values that `context` covers. Without one, the write replaces all acknowledged values.
-    pub fn context(mut self, context: &Context) -> Self {
-        self.context = Some(context.clone());
-        self
-    }
-
-    /// Sets the timeout of the request, including all retries.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the
-    /// key's first owner does, and so orders most concurrent writes without a context. With several coordinators, such
-    /// writes become siblings more often.
-    pub fn prefer_local(mut self) -> Self {
-        self.prefers_local = true;
-        self.client.puts_locally().store(true, Ordering::Relaxed);
-        self
+    fn begin(self) -> BoxFuture<'static, Result<Written, Error>> {
+        Box::pin(self.send())
     }
 
     async fn send(self) -> Result<Written, Error> {
@@ -267,14 +286,7 @@ impl<S: Socket> Put<S> {
 // A derived `Clone` would require `S: Clone`.
 impl<S: Socket> Clone for Put<S> {
     fn clone(&self) -> Self {
-        let Self { client, key, body, context, .. } = self;
-        Self {
-            client: client.clone(),
-            key: key.clone(),
-            body: body.clone(),
-            context: context.clone(),
-            ..*self
-        }
+        Self { core: self.core.clone(), socket: PhantomData }
     }
 }
 
@@ -283,7 +295,7 @@ impl<S: Socket> IntoFuture for Put<S> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+        self.core.begin()
     }
 }
 

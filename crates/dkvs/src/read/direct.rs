@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::LenEstimate;
-use dkvs_net::{CallError, CallOptions, Capacity, Packed, Packer, Socket};
+use dkvs_net::{CallError, CallOptions, Capacity, Packed, Packer};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::ClientRequest;
 use futures::stream::FuturesUnordered;
@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::hedging::{Event, next_event};
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
 
@@ -112,9 +112,9 @@ pub(crate) struct DirectRead<'a> {
 impl DirectRead<'_> {
     /// Calls `done` once for each key, with its index, as soon as its outcome is known. The caller holds a permit of
     /// the read window.
-    pub(crate) async fn run<S: Socket, R: Rules>(
+    pub(crate) async fn run<R: Rules>(
         self,
-        client: &Client<S>,
+        client: &ClientCore,
         mut rules: R,
         mut done: impl FnMut(usize, R::Outcome),
     ) {

@@ -7,26 +7,23 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, Calling, Socket};
+use dkvs_net::{Answered, CallError, Calling};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::QuorumKind;
 use crate::snapshot::Snapshot;
 
 /// What a read learns about one of its calls.
-pub(super) enum Event<S: Socket> {
+pub(super) enum Event {
     Ended(Result<Answered, CallError>),
     /// The call goes on.
-    Late(Calling<S>),
+    Late(Calling),
 }
 
 /// Waits until a call ends or, if it `may_be_late`, is late.
-pub(super) async fn next_event<S: Socket>(
-    call: Result<Calling<S>, CallError>,
-    may_be_late: bool,
-) -> Event<S> {
+pub(super) async fn next_event(call: Result<Calling, CallError>, may_be_late: bool) -> Event {
     let mut call = match call {
         Ok(call) => call,
         Err(error) => return Event::Ended(Err(error)),
@@ -42,13 +39,13 @@ pub(super) async fn next_event<S: Socket>(
     ended.await.map_or_else(|| Event::Late(call), Event::Ended)
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Lets the calls that have lost against their hedges end in the background. While they wait, other reads avoid
     /// their owners. And their ends tell a silent owner from a far one.
     pub(super) fn follow_stragglers(
         &self,
         snapshot: &Snapshot,
-        calls: impl Stream<Item = (ServerIndex, Instant, Event<S>)> + Send + 'static,
+        calls: impl Stream<Item = (ServerIndex, Instant, Event)> + Send + 'static,
     ) {
         let (client, ring) = (self.clone(), snapshot.ring.id());
         self.window(QuorumKind::Read).runtime.spawn(calls.for_each_concurrent(

@@ -18,7 +18,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::route::RouteReply;
 use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{CallError, Socket};
+use dkvs_net::CallError;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnCopy, Read, ReadMany};
 use dkvs_proto::message::{Answer, Refusal};
 use smallvec::SmallVec;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners};
-use crate::client::{Client, NONSENSE, silent};
+use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
 use crate::got::Got;
 use crate::snapshot::Snapshot;
@@ -71,7 +71,7 @@ enum OwnerFailure {
     Refused(Error),
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Reads quorum keys, as [`DirectRead::run`] does.
     pub(crate) async fn read(
         &self,

@@ -13,6 +13,7 @@ use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersRep
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::inspect::{ServerRef, nonsense};
 use crate::into_bytes::IntoBytes;
@@ -98,19 +99,19 @@ impl<S: Socket> Client<S> {
     /// Whether all servers have met, and are new enough for registers. [`Client::refresh`] asks again.
     #[must_use]
     pub fn has_registers(&self) -> bool {
-        self.snapshot().ring.features().has_registers()
+        self.core.snapshot().ring.features().has_registers()
     }
 
     /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] asks again.
     #[must_use]
     pub fn redis_db0(&self) -> Db0 {
-        self.snapshot().ring.features().db0()
+        self.core.snapshot().ring.features().db0()
     }
 
     /// The acceptors of the registers with this key. The first one that is up proposes.
     #[must_use]
     pub fn register_owners(&self, key: &[u8]) -> Vec<ServerIndex> {
-        self.snapshot().ring.group(Partition::of_key(key)).owners.clone()
+        self.core.snapshot().ring.group(Partition::of_key(key)).owners.clone()
     }
 
     /// The state of a server's registers; `None` if the cluster has none yet. Needs the role admin.
@@ -121,16 +122,16 @@ impl<S: Socket> Client<S> {
         &self,
         server: impl Into<ServerRef>,
     ) -> Result<Option<RegisterStatus>, Error> {
-        let (known, server) = self.find(server.into()).await?;
+        let (known, server) = self.core.find(server.into()).await?;
         if !known.ring.features().has_registers() {
             // The server's own answer tells whether it knows the request.
-            let answer = self.ask_admin(&known, server, AdminRequest::Ring).await?;
+            let answer = self.core.ask_admin(&known, server, AdminRequest::Ring).await?;
             if !matches!(answer, AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _) if Features(ring.view.protocol).has_registers())
             {
                 return Ok(None);
             }
         }
-        let answer = self.ask_admin(&known, server, AdminRequest::Registers).await?;
+        let answer = self.core.ask_admin(&known, server, AdminRequest::Registers).await?;
         let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
         Ok(Some(RegisterStatus::of(report)))
     }
@@ -145,20 +146,20 @@ impl<S: Socket> Client<S> {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let register = self.register(db, key);
-        let deadline = Instant::now() + self.config().timeout;
+        let register = self.core.register(db, key);
+        let deadline = Instant::now() + self.core.config().timeout;
         register.check()?;
-        let (mut snapshot, mut server) = self.find(server.into()).await?;
-        self.with_registers(deadline).await?;
+        let (mut snapshot, mut server) = self.core.find(server.into()).await?;
+        self.core.with_registers(deadline).await?;
         loop {
             let request =
                 AdminRequest::ExplainRegister { ring: snapshot.ring.id(), name: register.name.clone() };
-            match self.ask_admin(&snapshot, server, request).await {
+            match self.core.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Register(report)) => return Ok(report),
                 Ok(_) => return Err(nonsense(&snapshot, server)),
-                Err(error) => self.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.core.follow(&snapshot, error, deadline).await?,
             }
-            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
+            (snapshot, server) = self.core.find(ServerRef::Name(snapshot.name(server))).await?;
         }
     }
 
@@ -168,14 +169,22 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// As [`Client::change`].
     pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
-        let before =
-            self.with_registers(Instant::now() + self.config().timeout).await?.ring.features().recoveries();
-        self.command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
-            view.features().recoveries() > before
-        })
-        .await
+        let before = self
+            .core
+            .with_registers(Instant::now() + self.core.config().timeout)
+            .await?
+            .ring
+            .features()
+            .recoveries();
+        self.core
+            .command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
+                view.features().recoveries() > before
+            })
+            .await
     }
+}
 
+impl ClientCore {
     /// A snapshot of a ring with registers. Waits for one while a new cluster's servers meet.
     pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         let snapshot = self.snapshot();

@@ -1,5 +1,6 @@
 //! Changes that the proposer runs: set, add and delete, with their conditions.
 
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,16 +14,23 @@ use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{Decided, OperationId, Register, RegisterError, nonsense};
+use super::{Decided, OperationId, Register, RegisterCore, RegisterError, nonsense};
 use crate::error::{Error, QuorumKind};
 use crate::into_bytes::IntoBytes;
 
 /// A change of a register. It begins when it is awaited, and gives a [`Changed`].
 #[must_use = "a change begins when it is awaited"]
 pub struct Change<S: Socket, T> {
-    register: Register<S>,
-    edit: Edit,
+    core: ChangeCore,
     result: fn(i64) -> T,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// The settings of a [`Change`].
+#[derive(Clone)]
+struct ChangeCore {
+    register: RegisterCore,
+    edit: Edit,
     condition: Condition,
     ttl: Option<Duration>,
     expires: Option<WallMs>,
@@ -81,10 +89,20 @@ impl<S: Socket> Register<S> {
     }
 
     fn edit<T>(&self, edit: Edit, result: fn(i64) -> T) -> Change<S, T> {
-        let (register, condition) = (self.clone(), Condition::Always);
-        Change { register, edit, result, condition, ttl: None, expires: None, above: 0, id: None }
+        let core = ChangeCore {
+            register: self.core.clone(),
+            edit,
+            condition: Condition::Always,
+            ttl: None,
+            expires: None,
+            above: 0,
+            id: None,
+        };
+        Change { core, result, socket: PhantomData }
     }
+}
 
+impl RegisterCore {
     /// Has the proposer run a command with a short reply. Its version will be above `above`.
     pub(super) async fn change(
         &self,
@@ -106,41 +124,52 @@ impl<S: Socket> Register<S> {
 
 impl<S: Socket, T> Change<S, T> {
     /// Only if there is no value. The last condition counts.
-    pub fn if_absent(self) -> Self {
-        Self { condition: Condition::Absent, ..self }
+    pub fn if_absent(mut self) -> Self {
+        self.core.condition = Condition::Absent;
+        self
     }
 
     /// Only if there is a value.
-    pub fn if_present(self) -> Self {
-        Self { condition: Condition::Present, ..self }
+    pub fn if_present(mut self) -> Self {
+        self.core.condition = Condition::Present;
+        self
     }
 
     /// Only if the value has this version: compare-and-set.
-    pub fn if_version(self, version: u64) -> Self {
-        Self { condition: Condition::Version(version), ..self }
+    pub fn if_version(mut self, version: u64) -> Self {
+        self.core.condition = Condition::Version(version);
+        self
     }
 
     /// The value expires after this time, from 1 ms to 100 years. A counter that has an expiry keeps it.
-    pub fn ttl(self, ttl: Duration) -> Self {
-        Self { ttl: Some(ttl), expires: None, ..self }
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.core.ttl = Some(ttl);
+        self.core.expires = None;
+        self
     }
 
     /// The value that is set expires at this time, in milliseconds since 1970.
-    pub fn expires_at(self, time: WallMs) -> Self {
-        Self { ttl: None, expires: Some(time), ..self }
+    pub fn expires_at(mut self, time: WallMs) -> Self {
+        self.core.ttl = None;
+        self.core.expires = Some(time);
+        self
     }
 
     /// Gives the value a version above this one, which comes from another cluster or a backup.
-    pub fn above(self, version: u64) -> Self {
-        Self { above: version, ..self }
+    pub fn above(mut self, version: u64) -> Self {
+        self.core.above = version;
+        self
     }
 
     /// Names the change. After an unknown outcome, the same change with the same id takes effect at most once, and
     /// gives the first result. Once 64 later changes or a minute have passed, its outcome may stay unknown.
-    pub fn id(self, id: OperationId) -> Self {
-        Self { id: Some(id), ..self }
+    pub fn id(mut self, id: OperationId) -> Self {
+        self.core.id = Some(id);
+        self
     }
+}
 
+impl ChangeCore {
     fn command(&self) -> Result<Command, RegisterError> {
         let usage = |text: &str| Err(Error::Usage(text.into()).into());
         let ttl_ms = match self.ttl.map(|ttl| u64::try_from(ttl.as_millis())) {
@@ -161,19 +190,21 @@ impl<S: Socket, T> Change<S, T> {
         }
     }
 
-    async fn send(self) -> Result<Changed<T>, RegisterError> {
-        let decided = self.register.change(&self.command()?, self.condition, self.id, self.above).await?;
-        if decided.reply.is_empty() {
-            return Err(RegisterError::Conflict {
-                version: Some(decided.version).filter(|version| *version > 0),
-            });
-        }
-        let reply = decided.reply()?;
-        if let Reply::Error(error) = reply {
-            return Err(RegisterError::Rejected(error));
-        }
-        let Reply::Integer(number) = reply else { return Err(nonsense().into()) };
-        Ok(Changed { version: decided.version, result: (self.result)(number) })
+    fn send(self) -> BoxFuture<'static, Result<Changed<i64>, RegisterError>> {
+        Box::pin(async move {
+            let decided = self.register.change(&self.command()?, self.condition, self.id, self.above).await?;
+            if decided.reply.is_empty() {
+                return Err(RegisterError::Conflict {
+                    version: Some(decided.version).filter(|version| *version > 0),
+                });
+            }
+            let reply = decided.reply()?;
+            if let Reply::Error(error) = reply {
+                return Err(RegisterError::Rejected(error));
+            }
+            let Reply::Integer(number) = reply else { return Err(nonsense().into()) };
+            Ok(Changed { version: decided.version, result: number })
+        })
     }
 }
 
@@ -182,18 +213,21 @@ impl<S: Socket, T: 'static> IntoFuture for Change<S, T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+        Box::pin(async move {
+            let changed = self.core.send().await?;
+            Ok(Changed { version: changed.version, result: (self.result)(changed.result) })
+        })
     }
 }
 
 impl<S: Socket, T> Clone for Change<S, T> {
     fn clone(&self) -> Self {
-        Self { register: self.register.clone(), edit: self.edit.clone(), ..*self }
+        Self { core: self.core.clone(), ..*self }
     }
 }
 
 impl<S: Socket, T> std::fmt::Debug for Change<S, T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Change of {:?}", self.register)
+        write!(f, "Change of {:?}", self.core.register)
     }
 }

@@ -19,13 +19,13 @@ impl<S: Socket> Client<S> {
     /// no server has counts within `time_max`. Needs the role admin.
     #[doc(hidden)]
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
-        let snapshot = &self.snapshot();
+        let snapshot = &self.core.snapshot();
         if !snapshot.ring.features().speaks(THIRD_PROTOCOL) {
             return None;
         }
         let ask = |server| async move {
             let answer =
-                timeout(time_max, self.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
+                timeout(time_max, self.core.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
             if let Ok(Ok(AdminAnswer::RegisterCounts(counts))) = answer { Some(counts) } else { None }
         };
         estimate(&join_all(snapshot.ring.servers().indices().map(ask)).await, snapshot.ring.copies())

@@ -11,6 +11,7 @@ use dkvs_net::Socket;
 
 use super::shared::Numbers;
 use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::Error;
 use crate::lock;
 
@@ -63,16 +64,18 @@ impl<S: Socket> Client<S> {
     /// A new id for one change. Make it right before that change, and let this client send it first.
     #[must_use]
     pub fn operation_id(&self) -> OperationId {
-        let mut numbers = lock(&self.registers().numbers);
+        let mut numbers = lock(&self.core.registers().numbers);
         numbers.last += 1;
         let sequence = NAMED | numbers.last;
         if numbers.unused.len() >= UNUSED_MAX {
             numbers.unused.pop_first();
         }
         numbers.unused.insert(sequence);
-        OperationId { op: OpId { client: self.id(), sequence }, sent_ms: self.wall_ms() }
+        OperationId { op: OpId { client: self.core.id(), sequence }, sent_ms: self.core.wall_ms() }
     }
+}
 
+impl ClientCore {
     /// An id for a place in a lock's queue. The client's own is random, so others have other ones.
     pub(super) fn contender_id(&self) -> u64 {
         let mut numbers = lock(&self.registers().numbers);

@@ -7,11 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
-use dkvs_net::Socket;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{Register, RegisterError};
+use super::{RegisterCore, RegisterError};
 use crate::error::Error;
 use crate::lock;
 
@@ -43,8 +42,8 @@ struct Lease {
 }
 
 /// A place in a lock's queue. It is given up in the background if it is dropped.
-pub(super) struct Contender<S: Socket> {
-    register: Register<S>,
+pub(super) struct Contender {
+    register: RegisterCore,
     ttl: Duration,
     pub(super) id: u64,
     pub(super) has_left: bool,
@@ -113,14 +112,14 @@ impl Lease {
     }
 }
 
-impl<S: Socket> Contender<S> {
-    pub(super) fn new(register: Register<S>, ttl: Duration) -> Self {
+impl Contender {
+    pub(super) fn new(register: RegisterCore, ttl: Duration) -> Self {
         Self { id: register.client.contender_id(), register, ttl, has_left: false }
     }
 
     pub(super) async fn run(&self, command: &LockCommand) -> Result<Position, Error> {
         let asked = Instant::now();
-        let ran = Box::pin(self.register.run(&Command::Lock(command.clone()))).await?;
+        let ran = self.register.run(&Command::Lock(command.clone())).await?;
         Ok(Position { standing: standing(&ran.result)?, version: ran.version, asked })
     }
 
@@ -179,7 +178,7 @@ impl<S: Socket> Contender<S> {
     }
 }
 
-impl<S: Socket> Drop for Contender<S> {
+impl Drop for Contender {
     fn drop(&mut self) {
         if !self.has_left {
             let last = Self { register: self.register.clone(), has_left: true, ..*self };

@@ -4,6 +4,7 @@
 //! takes one sync, however many wait.
 
 use std::future::pending;
+use std::marker::PhantomData;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::lease::{Contender, LockGuard, Position, RETRY_PAUSE, not_a_lock, standing};
-use super::{Register, RegisterError, nonsense};
+use super::{Register, RegisterCore, RegisterError, nonsense};
 use crate::error::{Error, too_many_waiters};
 use crate::watch::Watch;
 use crate::watch::state::{RegisterState, State};
@@ -29,7 +30,14 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 #[must_use = "a lock is requested when it is awaited"]
 #[derive(Debug)]
 pub struct Lock<S: Socket = Port> {
-    register: Register<S>,
+    core: LockCore,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// The settings of a [`Lock`].
+#[derive(Debug)]
+struct LockCore {
+    register: RegisterCore,
     ttl: Duration,
     label: String,
     waits: bool,
@@ -38,11 +46,19 @@ pub struct Lock<S: Socket = Port> {
 impl<S: Socket> Register<S> {
     /// Uses this register as a lock, or as the seat of a leader. It must have no other value.
     pub fn lock(&self) -> Lock<S> {
-        Lock { register: self.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true }
+        let core =
+            LockCore { register: self.core.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true };
+        Lock { core, socket: PhantomData }
     }
 
     /// The [label](Lock::label) of the lock's holder, and then that of each later one. `None` while it is free.
     pub fn watch_holder(&self) -> Watch<Option<String>> {
+        self.core.watch_holder()
+    }
+}
+
+impl RegisterCore {
+    fn watch_holder(&self) -> Watch<Option<String>> {
         self.watch_as(&Command::Lock(LockCommand::Holder), true, None, |_, reply| {
             if let Reply::Bulk(label) = reply {
                 return Ok(Some(String::from_utf8_lossy(&label).into_owned()));
@@ -54,19 +70,22 @@ impl<S: Socket> Register<S> {
 
 impl<S: Socket> Lock<S> {
     /// Sets the lease, from 100 ms to a day; by default 10 s. Others wait so long for a holder that has died.
-    pub fn ttl(self, ttl: Duration) -> Self {
-        Self { ttl, ..self }
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.core.ttl = ttl;
+        self
     }
 
     /// Tells [observers](Register::watch_holder) who holds the lock, such as a leader's address: a line of up to 256
     /// bytes.
-    pub fn label(self, label: impl Into<String>) -> Self {
-        Self { label: label.into(), ..self }
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        self.core.label = label.into();
+        self
     }
 
     /// Fails with [`RegisterError::Conflict`] if the lock is held, instead of waiting.
-    pub fn if_free(self) -> Self {
-        Self { waits: false, ..self }
+    pub fn if_free(mut self) -> Self {
+        self.core.waits = false;
+        self
     }
 
     /// Waits for the lock until `end` completes, and then returns `None`. Unlike a dropped request, it has left the
@@ -75,6 +94,16 @@ impl<S: Socket> Lock<S> {
     /// # Errors
     /// As an awaited request.
     pub async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
+        self.core.until(end).await
+    }
+}
+
+impl LockCore {
+    fn begin(self) -> BoxFuture<'static, Result<LockGuard, RegisterError>> {
+        Box::pin(async { Ok(self.until(pending()).await?.expect("only an end gives up")) })
+    }
+
+    async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
         self.check().await?;
         let mut end = pin!(end);
         let mut since = 0;
@@ -114,7 +143,7 @@ impl<S: Socket> Lock<S> {
     /// Returns when the contender holds the lock with a known lease, or is in the queue no more.
     async fn await_lease(
         &self,
-        contender: &Contender<S>,
+        contender: &Contender,
         mut last: Position,
     ) -> Result<Position, RegisterError> {
         if last.standing == LockStanding::Outside {
@@ -151,13 +180,13 @@ impl<S: Socket> Lock<S> {
         client.with_protocol(WATCH_PROTOCOL, "locks").await
     }
 
-    fn join(&self, contender: &Contender<S>, since: u64) -> LockCommand {
+    fn join(&self, contender: &Contender, since: u64) -> LockCommand {
         let ttl_ms = self.ttl.as_millis().try_into().unwrap_or(u64::MAX);
         LockCommand::Join { id: contender.id, ttl_ms, since, label: self.label.clone(), waits: self.waits }
     }
 
     /// Returns when a contender that waited at `version` does so no more.
-    async fn await_turn(&self, contender: &Contender<S>, version: u64) -> Result<(LockStanding, u64), Error> {
+    async fn await_turn(&self, contender: &Contender, version: u64) -> Result<(LockStanding, u64), Error> {
         let topic = self.register.topic(&Command::Lock(LockCommand::Standing(contender.id)), true);
         let waiting =
             State::Register(RegisterState { version, reply: LockStanding::Waiting.reply().encode() });
@@ -177,7 +206,7 @@ impl<S: Socket> Lock<S> {
 }
 
 /// Repeats a command until an outage is over.
-async fn persist<S: Socket>(contender: &Contender<S>, command: &LockCommand) -> Result<Position, Error> {
+async fn persist(contender: &Contender, command: &LockCommand) -> Result<Position, Error> {
     loop {
         match contender.run(command).await {
             Err(error) if may_pass(&error) => sleep(RETRY_PAUSE).await,
@@ -195,6 +224,6 @@ impl<S: Socket> IntoFuture for Lock<S> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async { Ok(self.until(pending()).await?.expect("only an end gives up")) })
+        self.core.begin()
     }
 }

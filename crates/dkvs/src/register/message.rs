@@ -1,7 +1,7 @@
 //! Sends commands to one proposer. Changes that begin at the same time share messages.
 
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Capacity, Extension, Packed, Socket};
+use dkvs_net::{Answered, CallError, CallOptions, Capacity, Extension, Packed};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose};
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::shared::{Destination, ProposerAnswer, WaitingChange};
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::QuorumKind;
 use crate::lock;
 
@@ -20,7 +20,7 @@ const CHANGES_MAX: usize = 24;
 const CHANGE_LEN: usize = 38;
 const VERSION_LEN: usize = 9;
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Adds a change to a message that leaves when the tasks that are ready have added theirs.
     pub(super) fn join_message(
         &self,

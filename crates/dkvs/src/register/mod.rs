@@ -43,10 +43,12 @@ mod admin;
 
 pub(crate) mod shared;
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 // For the front ends; not part of the public API.
 #[doc(hidden)]
 pub use dkvs_commands::{Class, Command, Reply, Slot};
@@ -69,13 +71,21 @@ pub use self::lock::Lock;
 use self::shared::Hint;
 #[doc(hidden)]
 pub use self::transaction::{Basis, Forecast, Transaction};
-use crate::client::{Client, NONSENSE};
+use crate::client::Client;
+use crate::client_core::{ClientCore, NONSENSE};
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 
 /// A linearizable key. [`Client::register`] makes one, without a request.
 pub struct Register<S: Socket = Port> {
-    client: Client<S>,
+    core: RegisterCore,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// A [`Register`] on any socket.
+#[derive(Clone)]
+pub(crate) struct RegisterCore {
+    client: ClientCore,
     /// The database, then the key.
     name: Bytes,
     timeout: Duration,
@@ -154,17 +164,23 @@ impl<S: Socket> Client<S> {
     /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
     /// default. The key may be empty.
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
-        Register {
-            client: self.clone(),
-            name: name_of(db, &key.into_bytes()),
-            timeout: self.config().timeout,
-        }
+        Register { core: self.core.register(db, key), socket: PhantomData }
     }
 
     /// Replaces the system's clock: by that of a front end's own server, or in a simulation.
     #[doc(hidden)]
     pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
-        self.registers().wall_clock.get_or_init(|| clock);
+        self.core.registers().wall_clock.get_or_init(|| clock);
+    }
+}
+
+impl ClientCore {
+    pub(crate) fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> RegisterCore {
+        RegisterCore {
+            client: self.clone(),
+            name: name_of(db, &key.into_bytes()),
+            timeout: self.config().timeout,
+        }
     }
 
     fn wall_ms(&self) -> WallMs {
@@ -177,8 +193,9 @@ impl<S: Socket> Client<S> {
 impl<S: Socket> Register<S> {
     /// Sets the timeout of each operation, including all retries.
     #[must_use]
-    pub fn timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.core.timeout = timeout;
+        self
     }
 
     /// Reads the value.
@@ -186,8 +203,7 @@ impl<S: Socket> Register<S> {
     /// # Errors
     /// [`RegisterError::Failed`] without a majority of the owners.
     pub async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
-        let decided = self.read(&Command::Fetch).await?;
-        Ok(Versioned::of(decided.version, decided.reply()?)?)
+        self.core.get().await
     }
 
     /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
@@ -195,7 +211,7 @@ impl<S: Socket> Register<S> {
     /// # Errors
     /// Without a majority of the owners.
     pub async fn version(&self) -> Result<u64, Error> {
-        Ok(self.read(&Command::FetchShort(0)).await?.version)
+        self.core.version().await
     }
 
     /// Runs any command, as a Redis client would. The command's own errors are replies.
@@ -204,16 +220,35 @@ impl<S: Socket> Register<S> {
     /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
     #[doc(hidden)]
     pub async fn run(&self, command: &Command) -> Result<Changed<Reply>, Error> {
-        let decided = match command.class() {
-            Class::Read => self.read(command).await?,
-            Class::Short => self.change(command, Condition::Always, None, 0).await?,
-            Class::Long => {
-                let run = |mut slot: Slot, _| std::future::ready((command.run(&mut slot), slot));
-                // Boxed, so that this rare path does not enlarge every operation's future.
-                return Box::pin(self.transact(run)).await;
-            }
-        };
-        Ok(Changed { version: decided.version, result: decided.reply()? })
+        self.core.run(command).await
+    }
+}
+
+impl RegisterCore {
+    fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
+        Box::pin(async move {
+            let decided = self.read(&Command::Fetch).await?;
+            Ok(Versioned::of(decided.version, decided.reply()?)?)
+        })
+    }
+
+    fn version(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move { Ok(self.read(&Command::FetchShort(0)).await?.version) })
+    }
+
+    pub(crate) fn run<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Changed<Reply>, Error>> {
+        Box::pin(async move {
+            let decided = match command.class() {
+                Class::Read => self.read(command).await?,
+                Class::Short => self.change(command, Condition::Always, None, 0).await?,
+                Class::Long => {
+                    let run = |mut slot: Slot, _| std::future::ready((command.run(&mut slot), slot));
+                    // Boxed, so that this rare path does not enlarge every operation's future.
+                    return Box::pin(self.transact(run)).await;
+                }
+            };
+            Ok(Changed { version: decided.version, result: decided.reply()? })
+        })
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -228,11 +263,17 @@ impl<S: Socket> Register<S> {
 // A derived `Clone` would require `S: Clone`.
 impl<S: Socket> Clone for Register<S> {
     fn clone(&self) -> Self {
-        Self { client: self.client.clone(), name: self.name.clone(), timeout: self.timeout }
+        Self { core: self.core.clone(), socket: PhantomData }
     }
 }
 
 impl<S: Socket> std::fmt::Debug for Register<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.core.fmt(f)
+    }
+}
+
+impl std::fmt::Debug for RegisterCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Register({}, {:?})", self.name[0], self.name.slice(1..))
     }

@@ -14,7 +14,7 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::quorum::route::RouteReply;
 use dkvs_core::register::partition_of;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, Socket};
+use dkvs_net::CallError;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::register::{Action, Order, Outcome};
@@ -22,8 +22,8 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, Hint, ProposerAnswer};
-use super::{Decided, Register, nonsense};
-use crate::client::{NONSENSE, silent};
+use super::{Decided, RegisterCore, nonsense};
+use crate::client_core::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, OVERLOADED, OwnerReport, QuorumKind, in_words};
 use crate::failover::{Attempt, Attempts, Operation};
 use crate::lock;
@@ -51,8 +51,8 @@ pub(super) struct Executed {
 }
 
 /// A command on its way to a proposer.
-struct Submission<'a, S: Socket> {
-    register: &'a Register<S>,
+struct Submission<'a> {
+    register: &'a RegisterCore,
     action: Action,
     hint: Option<Hint>,
     /// Whether the next attempt may share its message.
@@ -82,7 +82,7 @@ impl Executed {
     }
 }
 
-impl<S: Socket> Register<S> {
+impl RegisterCore {
     /// Has the proposer carry out an action that began at `start`.
     pub(super) async fn submit(
         &self,
@@ -132,7 +132,7 @@ impl<S: Socket> Register<S> {
     }
 }
 
-impl<S: Socket> Operation for Submission<'_, S> {
+impl Operation for Submission<'_> {
     type Output = Executed;
 
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
@@ -153,7 +153,7 @@ impl<S: Socket> Operation for Submission<'_, S> {
     }
 
     async fn attempt(&mut self, owner: ServerIndex, attempts: &mut Attempts) -> Attempt<Executed> {
-        let Register { client, name, timeout } = self.register;
+        let RegisterCore { client, name, timeout } = self.register;
         let Route { snapshot, passed_over, .. } = &self.route;
         let to =
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
@@ -183,7 +183,7 @@ impl<S: Socket> Operation for Submission<'_, S> {
     }
 }
 
-impl<S: Socket> Submission<'_, S> {
+impl Submission<'_> {
     /// The first owner that has not failed, with suspects last.
     fn best_owner(&self) -> Option<ServerIndex> {
         let Route { snapshot, passed_over, .. } = &self.route;

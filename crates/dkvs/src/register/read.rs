@@ -18,7 +18,7 @@ use dkvs_core::register::partition_of;
 use dkvs_core::register::proposer::Tally;
 use dkvs_core::ring::groups::Group;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, Socket};
+use dkvs_net::CallError;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, Held, ReadRegisters};
@@ -27,8 +27,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::shared::{Direct, Hint, WaitingRead};
-use super::{Decided, Register};
-use crate::client::Client;
+use super::{Decided, RegisterCore};
+use crate::client_core::ClientCore;
 use crate::error::{Error, QuorumKind};
 use crate::read::coalesce::Batch;
 use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
@@ -55,7 +55,7 @@ struct Reading<'a> {
     held: Option<(Held, Hint)>,
 }
 
-impl<S: Socket> Register<S> {
+impl RegisterCore {
     /// Runs a command that changes nothing.
     pub(super) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
         self.read_encoded(command.encode())
@@ -78,7 +78,7 @@ impl<S: Socket> Register<S> {
                 client.send_soon(
                     QuorumKind::Read,
                     |client| client.registers().reads.take(),
-                    Client::send_reads,
+                    ClientCore::send_reads,
                 );
             }
             direct = heard.await.unwrap_or(Err(None));
@@ -93,7 +93,7 @@ impl<S: Socket> Register<S> {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     async fn send_reads(self, batch: Batch<(Bytes, Duration), WaitingRead>) {
         let Batch { terms: (command, _), keys, mut waiters, .. } = batch;
         let Some(deadline) = waiters.iter().flatten().map(|(deadline, _)| *deadline).min() else { return };

@@ -21,6 +21,8 @@
 //! - A run that changes the value counts as of its commit, which proves that the basis was still current.
 //! - The proposer ends an expiry without grace only if it told the time from which that counts.
 
+use std::marker::PhantomData;
+
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::membership::features::THIRD_PROTOCOL;
@@ -28,12 +30,13 @@ use dkvs_core::register::Value;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Outcome};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::id::PendingChange;
 use super::propose::Executed;
 use super::shared::Hint;
-use super::{Register, nonsense};
+use super::{Register, RegisterCore, nonsense};
 use crate::error::{Error, QuorumKind};
 use crate::window::WindowPermit;
 
@@ -46,7 +49,13 @@ const UNTIMED_RUNS: usize = 3;
 /// A transaction under way. Call [`read`](Self::read), run the code and call [`end`](Self::end), until that has a
 /// version.
 pub struct Transaction<S: Socket> {
-    register: Register<S>,
+    core: TransactionCore,
+    socket: PhantomData<fn() -> S>,
+}
+
+/// A [`Transaction`] on any socket.
+pub(super) struct TransactionCore {
+    register: RegisterCore,
     /// For the next run. Once the transaction is done, it is for the register's next one.
     forecast: Forecast,
     is_contended: bool,
@@ -130,7 +139,13 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn transaction(&self, forecast: Forecast) -> Transaction<S> {
-        Transaction {
+        Transaction { core: self.core.transaction(forecast), socket: PhantomData }
+    }
+}
+
+impl RegisterCore {
+    pub(super) fn transaction(&self, forecast: Forecast) -> TransactionCore {
+        TransactionCore {
             register: self.clone(),
             is_contended: matches!(forecast.source, Source::Reservation),
             forecast,
@@ -149,17 +164,7 @@ impl<S: Socket> Transaction<S> {
     /// # Errors
     /// Without a majority of the owners. Nothing was done.
     pub async fn read(&mut self) -> Result<Basis, Error> {
-        self.register.check()?;
-        let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
-            (Source::Guess(value), Some(version)) => {
-                (Slot::new(value, self.register.client.wall_ms()), Run::new(version, None))
-            }
-            (Source::Read, _) if self.has_third_protocol() => self.read_directly().await?,
-            (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve().await?,
-        };
-        let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
-        self.run = Some(run);
-        Ok(basis)
+        self.core.read().await
     }
 
     /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
@@ -168,41 +173,66 @@ impl<S: Socket> Transaction<S> {
     /// # Errors
     /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
     pub async fn end(&mut self, slot: Slot) -> Result<Option<u64>, Error> {
-        let run = self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
-        let worked = run.began.elapsed();
-        self.runs += 1;
-        if self.runs <= UNTIMED_RUNS {
-            self.start += worked;
-        }
-        if !slot.is_changed {
-            return Ok(self.end_unchanged(run).await);
-        }
-        let Some(version) = self.commit(&run, slot.value.clone()).await? else {
-            let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
-            let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
-            self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
-            self.is_contended |= run.timekeeper.is_some();
-            self.forecast.source = Source::Reservation;
-            return Ok(None);
-        };
-        let source = if self.forecast.written == Some(run.version) {
-            // Copy the value, because a slice would pin the buffer that it came in.
-            Source::Guess(
-                slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
-            )
-        } else if self.is_contended {
-            Source::Reservation
-        } else {
-            Source::Read
-        };
-        self.forecast = Forecast { written: Some(version), source };
-        Ok(Some(version))
+        self.core.end(slot).await
     }
 
     /// What the register's next transaction should begin with, once this one is done.
     #[must_use]
     pub fn into_forecast(self) -> Forecast {
-        self.forecast
+        self.core.forecast
+    }
+}
+
+impl TransactionCore {
+    pub(super) fn read(&mut self) -> BoxFuture<'_, Result<Basis, Error>> {
+        Box::pin(async move {
+            self.register.check()?;
+            let (slot, run) = match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
+                (Source::Guess(value), Some(version)) => {
+                    (Slot::new(value, self.register.client.wall_ms()), Run::new(version, None))
+                }
+                (Source::Read, _) if self.has_third_protocol() => self.read_directly().await?,
+                (Source::Read | Source::Reservation | Source::Guess(_), _) => self.reserve().await?,
+            };
+            let basis = Basis { slot, version: run.version, is_guess: run.timekeeper.is_none() };
+            self.run = Some(run);
+            Ok(basis)
+        })
+    }
+
+    pub(super) fn end(&mut self, slot: Slot) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+        Box::pin(async move {
+            let run =
+                self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
+            let worked = run.began.elapsed();
+            self.runs += 1;
+            if self.runs <= UNTIMED_RUNS {
+                self.start += worked;
+            }
+            if !slot.is_changed {
+                return Ok(self.end_unchanged(run).await);
+            }
+            let Some(version) = self.commit(&run, slot.value.clone()).await? else {
+                let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
+                let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
+                self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
+                self.is_contended |= run.timekeeper.is_some();
+                self.forecast.source = Source::Reservation;
+                return Ok(None);
+            };
+            let source = if self.forecast.written == Some(run.version) {
+                // Copy the value, because a slice would pin the buffer that it came in.
+                Source::Guess(
+                    slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
+                )
+            } else if self.is_contended {
+                Source::Reservation
+            } else {
+                Source::Read
+            };
+            self.forecast = Forecast { written: Some(version), source };
+            Ok(Some(version))
+        })
     }
 
     async fn read_directly(&self) -> Result<(Slot, Run), Error> {
@@ -271,7 +301,7 @@ impl<S: Socket> Transaction<S> {
 
     /// Returns whether other writes were under way.
     async fn enter_window(&mut self) -> Result<bool, Error> {
-        let Register { client, timeout, .. } = &self.register;
+        let RegisterCore { client, timeout, .. } = &self.register;
         let permit = match self.permit.take() {
             Some(permit) => permit,
             None => client.window(QuorumKind::Write).enter(self.start, *timeout).await?,
@@ -293,6 +323,6 @@ impl Run {
 
 impl<S: Socket> std::fmt::Debug for Transaction<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Transaction on {:?}", self.register)
+        write!(f, "Transaction on {:?}", self.core.register)
     }
 }

@@ -7,7 +7,7 @@ use dkvs_commands::{CommandError, Slot};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 
-use super::{Changed, Forecast, Register, RegisterError};
+use super::{Changed, Forecast, Register, RegisterCore, RegisterError};
 use crate::error::Error;
 
 impl<S: Socket> Register<S> {
@@ -35,7 +35,7 @@ impl<S: Socket> Register<S> {
             Ok(after)
         };
         let Changed { version, result } =
-            self.transact(|mut slot, _| ready((update(&mut slot), slot))).await?;
+            self.core.transact(|mut slot, _| ready((update(&mut slot), slot))).await?;
         Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? })
     }
 
@@ -46,6 +46,15 @@ impl<S: Socket> Register<S> {
     /// [`Error::Unknown`] if the last run may still take effect. After other errors nothing was done.
     #[doc(hidden)]
     pub async fn transact<T, F: Future<Output = (T, Slot)>>(
+        &self,
+        work: impl FnMut(Slot, u64) -> F,
+    ) -> Result<Changed<T>, Error> {
+        self.core.transact(work).await
+    }
+}
+
+impl RegisterCore {
+    pub(super) async fn transact<T, F: Future<Output = (T, Slot)>>(
         &self,
         mut work: impl FnMut(Slot, u64) -> F,
     ) -> Result<Changed<T>, Error> {

@@ -7,7 +7,7 @@ use dkvs_commands::{Command, Reply, Slot};
 use dkvs_net::Socket;
 use dkvs_proto::message::watch::Interest;
 
-use super::{Decided, Register, Versioned, nonsense};
+use super::{Decided, Register, RegisterCore, Versioned, nonsense};
 use crate::error::Error;
 use crate::snapshot::Chosen;
 use crate::watch::shared::Topic;
@@ -18,8 +18,8 @@ use crate::watch::{Watch, Watcher};
 /// Makes an item of a version and a reply.
 type Decode<T> = fn(u64, Reply) -> Result<T, Error>;
 
-struct RegisterWatcher<S: Socket, T> {
-    register: Register<S>,
+struct RegisterWatcher<T> {
+    register: RegisterCore,
     topic: Topic,
     decode: Decode<T>,
     /// The reply without a value.
@@ -32,17 +32,27 @@ struct RegisterWatcher<S: Socket, T> {
 impl<S: Socket> Register<S> {
     /// The present value, and then each later one. `None` follows a deletion or an expiry.
     pub fn watch(&self) -> Watch<Option<Versioned>> {
-        self.watch_as(&Command::Fetch, false, None, Versioned::of)
+        self.core.watch_values(None)
     }
 
     /// The states after the value with this version. With 0, the reader has seen that there is no value.
     pub fn watch_after(&self, version: u64) -> Watch<Option<Versioned>> {
-        self.watch_as(&Command::Fetch, false, Some(version), Versioned::of)
+        self.core.watch_values(Some(version))
     }
 
     /// The reply of a command that changes nothing: now, and for each later version.
     #[doc(hidden)]
     pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
+        self.core.watch_reply(command)
+    }
+}
+
+impl RegisterCore {
+    fn watch_values(&self, after: Option<u64>) -> Watch<Option<Versioned>> {
+        self.watch_as(&Command::Fetch, false, after, Versioned::of)
+    }
+
+    fn watch_reply(&self, command: &Command) -> Watch<Reply> {
         self.watch_as(command, false, None, |_, reply| Ok(reply))
     }
 
@@ -81,7 +91,7 @@ impl<S: Socket> Register<S> {
     }
 }
 
-impl<S: Socket, T> RegisterWatcher<S, T> {
+impl<T> RegisterWatcher<T> {
     async fn begin(&mut self) -> Result<Arc<State>, Error> {
         self.register.check()?;
         let subscription = self.register.client.subscribe(&self.topic, None)?;
@@ -106,7 +116,7 @@ impl<S: Socket, T> RegisterWatcher<S, T> {
     }
 }
 
-impl<S: Socket, T: Send + 'static> Watcher for RegisterWatcher<S, T> {
+impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
     type Item = T;
 
     async fn step(&mut self) -> Result<Option<T>, Error> {

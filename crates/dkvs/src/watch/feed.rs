@@ -9,7 +9,6 @@ use dkvs_core::quorum::slots::Slots;
 use dkvs_core::register::partition_of;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::watch::{Interest, Notice};
 use tokio::time::{Instant, timeout_at};
 
@@ -17,7 +16,7 @@ use super::order::Order;
 use super::session::Enrolment;
 use super::shared::{Board, Feed};
 use super::state::{State, agree};
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::{Error, TOO_MANY_WAITERS};
 use crate::lock;
 use crate::snapshot::Snapshot;
@@ -34,10 +33,10 @@ const OUTAGE_MIN: Duration = Duration::from_secs(10);
 /// A feed outlives its last watcher by this, since long polls come back at once.
 const LINGER: Duration = Duration::from_secs(1);
 
-pub(super) struct FeedTask<S: Socket> {
-    client: Client<S>,
+pub(super) struct FeedTask {
+    client: ClientCore,
     feed: Arc<Feed>,
-    placement: Option<Placement<S>>,
+    placement: Option<Placement>,
     read_at: Option<Instant>,
     pause: Duration,
     failing_since: Option<Instant>,
@@ -45,12 +44,12 @@ pub(super) struct FeedTask<S: Socket> {
 }
 
 /// A key's owners on one ring.
-struct Placement<S: Socket> {
+struct Placement {
     snapshot: Arc<Snapshot>,
     partition: Partition,
     /// `None` for a register.
     quorums: Option<Box<Quorums>>,
-    enrolment: Enrolment<S>,
+    enrolment: Enrolment,
 }
 
 /// What the notices say about a feed's state.
@@ -62,8 +61,8 @@ enum Verdict {
     Refused(Error),
 }
 
-impl<S: Socket> FeedTask<S> {
-    pub(super) fn new(client: Client<S>, feed: Arc<Feed>) -> Self {
+impl FeedTask {
+    pub(super) fn new(client: ClientCore, feed: Arc<Feed>) -> Self {
         Self {
             client,
             feed,
@@ -118,7 +117,7 @@ impl<S: Socket> FeedTask<S> {
         }
         let doubt = loop {
             let Some(current) = &board.current else { break None };
-            let judge = |placement: &Placement<S>| {
+            let judge = |placement: &Placement| {
                 placement.judge(current, &board.notices, self.feed.topic.is_reply_only())
             };
             match self.placement.as_ref().map_or(Verdict::Doubtful(PAUSE_MAX), judge) {
@@ -180,9 +179,9 @@ fn publish(feed: &Feed, board: &mut Board, next: Option<State>, outage: Option<E
     }
 }
 
-impl<S: Socket> Placement<S> {
+impl Placement {
     /// `None` if the servers are too old for watches, or the key's quorum is not known yet.
-    fn new(client: &Client<S>, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
+    fn new(client: &ClientCore, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
         let ring = Some(&snapshot.ring).filter(|ring| ring.features().speaks(WATCH_PROTOCOL))?;
         let (partition, quorums) = match &feed.topic.interest {
             Interest::Key(key) => {

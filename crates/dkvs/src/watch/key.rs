@@ -22,7 +22,8 @@ use super::shared::Topic;
 use super::state::{KeyState, State};
 use super::subscription::Subscription;
 use super::{Watch, Watcher};
-use crate::client::{Client, NONSENSE, check_key, silent};
+use crate::client::{Client, check_key};
+use crate::client_core::{ClientCore, NONSENSE, silent};
 use crate::context::Context;
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::follow::hedged;
@@ -35,14 +36,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A quorum key with the numbers of its reads.
-pub(crate) struct WatchedKey<S: Socket> {
-    pub(crate) client: Client<S>,
+pub(crate) struct WatchedKey {
+    pub(crate) client: ClientCore,
     pub(crate) key: Bytes,
     pub(crate) chosen: Chosen,
 }
 
-struct KeyWatcher<S: Socket> {
-    watched: WatchedKey<S>,
+struct KeyWatcher {
+    watched: WatchedKey,
     after: Option<Cursor>,
     /// Once it has caught up.
     subscription: Option<Subscription>,
@@ -66,7 +67,7 @@ impl<S: Socket> Client<S> {
     }
 }
 
-impl<S: Socket> WatchedKey<S> {
+impl WatchedKey {
     pub(crate) fn watch(self, after: Option<Cursor>) -> Watch<Got> {
         Watch::of(KeyWatcher { watched: self, after, subscription: None, shown: None })
     }
@@ -168,7 +169,7 @@ impl<S: Socket> WatchedKey<S> {
     }
 }
 
-impl<S: Socket> KeyWatcher<S> {
+impl KeyWatcher {
     async fn begin(&mut self) -> Result<Arc<State>, Error> {
         let seen = self.after.as_ref().map(Seen::of).transpose()?;
         let mut subscription = self.watched.subscribe()?;
@@ -182,7 +183,7 @@ impl<S: Socket> KeyWatcher<S> {
     }
 }
 
-impl<S: Socket> Watcher for KeyWatcher<S> {
+impl Watcher for KeyWatcher {
     type Item = Got;
 
     async fn step(&mut self) -> Result<Option<Got>, Error> {

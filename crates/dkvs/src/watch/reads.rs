@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Scope;
-use dkvs_net::Socket;
 use dkvs_proto::message::watch::Interest;
 
 use super::order::Order;
 use super::shared::Topic;
 use super::state::{KeyState, State};
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::Error;
 use crate::got::Got;
 use crate::snapshot::{Chosen, Snapshot};
@@ -32,7 +31,7 @@ impl Snapshot {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Reads a topic. `None` if that finds nothing later than `current`.
     pub(super) async fn read_topic(
         &self,
@@ -85,7 +84,7 @@ impl<S: Socket> Client<S> {
     ) -> Result<Got, Error> {
         loop {
             let raised = raise(&self.snapshot(), chosen);
-            let got = self.get(key.clone()).with(raised).sloppy(false).await;
+            let got = self.get_as(key.clone(), raised, Some(false)).await;
             if raised == raise(&self.snapshot(), chosen) {
                 return got;
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::codec::encoded_len;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
 use dkvs_proto::message::watch::{Notice, Notices, PARKED_MAX, Watch};
@@ -16,7 +16,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::{Feed, Owner, SessionKeys};
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::QuorumKind;
 use crate::lock;
 
@@ -31,15 +31,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps a feed in the sessions of some owners until it is dropped.
-pub(super) struct Enrolment<S: Socket> {
-    client: Client<S>,
+pub(super) struct Enrolment {
+    client: ClientCore,
     ring: RingId,
     pub(super) owners: Vec<ServerIndex>,
     id: u64,
 }
 
-struct Session<S: Socket> {
-    client: Client<S>,
+struct Session {
+    client: ClientCore,
     owner: Owner,
     pause: Duration,
 }
@@ -53,8 +53,8 @@ enum End {
     Lost,
 }
 
-impl<S: Socket> Enrolment<S> {
-    pub(super) fn new(client: &Client<S>, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
+impl Enrolment {
+    pub(super) fn new(client: &ClientCore, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
         let mut registry = lock(&client.watching().registry);
         let id = registry.next_id();
         for &server in &owners {
@@ -70,7 +70,7 @@ impl<S: Socket> Enrolment<S> {
     }
 }
 
-impl<S: Socket> Drop for Enrolment<S> {
+impl Drop for Enrolment {
     fn drop(&mut self) {
         let mut registry = lock(&self.client.watching().registry);
         for &server in &self.owners {
@@ -82,7 +82,7 @@ impl<S: Socket> Drop for Enrolment<S> {
     }
 }
 
-impl<S: Socket> Session<S> {
+impl Session {
     async fn run(mut self) {
         loop {
             let end = self.exchange().await;

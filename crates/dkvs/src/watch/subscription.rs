@@ -3,13 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use dkvs_metrics::Permit;
-use dkvs_net::Socket;
 use tokio::sync::Notify;
 
 use super::feed::FeedTask;
 use super::shared::{Board, Feed, Topic};
 use super::state::State;
-use crate::client::Client;
+use crate::client_core::ClientCore;
 use crate::error::{Error, too_many_waiters};
 use crate::lock;
 
@@ -20,7 +19,7 @@ pub(crate) struct Subscription {
     _permit: Permit,
 }
 
-impl<S: Socket> Client<S> {
+impl ClientCore {
     /// Joins the topic's feed. A new feed begins with `known`, or else has no state until it is asked for a
     /// [fresh](Subscription::fresh) one.
     pub(crate) fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
