@@ -63,6 +63,7 @@ use dkvs_auth::Keys;
 use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_net::threads::Threads;
 use dkvs_tls::Tls;
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -151,6 +152,16 @@ pub async fn serve_on(
     config: Config,
     stop: CancellationToken,
 ) {
+    start(listener, threads, config, stop).await;
+}
+
+/// The future is boxed, so that the front end is compiled here, and not in each crate that awaits it.
+fn start(
+    listener: TcpListener,
+    threads: Vec<(Handle, Client)>,
+    config: Config,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
     let Config { client, servers, front_ends, hosts, value_len_max, credentials, tls, connections_max } =
         config;
     let front_end = Arc::new(FrontEnd {
@@ -174,7 +185,7 @@ pub async fn serve_on(
     let connections = front_end.connections.clone();
     let other = |(runtime, client)| (runtime, router(Arc::new(FrontEnd { client, ..(*front_end).clone() })));
     let routers = Threads::new(router(front_end.clone()), threads.into_iter().map(other));
-    connections::serve(listener, tls, routers, connections, stop).await;
+    Box::pin(connections::serve(listener, tls, routers, connections, stop))
 }
 
 fn router(front_end: Arc<FrontEnd>) -> Router {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dkvs::Client;
 use dkvs::register::DATABASES;
-use dkvs::{Client, Socket};
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
 use dkvs_proto::message::front_end::Published;
@@ -16,7 +16,6 @@ use dkvs_proto::message::refused::RefusalReason;
 use tokio::time::Instant;
 
 use crate::clients::Clients;
-use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
@@ -35,7 +34,7 @@ const OPERATION_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub(crate) struct FrontEnd {
-    pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) cluster: Client,
     pub(crate) backpressure: Arc<Backpressure>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
@@ -65,11 +64,10 @@ pub(crate) struct FrontEnd {
 }
 
 impl FrontEnd {
-    pub(crate) fn new<S: Socket>(client: Client<S>, config: Config) -> Self {
+    pub(crate) fn new(cluster: Client, config: Config) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
-        client.wait_for_progress(OPERATION_MAX);
-        let timeout = client.timeout();
-        let cluster: Arc<dyn Cluster> = Arc::new(client);
+        cluster.wait_for_progress(OPERATION_MAX);
+        let timeout = cluster.timeout();
         let backpressure = Arc::new(Backpressure::new(cluster.clone(), timeout, budget.clone()));
         let workers = Arc::<Workers>::default();
         let registers =
@@ -103,10 +101,9 @@ impl FrontEnd {
         }
     }
 
-    /// The same front end, for the thread of `client`.
-    pub(crate) fn with_client<S: Socket>(&self, client: Client<S>) -> Self {
-        client.wait_for_progress(OPERATION_MAX);
-        let cluster: Arc<dyn Cluster> = Arc::new(client);
+    /// The same front end, for the thread whose client is `cluster`.
+    pub(crate) fn with_client(&self, cluster: Client) -> Self {
+        cluster.wait_for_progress(OPERATION_MAX);
         let backpressure = self.backpressure.with_cluster(cluster.clone());
         let reads = Reads::new(backpressure.clone(), self.budget.clone());
         Self {

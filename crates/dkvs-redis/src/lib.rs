@@ -16,7 +16,6 @@
 
 mod address;
 mod clients;
-mod cluster;
 mod commands;
 mod config;
 mod connection;
@@ -30,6 +29,7 @@ mod peers;
 mod pubsub;
 mod refusals;
 mod reply_budget;
+mod requests;
 mod scripts;
 mod session;
 #[doc(hidden)]

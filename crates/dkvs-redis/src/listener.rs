@@ -9,6 +9,7 @@ use dkvs::{Client, Socket};
 use dkvs_net::threads::{Thread, Threads};
 use dkvs_proto::message::refused::RefusalReason;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,6 +26,7 @@ use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
 use crate::peers::drain;
 use crate::peers::probes::PROBE_INTERVAL;
+use crate::requests::refresh;
 use crate::session::Session;
 
 /// Period of [`FrontEnd::tick`]. The command rate in `INFO` assumes one second.
@@ -61,6 +63,17 @@ pub async fn serve_on<S: Socket>(
     config: Config,
     stop: CancellationToken,
 ) {
+    let threads = threads.into_iter().map(|(runtime, client)| (runtime, client.without_socket_type()));
+    serve_tcp(listener, client.without_socket_type(), threads.collect(), config, stop).await;
+}
+
+fn serve_tcp(
+    listener: TcpListener,
+    client: Client,
+    threads: Vec<(Handle, Client)>,
+    config: Config,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
     let bound = listener.local_addr().ok();
     let accepted = stream::poll_fn(move |cx| {
         listener.poll_accept(cx).map(|accepted| Some(accepted.and_then(Accepted::of_tcp)))
@@ -71,7 +84,7 @@ pub async fn serve_on<S: Socket>(
         .into_iter()
         .map(|(runtime, client)| (runtime, front_end.with_client(client).into()))
         .collect();
-    serve_all(accepted.boxed(), bound, front_end, others, stop).await;
+    serve_all(accepted.boxed(), bound, front_end, others, stop)
 }
 
 /// A new connection.
@@ -96,7 +109,19 @@ impl Accepted {
     }
 }
 
-pub(crate) async fn serve_all(
+/// Serves the `accepted` connections. The future is boxed, so that the front end is compiled here, and not in each crate
+/// that awaits it.
+pub(crate) fn serve_all(
+    accepted: BoxStream<'static, io::Result<Accepted>>,
+    bound: Option<SocketAddr>,
+    front_end: FrontEnd,
+    others: Vec<(Handle, Arc<FrontEnd>)>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(run(accepted, bound, front_end, others, stop))
+}
+
+async fn run(
     mut accepted: BoxStream<'static, io::Result<Accepted>>,
     bound: Option<SocketAddr>,
     front_end: FrontEnd,
@@ -165,7 +190,7 @@ fn share_view(first: &FrontEnd, threads: &Threads<Arc<FrontEnd>>) {
     let epoch = first.cluster.ring().epoch();
     for thread in threads.iter().filter(|thread| thread.state.cluster.ring().epoch() < epoch) {
         let cluster = thread.state.cluster.clone();
-        thread.runtime.spawn(async move { cluster.refresh(false).await });
+        thread.runtime.spawn(async move { refresh(&cluster, false).await });
     }
 }
 

@@ -42,7 +42,8 @@ pub async fn serve<S: Socket>(
     let accepted = connections.map(move |accepted| {
         accepted.map(|(stream, address)| Accepted { stream: Transport::Right(stream), address, local })
     });
-    serve_all(accepted.boxed(), Some(local), FrontEnd::new(client, config), Vec::new(), stop).await;
+    let front_end = FrontEnd::new(client.without_socket_type(), config);
+    serve_all(accepted.boxed(), Some(local), front_end, Vec::new(), stop).await;
 }
 
 /// Runs a script on this thread, with `slot` as the value of its only key.

@@ -10,7 +10,6 @@ use futures::future::Either;
 use futures::{StreamExt, stream};
 
 use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
-use crate::cluster::RegisterName;
 use crate::commands::plan::{Finish, Plan, Step};
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
@@ -20,6 +19,7 @@ use crate::keyspace::databases::Keyspace;
 use crate::keyspace::quorum::{Fetched, shown};
 use crate::machine::time;
 use crate::reply_budget::ReplyValues;
+use crate::requests::RegisterName;
 use crate::session::Caller;
 
 /// Starts a command, whether or not the result is polled.

@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep};
 
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::cluster::RegisterName;
 use crate::commands::handlers::values::with_key;
 use crate::commands::plan::answer;
 use crate::commands::spec::{Answer, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
+use crate::requests::RegisterName;
 
 /// Each key that a command waits for has a watch.
 const KEYS_MAX: usize = 1_024;
@@ -74,7 +74,7 @@ impl Connection {
     ) -> Result<Answer, End> {
         let front_end = self.session.caller.front_end.clone();
         let _blocked = front_end.config.metrics.blocked.charge(1);
-        let waiter = match front_end.blocked.join(&*front_end.cluster, pop, db, ticket) {
+        let waiter = match front_end.blocked.join(&front_end.cluster, pop, db, ticket) {
             Ok(waiter) => waiter,
             Err(failure) => return Ok(Err(failure)),
         };

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use super::pipeline::outcome;
 use super::{Connection, End};
-use crate::cluster::RegisterName;
 use crate::commands::execute::reply_of;
 use crate::commands::handlers::scripting::load_script;
 use crate::commands::plan::{Finish, Plan};
@@ -23,6 +22,7 @@ use crate::connection::multi::Queued;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
+use crate::requests::RegisterName;
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 
@@ -72,7 +72,10 @@ impl Connection {
         let is_one_key = keys.iter().all(|key| *key == name.key);
         let version = match before.map(|watch| *watch) {
             None | Some(Watch::Failed { is_told: true }) if is_one_key => {
-                self.session.front_end().cluster.run(&name, &Command::FetchShort(0), None).await?.version
+                name.register(&self.session.front_end().cluster, None)
+                    .run(&Command::FetchShort(0))
+                    .await?
+                    .version
             }
             Some(Watch::Key(watched, version)) if is_one_key && watched == name => version,
             Some(Watch::Failed { is_told: false }) => {

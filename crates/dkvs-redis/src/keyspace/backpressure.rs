@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Error, Got, Written};
+use dkvs::{Client, Error, Got, Written};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Call, Change, Cluster, QuorumChoice};
 use crate::failure::Failure;
 use crate::lock;
 use crate::reply_budget;
+use crate::requests::{Call, Change, QuorumChoice};
 
 /// Budget for reads in flight. Batches of reads have another of the same size, and so have writes.
 const BYTES_MAX: usize = 16 << 20;
@@ -45,7 +45,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The budgets of a front end.
 pub(crate) struct Backpressure {
-    cluster: Arc<dyn Cluster>,
+    cluster: Client,
     reads: Budget,
     read_queue: tokio::sync::Mutex<()>,
     batches: Budget,
@@ -68,7 +68,7 @@ pub(crate) struct Turn {
 
 impl Backpressure {
     /// `timeout` is the client's usual timeout.
-    pub(crate) fn new(cluster: Arc<dyn Cluster>, timeout: Duration, replies: Budget) -> Self {
+    pub(crate) fn new(cluster: Client, timeout: Duration, replies: Budget) -> Self {
         Self {
             cluster,
             reads: Budget::new(BYTES_MAX),
@@ -84,7 +84,7 @@ impl Backpressure {
     }
 
     /// The same budgets, for another thread.
-    pub(crate) fn with_cluster(&self, cluster: Arc<dyn Cluster>) -> Arc<Self> {
+    pub(crate) fn with_cluster(&self, cluster: Client) -> Arc<Self> {
         let [reads, batches, writes] = [&self.reads, &self.batches, &self.writes].map(Budget::clone);
         Arc::new(Self {
             reads,
@@ -96,12 +96,12 @@ impl Backpressure {
 
     pub(crate) async fn get(self: Arc<Self>, key: Bytes, choice: QuorumChoice) -> Result<Got, Failure> {
         let began = Instant::now();
-        let get = |timeout| self.cluster.get(key.clone(), choice, timeout);
+        let get = || choice.get(&self.cluster, key.clone());
         let first = match self.reads.try_take(UNKNOWN_LEN) {
             Some(_permit) if !self.replies.is_overdrawn() => {
-                get(None).await.inspect(|got| self.saw(got)).map(Some)
+                get().await.inspect(|got| self.saw(got)).map(Some)
             }
-            Some(_) | None => self.cluster.get_if_short(key.clone(), choice).await,
+            Some(_) | None => get().if_short().await,
         };
         match first {
             Ok(Some(got)) => return Ok(got),
@@ -120,7 +120,7 @@ impl Backpressure {
                 }
                 permit
             };
-            get(Some(self.timeout)).await.inspect(|got| self.saw(got)).map(Ok)
+            get().timeout(self.timeout).await.inspect(|got| self.saw(got)).map(Ok)
         };
         // Boxed, to keep the future of a short read small.
         Box::pin(persist(send)).await?
@@ -140,11 +140,11 @@ impl Backpressure {
         let Some(_permit) = self.batches.try_take(expected).filter(|_| !self.replies.is_overdrawn()) else {
             return;
         };
-        let mut found = |index, got| {
+        let found = |index, got| {
             total_len += len(&got);
             found(index, got);
         };
-        self.cluster.try_get_each(keys, choice, &mut found).await;
+        choice.scoped(&self.cluster).try_get_each(keys, choice.n, choice.r, found).await;
         self.batched_len.saw(total_len / count.max(1));
     }
 
@@ -156,12 +156,12 @@ impl Backpressure {
     pub(crate) fn put(self: &Arc<Self>, change: Change, choice: QuorumChoice) -> Call<'static, Written> {
         let len = change.value.as_ref().map_or(0, Bytes::len);
         if !Self::is_long(len) {
-            return self.cluster.put(change, choice, None);
+            return choice.put(&self.cluster, change).into_future();
         }
         let this = self.clone();
         Box::pin(async move {
             let _permit = this.writes.take(len).await;
-            persist(|| this.cluster.put(change.clone(), choice, Some(this.timeout))).await
+            persist(|| choice.put(&this.cluster, change.clone()).timeout(this.timeout).into_future()).await
         })
     }
 

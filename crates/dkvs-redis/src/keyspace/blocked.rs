@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use dkvs::Watch;
+use dkvs::{Client, Watch};
 use dkvs_commands::{BlockingPop, Reply};
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::cluster::{Cluster, RegisterName};
 use crate::failure::Failure;
 use crate::lock;
+use crate::requests::RegisterName;
 
 /// The memory for all places in queues, and about that of one beside its key.
 const PLACE_BYTES_MAX: usize = 64 << 20;
@@ -80,7 +80,7 @@ impl Blocked {
 
     pub(crate) fn join(
         self: &Arc<Self>,
-        cluster: &dyn Cluster,
+        cluster: &Client,
         pop: &BlockingPop,
         db: u8,
         ticket: u64,
@@ -94,7 +94,7 @@ impl Blocked {
         let mut queues = lock(&self.queues);
         for name in &names {
             let queue = queues.entry(name.clone()).or_insert_with(|| {
-                let lengths = cluster.watch(&name.register, &pop.length());
+                let lengths = name.register.register(cluster, None).watch_reply(&pop.length());
                 let watch = tokio::spawn(self.clone().follow(name.clone(), lengths)).abort_handle();
                 Queue { places: BTreeMap::new(), len: Ok(0), watch }
             });

@@ -3,18 +3,18 @@
 //! Databases 1 to 15 are registers. For database 0 the cluster's view decides, and the front end follows it. A front
 //! end whose setting contradicts the view serves neither kind of key there: its clients expect the other one.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dkvs::Client;
 use dkvs::register::{DATABASES, Db0};
 use dkvs_commands::integer;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::peers::inbox::Inbox;
+use crate::requests::refresh;
 
 /// How often the front end fetches the view.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(crate) enum Keyspace {
 
 /// Follows the mode of database 0.
 pub(crate) struct Databases {
-    cluster: Arc<dyn Cluster>,
+    cluster: Client,
     setting: Option<Db0>,
     started: Instant,
     /// Set after the first attempt to fetch the view. Before it, the client may know only a list of servers.
@@ -63,7 +63,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
 }
 
 impl Databases {
-    pub(crate) fn new(cluster: Arc<dyn Cluster>, setting: Option<Db0>) -> Self {
+    pub(crate) fn new(cluster: Client, setting: Option<Db0>) -> Self {
         let (has_asked, is_awaited) = Default::default();
         Self { cluster, setting, started: Instant::now(), has_asked, is_awaited }
     }
@@ -73,7 +73,7 @@ impl Databases {
         loop {
             // A server of this process may know an old view if it has just started, or is unfit.
             let is_current = self.has_asked.load(Ordering::Relaxed) && inbox.are_all_ready();
-            self.cluster.refresh(is_current).await;
+            refresh(&self.cluster, is_current).await;
             refreshed();
             self.has_asked.store(true, Ordering::Relaxed);
             let earliest = Instant::now() + POLL_INTERVAL;

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use dkvs::{Ring, ServerName};
+use dkvs::{Client, Ring, ServerName};
 use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
@@ -33,7 +33,6 @@ use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Way};
 use crate::address::Address;
-use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
@@ -43,7 +42,7 @@ use crate::pubsub::Subscriptions;
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Peers {
-    cluster: Arc<dyn Cluster>,
+    cluster: Client,
     /// Told when a front end goes down.
     subscriptions: Arc<Subscriptions>,
     /// Knows the health of this front end's own server.
@@ -84,11 +83,7 @@ enum Nameless {
 }
 
 impl Peers {
-    pub(crate) fn new(
-        cluster: Arc<dyn Cluster>,
-        subscriptions: Arc<Subscriptions>,
-        inbox: Inbox,
-    ) -> Arc<Self> {
+    pub(crate) fn new(cluster: Client, subscriptions: Arc<Subscriptions>, inbox: Inbox) -> Arc<Self> {
         Arc::new(Self {
             cluster,
             subscriptions,

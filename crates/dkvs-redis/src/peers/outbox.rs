@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use dkvs::ServerName;
+use dkvs::{Client, ServerName};
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
 use futures::future::{join, join4};
@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep};
 use super::interest::{Interest, Told};
 use super::{Nameless, Peers};
 use crate::address::Address;
-use crate::cluster::Cluster;
 use crate::lock;
 use crate::pubsub::message_len;
 
@@ -217,8 +216,8 @@ impl Outbox {
     }
 
     /// Does all calls to the server, while the front end lives.
-    pub(super) async fn run(self: Arc<Self>, cluster: Arc<dyn Cluster>, peers: Weak<Peers>) {
-        let (cluster, peers) = (&*cluster, &peers);
+    pub(super) async fn run(self: Arc<Self>, cluster: Client, peers: Weak<Peers>) {
+        let (cluster, peers) = (&cluster, &peers);
         let follow_doubts = async {
             loop {
                 self.may_lack_interest.notified().await;
@@ -244,7 +243,7 @@ impl Outbox {
         }
     }
 
-    async fn tell_news(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<()> {
+    async fn tell_news(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<()> {
         loop {
             let (before, version) = (*self.told(), peers.upgrade()?.subscriptions.version());
             if !before.is_before(version, Instant::now()) {
@@ -267,7 +266,7 @@ impl Outbox {
         }
     }
 
-    async fn send_and_probe(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<()> {
+    async fn send_and_probe(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<()> {
         let mut failures = 0_u32;
         loop {
             let before = self.peer();
@@ -309,7 +308,7 @@ impl Outbox {
         }
     }
 
-    async fn probe(&self, cluster: &dyn Cluster, was_up: bool) -> Reach {
+    async fn probe(&self, cluster: &Client, was_up: bool) -> Reach {
         let has_stopped = async { !was_up && cluster.has_stopped(&self.server).await };
         let ask = async {
             let began = Instant::now();
@@ -333,13 +332,7 @@ impl Outbox {
         Reach::Fit
     }
 
-    async fn send(
-        &self,
-        cluster: &dyn Cluster,
-        peers: &Weak<Peers>,
-        way: Way,
-        batch: Vec<QueuedMessage>,
-    ) -> bool {
+    async fn send(&self, cluster: &Client, peers: &Weak<Peers>, way: Way, batch: Vec<QueuedMessage>) -> bool {
         let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let ask =
             if way == Way::Direct { FrontEndAsk::Publish(messages) } else { FrontEndAsk::Spread(messages) };
@@ -360,7 +353,7 @@ impl Outbox {
         answer.is_some()
     }
 
-    async fn ask_interest(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) {
+    async fn ask_interest(&self, cluster: &Client, peers: &Weak<Peers>) {
         if self.interest().begin_asking(Instant::now())
             && let Some(topics) = self.topics(cluster, peers).await
         {
@@ -368,7 +361,7 @@ impl Outbox {
         }
     }
 
-    async fn topics(&self, cluster: &dyn Cluster, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
+    async fn topics(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
         let own = peers.upgrade()?.own_name().await.ok()?;
         match cluster.ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
             FrontEndAnswer::Topics(topics) => Some(topics),

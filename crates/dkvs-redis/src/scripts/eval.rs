@@ -6,7 +6,6 @@ use bytes::Bytes;
 use dkvs_lua::SHA_LEN;
 
 use super::{Invocation, Keyless};
-use crate::cluster::RegisterName;
 use crate::commands::execute::{enqueue, finish_script};
 use crate::commands::handlers::scripting::{load_script, split_eval};
 use crate::commands::spec::{Running, Spec};
@@ -14,6 +13,7 @@ use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
 use crate::keyspace::databases::Keyspace;
+use crate::requests::RegisterName;
 use crate::session::{Caller, Session};
 
 /// Reads `EVAL`, `EVALSHA` or one of their `_RO` forms, for database `db`.

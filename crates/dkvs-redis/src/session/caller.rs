@@ -7,11 +7,11 @@ use dkvs::Context;
 use futures::future::BoxFuture;
 
 use super::recent_writes::RecentWrites;
-use crate::cluster::{Change, QuorumChoice};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::quorum::{Edit, Fetched, Updated};
 use crate::lock;
+use crate::requests::{Change, QuorumChoice};
 
 /// Reaches quorum keys with the connection's N, R and W, and notes its writes for `WAIT`.
 #[derive(Clone)]

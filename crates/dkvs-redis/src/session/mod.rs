@@ -11,9 +11,9 @@ use dkvs_resp::Version;
 pub(crate) use self::caller::Caller;
 pub(crate) use self::recent_writes::RecentWrites;
 use crate::clients::Client;
-use crate::cluster::RegisterName;
 use crate::front_end::FrontEnd;
 use crate::pubsub::Subscriber;
+use crate::requests::RegisterName;
 
 pub(crate) struct Session {
     pub(crate) client: Arc<Client>,

@@ -8,10 +8,10 @@ use dkvs_commands::{integer, is};
 use dkvs_resp::{Reply, Version};
 
 use crate::clients::{Client, DEFAULT_USER};
-use crate::cluster::QuorumChoice;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
 use crate::keyspace::databases;
+use crate::requests::QuorumChoice;
 use crate::session::{Replies, Session};
 
 /// The Redis version that this front end emulates.

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use dkvs_commands::{Command, Reply as StepReply, is};
 use dkvs_resp::Reply;
 
-use crate::cluster::RegisterName;
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::keyspace::databases::{self, Keyspace};
+use crate::requests::RegisterName;
 use crate::session::Caller;
 
 /// `COPY source destination [DB number] [REPLACE]`

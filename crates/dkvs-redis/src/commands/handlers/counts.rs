@@ -16,11 +16,11 @@ use futures::{FutureExt, TryStreamExt};
 use tokio::time::timeout;
 
 use super::listing::pages;
-use crate::cluster::KeyPages;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
+use crate::requests::KeyPages;
 use crate::session::Caller;
 
 /// Timeout for the servers' counts. Many clients send `INFO` first, so it must not wait for down servers.
@@ -106,9 +106,9 @@ async fn kept_count(caller: &Caller, keyspace: Keyspace) -> Option<u64> {
 /// Estimates the quorum keys from each server's replica count. A server that does not answer counts as average.
 async fn quorum_keys(caller: &Caller) -> u64 {
     let cluster = &caller.front_end.cluster;
-    let copies = cluster.quorum(caller.quorum_choice).map_or(1, Quorum::n) as u64;
-    let counts: Vec<u64> =
-        cluster.statuses(COUNTING_MAX).await.into_iter().flatten().map(|status| status.keys).collect();
+    let copies = caller.quorum_choice.quorum(cluster).map_or(1, Quorum::n) as u64;
+    let (_, statuses) = cluster.statuses(COUNTING_MAX).await;
+    let counts: Vec<u64> = statuses.into_iter().flatten().map(|status| status.keys).collect();
     let (held, answered) = (counts.iter().sum::<u64>(), counts.len() as u64);
     (held * cluster.ring().servers().len() as u64).div_ceil((answered * copies).max(1))
 }

@@ -9,10 +9,10 @@ use futures::FutureExt;
 use futures::future::join_all;
 
 use super::quorum_values;
-use crate::cluster::Change;
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
+use crate::requests::Change;
 use crate::session::{Caller, Session};
 
 /// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
@@ -80,7 +80,7 @@ pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
         );
     }
     let cluster = &session.caller.front_end.cluster;
-    let quorum = cluster.quorum(choice)?;
+    let quorum = choice.quorum(cluster)?;
     let mut fields = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())]
         .map(|(name, number)| (name, Reply::count(number)))
         .to_vec();
@@ -98,7 +98,7 @@ pub(crate) fn explain(caller: &Caller, arguments: &[Bytes]) -> Result<Running, F
     let key = arguments[1].clone();
     start(async move {
         dkvs::check_key(&key)?;
-        caller.front_end.cluster.quorum(caller.quorum_choice)?;
+        caller.quorum_choice.quorum(&caller.front_end.cluster)?;
         let n = caller.quorum_choice.n;
         let partition = Partition::of_key(&key);
         let ring = caller.front_end.cluster.ring();

@@ -15,12 +15,12 @@ use dkvs_resp::Reply;
 use futures::StreamExt;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Change;
 use crate::commands::execute::run_step;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
+use crate::requests::{Change, refresh};
 use crate::session::Caller;
 
 /// How long a delete is retried after its first failure.
@@ -50,7 +50,7 @@ pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
     start(async move {
         let cluster = &caller.front_end.cluster;
         if !cluster.has_registers() {
-            cluster.refresh(false).await;
+            refresh(cluster, false).await;
         }
         let db0 = caller.front_end.databases.await_db0().await?;
         let others = 1..if cluster.has_registers() { DATABASES } else { 1 };

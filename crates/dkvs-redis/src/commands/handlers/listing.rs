@@ -11,13 +11,13 @@ use futures::{StreamExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::KeyPages;
 use crate::commands::execute::run_step;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{each, start};
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine;
+use crate::requests::KeyPages;
 use crate::session::Caller;
 
 /// The default `COUNT` of `SCAN`, as in Redis.

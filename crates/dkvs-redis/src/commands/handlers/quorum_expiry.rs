@@ -10,11 +10,11 @@ use dkvs::EXPIRES_MAX;
 use dkvs_commands::{Command, CommandError, KeyCommand, Lifetime, StringCommand, Time, Unit};
 use dkvs_resp::Reply;
 
-use crate::cluster::Expiry;
 use crate::commands::spec::Running;
 use crate::failure::Failure;
 use crate::keyspace::quorum::{Edit, shown};
 use crate::machine::time;
+use crate::requests::Expiry;
 use crate::session::Caller;
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`, each with `key time [NX | XX | GT | LT]`

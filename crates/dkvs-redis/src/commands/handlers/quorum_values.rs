@@ -9,13 +9,13 @@ use futures::{StreamExt, stream};
 
 use super::quorum_expiry::expiry;
 use super::values::pairs;
-use crate::cluster::Change;
 use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
 use crate::failure::Failure;
 use crate::keyspace::quorum::{Edit, shown};
 use crate::reply_budget::ReplyValues;
+use crate::requests::Change;
 use crate::session::Caller;
 
 /// The forms of `SET` that have to read the key first, as the metrics name them.

@@ -8,11 +8,11 @@ use dkvs::register::RegisterError;
 use dkvs_commands::{Command, Reply as StepReply};
 use dkvs_resp::Reply;
 
-use crate::cluster::RegisterName;
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
+use crate::requests::RegisterName;
 use crate::session::Caller;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");
@@ -54,10 +54,10 @@ fn move_value(
             return Ok(false);
         }
         let failed = |error: RegisterError| Failure::other(error).after_others();
-        match cluster.delete_version(&from, fetched.version).await {
+        match from.register(&cluster, None).delete().if_version(fetched.version).await {
             // Another client has taken the value, so only one of the two may succeed.
             Err(RegisterError::Conflict { version: None }) if was_free => {
-                match cluster.delete_version(&to, written.version).await {
+                match to.register(&cluster, None).delete().if_version(written.version).await {
                     Ok(_) | Err(RegisterError::Conflict { .. }) => Err(NO_KEY),
                     Err(error) => Err(failed(error)),
                 }

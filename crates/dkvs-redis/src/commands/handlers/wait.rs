@@ -11,10 +11,10 @@ use dkvs_commands::integer;
 use dkvs_resp::Reply;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::QuorumChoice;
 use crate::commands::spec::Running;
 use crate::commands::tasks::each;
 use crate::failure::Failure;
+use crate::requests::QuorumChoice;
 use crate::session::{Caller, RecentWrites};
 
 /// Pause before retrying a read that missed its quorum.
@@ -37,7 +37,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     let caller = caller.clone();
     // The command has no task of its own, so it ends when the client leaves.
     Ok(Box::pin(async move {
-        let copies = caller.front_end.cluster.quorum(caller.quorum_choice)?.n();
+        let copies = caller.quorum_choice.quorum(&caller.front_end.cluster)?.n();
         let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;
         let RecentWrites { keys: written, fewest_before, has_registers } =
             std::mem::take(&mut *caller.recent_writes());

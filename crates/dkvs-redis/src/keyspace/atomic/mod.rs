@@ -14,6 +14,7 @@ mod work_queue;
 
 use std::sync::{Arc, Mutex};
 
+use dkvs::Client;
 use dkvs::register::Changed;
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
@@ -22,18 +23,18 @@ use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Returned, ScriptRun};
 use self::transactions::Arrivals;
 use self::work_queue::WorkQueue;
-use crate::cluster::{Cluster, RegisterName};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
 use crate::machine::workers::Workers;
 use crate::reply_budget;
+use crate::requests::RegisterName;
 
 /// Reads a value if it is short, and otherwise its length.
 #[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
 const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
 
 pub(crate) struct Registers {
-    cluster: Arc<dyn Cluster>,
+    cluster: Client,
     backpressure: Arc<Backpressure>,
     /// The budget of replies.
     budget: Budget,
@@ -49,7 +50,7 @@ pub(crate) type Charged<A> = (A, Option<Permit>);
 
 impl Registers {
     pub(crate) fn new(
-        cluster: Arc<dyn Cluster>,
+        cluster: Client,
         backpressure: Arc<Backpressure>,
         budget: Budget,
         workers: Arc<Workers>,
@@ -68,7 +69,7 @@ impl Registers {
     /// The same queues of transactions, for another thread.
     pub(crate) fn with_thread(
         &self,
-        cluster: Arc<dyn Cluster>,
+        cluster: Client,
         backpressure: Arc<Backpressure>,
         workers: Arc<Workers>,
     ) -> Arc<Self> {
@@ -108,14 +109,14 @@ impl Registers {
             self.read_value(name, command).await?
         } else {
             let turn = self.backpressure.write_turn(command.carried_len()).await;
-            self.cluster.run(name, command, turn.as_ref().map(|turn| turn.timeout)).await?
+            name.register(&self.cluster, turn.as_ref().map(|turn| turn.timeout)).run(command).await?
         };
         let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
         Ok((ran, charge))
     }
 
     async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {
-        let mut read = self.cluster.run(name, &FETCH_SHORT, None).await?;
+        let mut read = name.register(&self.cluster, None).run(&FETCH_SHORT).await?;
         if let Reply::Whole(value) = &mut read.result {
             // Reading a value does not depend on the time.
             read.result = command.run(&mut Slot::new(value.take(), 0));
@@ -123,7 +124,7 @@ impl Registers {
         }
         let Reply::Integer(len) = read.result else { return Ok(read) };
         let turn = self.backpressure.read_turn(usize::try_from(len).unwrap_or(0)).await?;
-        Ok(self.cluster.run(name, command, Some(turn.timeout)).await?)
+        Ok(name.register(&self.cluster, Some(turn.timeout)).run(command).await?)
     }
 }
 

@@ -16,11 +16,11 @@ use tokio::sync::oneshot;
 
 use super::jobs::{Batch, JOBS_MAX, Job, Outcome, Ran, Results, Transaction};
 use super::{Charged, FETCH_SHORT, Registers};
-use crate::cluster::RegisterName;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Turn;
 use crate::lock;
 use crate::reply_budget;
+use crate::requests::RegisterName;
 
 /// Transactions run on the front end's own thread if they have no script, and touch at most this many bytes.
 const INLINE_LEN_MAX: usize = 1 << 20;
@@ -90,8 +90,8 @@ impl Registers {
             Err(failure) => return vec![Err(failure); queue.len()],
         };
         let forecast = lock(&self.forecasts).take(name);
-        let mut transaction =
-            self.cluster.transaction(name, forecast, turn.as_ref().map(|turn| turn.timeout));
+        let timeout = turn.as_ref().map(|turn| turn.timeout);
+        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast);
         loop {
             self.take_arrivals(name, queue);
             let before_read = queue.len();
@@ -122,7 +122,7 @@ impl Registers {
         queue: &VecDeque<Queued>,
     ) -> Result<Option<Turn>, Failure> {
         if self.budget.is_overdrawn()
-            && matches!(self.cluster.run(name, &FETCH_SHORT, None).await?.result, Reply::Integer(_))
+            && matches!(name.register(&self.cluster, None).run(&FETCH_SHORT).await?.result, Reply::Integer(_))
         {
             reply_budget::admit(&self.budget).await?;
         }

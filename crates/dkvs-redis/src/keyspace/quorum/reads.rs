@@ -9,10 +9,10 @@ use dkvs_metrics::{Budget, Permit};
 use tokio::sync::oneshot;
 
 use super::waiting::{Outcome, answered, tell};
-use crate::cluster::QuorumChoice;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{Backpressure, len};
 use crate::reply_budget::{FREE_LEN_MAX, charge};
+use crate::requests::QuorumChoice;
 
 /// The result of a read. It counts against the budget until the last command that shares it drops it.
 pub(crate) struct Fetched {

@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 
 use super::reads::{Fetched, Reads, expires, shown};
 use super::waiting::{Outcome, tell};
-use crate::cluster::{Change, Expiry, QuorumChoice};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
+use crate::requests::{Change, Expiry, QuorumChoice};
 
 /// What a command does to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

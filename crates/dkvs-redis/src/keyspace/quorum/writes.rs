@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use super::reads::Reads;
 use super::updates::{self, Edit, Update, Updated};
 use super::waiting::{Outcome, answered, tell};
-use crate::cluster::{Change, QuorumChoice};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::Backpressure;
 use crate::lock;
+use crate::requests::{Change, QuorumChoice};
 
 /// Sends writes to the cluster.
 pub(crate) struct Writes {

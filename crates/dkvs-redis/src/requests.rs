@@ -1,0 +1,140 @@
+//! The requests that the front end makes of the cluster, as plain data, and how each becomes one of the client library.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::register::Register;
+use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, Put, Quorum, Scope, TTL_MAX, WallMs};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+
+use crate::machine::time;
+
+/// A connection's N, R, W and scope. `None` means the cluster's default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct QuorumChoice {
+    pub(crate) n: Option<usize>,
+    pub(crate) r: Option<usize>,
+    pub(crate) w: Option<usize>,
+    pub(crate) scope: Option<Scope>,
+}
+
+impl QuorumChoice {
+    /// The client, in the chosen scope.
+    pub(crate) fn scoped(self, cluster: &Client) -> Cow<'_, Client> {
+        match self.scope {
+            Some(scope) => Cow::Owned(cluster.in_scope(scope)),
+            None => Cow::Borrowed(cluster),
+        }
+    }
+
+    /// The chosen numbers, with the defaults for the others.
+    pub(crate) fn quorum(self, cluster: &Client) -> Result<Quorum, Error> {
+        self.scoped(cluster).quorum(self.n, self.r, self.w)
+    }
+
+    pub(crate) fn get(self, cluster: &Client, key: Bytes) -> Get {
+        let mut get = self.scoped(cluster).get(key);
+        if let Some(n) = self.n {
+            get = get.n(n);
+        }
+        if let Some(r) = self.r {
+            get = get.r(r);
+        }
+        get
+    }
+
+    pub(crate) fn put(self, cluster: &Client, change: Change) -> Put {
+        let cluster = self.scoped(cluster);
+        let mut put = match change.value {
+            Some(value) => cluster.put(change.key, value),
+            None => cluster.delete(change.key),
+        };
+        put = match change.expires {
+            None => put,
+            Some(Expiry::After(ttl)) if ttl <= TTL_MAX => put.ttl(ttl),
+            Some(Expiry::After(ttl)) => put.expires_at(time::in_future(ttl)),
+            Some(Expiry::At(time)) => put.expires_at(time),
+        };
+        if let Some(context) = &change.context {
+            put = put.context(context);
+        }
+        if let Some(written) = change.written {
+            put = put.written(written);
+        }
+        if let Some(n) = self.n {
+            put = put.n(n);
+        }
+        if let Some(w) = self.w {
+            put = put.w(w);
+        }
+        // Redis clients see one of the siblings in any case.
+        put.prefer_local()
+    }
+}
+
+/// A write of one key.
+#[derive(Clone, Debug)]
+pub(crate) struct Change {
+    pub(crate) key: Bytes,
+    /// `None` for a deletion.
+    pub(crate) value: Option<Bytes>,
+    pub(crate) expires: Option<Expiry>,
+    /// The values that it replaces. Without a context it replaces everything that was acknowledged before.
+    pub(crate) context: Option<Context>,
+    /// The original timestamp of a value that is being rewritten.
+    pub(crate) written: Option<Hlc>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    After(Duration),
+    At(WallMs),
+}
+
+impl Expiry {
+    /// In milliseconds since 1970, for a value that is written now.
+    pub(crate) fn time(self) -> i64 {
+        let time = match self {
+            Self::After(ttl) => time::in_future(ttl),
+            Self::At(time) => time,
+        };
+        i64::try_from(time).unwrap_or(i64::MAX)
+    }
+}
+
+impl Change {
+    pub(crate) fn set(key: Bytes, value: Bytes) -> Self {
+        Self { key, value: Some(value), expires: None, context: None, written: None }
+    }
+
+    pub(crate) fn delete(key: Bytes) -> Self {
+        Self { key, value: None, expires: None, context: None, written: None }
+    }
+}
+
+/// A register's database and key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RegisterName {
+    pub(crate) db: u8,
+    pub(crate) key: Bytes,
+}
+
+impl RegisterName {
+    /// A `timeout` of `None` is the client's usual one.
+    pub(crate) fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
+        cluster.register(self.db, self.key.clone()).timeout(timeout.unwrap_or_else(|| cluster.timeout()))
+    }
+}
+
+/// Fetches the view, if a server answers. With `is_local`, one of this process is asked first.
+pub(crate) async fn refresh(cluster: &Client, is_local: bool) {
+    let refreshed = if is_local { cluster.refresh_locally().await } else { cluster.refresh().await };
+    if let Err(error) = refreshed {
+        tracing::debug!(%error, "the Redis front end cannot fetch the view");
+    }
+}
+
+pub(crate) type KeyPages = BoxStream<'static, Result<KeyPage, Error>>;
+pub(crate) type Call<'a, A> = BoxFuture<'a, Result<A, Error>>;
