@@ -113,6 +113,9 @@ impl Display for Banner {
         if self.pairs > 0 {
             writeln!(f, "  pairs   {} from the command line", self.pairs)?;
         }
+        if cfg!(debug_assertions) {
+            writeln!(f, "  build   unoptimized; for speed, type: cargo run --release --bin dkvs-server")?;
+        }
         if let Some(note) = &self.note {
             writeln!(f, "  note    {note}")?;
         }

@@ -13,6 +13,12 @@ use crate::failure::Failure;
 use crate::output::{Format, Output};
 use crate::progress::{self, grouped};
 
+/// Only the profiles that are not meant for speed check debug assertions.
+const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
+
+const UNOPTIMIZED: &str =
+    "This build is unoptimized. For speed, start the client and the servers with: cargo run --release";
+
 /// The progress, renewed every second.
 pub(super) struct Progress {
     bar: progress::Progress,
@@ -59,6 +65,7 @@ impl Progress {
 #[derive(Serialize)]
 struct ResultJson<'a> {
     ok: bool,
+    optimized: bool,
     workload: String,
     distribution: String,
     keys: u64,
@@ -136,6 +143,7 @@ pub(super) fn show(
             let faults = sample.faults.iter();
             out.json(&ResultJson {
                 ok: ended.is_ok(),
+                optimized: IS_OPTIMIZED,
                 workload: name(&op.workload),
                 distribution: name(&op.distribution()),
                 keys: op.keys,
@@ -185,14 +193,15 @@ fn write_results(
     }
     out.table(&rows, &[1, 2, 3, 4, 5, 6, 7, 8])?;
     out.text(format_args!("{} errors in {:.1} s\n", sample.fault_count(), time.as_secs_f64()))?;
-    sample.faults.iter().try_for_each(|(kind, faults)| {
+    for (kind, faults) in &sample.faults {
+        let count = faults.latencies.len();
         let median = latency(faults.latencies.value_at_quantile(0.5) as f64);
-        out.text(format_args!(
-            "{} {kind} (median {median}), the first: {}\n",
-            faults.latencies.len(),
-            faults.first
-        ))
-    })
+        out.text(format_args!("{count} {kind} (median {median}), the first: {}\n", faults.first))?;
+    }
+    if !IS_OPTIMIZED {
+        out.text(format_args!("{UNOPTIMIZED}\n"))?;
+    }
+    Ok(())
 }
 
 /// Returns the name of an option's value, as users type it.
