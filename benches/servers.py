@@ -20,9 +20,9 @@ UNUSED_PORTS = random.sample(range(20_000, 30_000), 10_000)
 def find_programs(given: Path | None) -> Path:
     """The folder with dkvs-server and dkvs-client. Builds them unless one is given."""
     if not given:
-        build = ["cargo", "build", "--release", "--locked", "--bin", "dkvs-server", "--bin", "dkvs-client"]
+        build = ["cargo", "build", "--profile=dist", "--locked", "--bin", "dkvs-server", "--bin", "dkvs-client"]
         subprocess.run(build, cwd=ROOT, check=True)
-    return (given or ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release").resolve()
+    return (given or ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "dist").resolve()
 
 
 def free_port() -> int:
