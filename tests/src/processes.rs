@@ -20,6 +20,10 @@ const READY: [&str; 2] = ["\nCtrl-C stops ", "Ready to accept connections"];
 /// The workspace's directory.
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
+/// Cargo does not link the programs again after a change in a folder with one of these names.
+const NOT_IN_PROGRAMS: [&str; 6] =
+    ["tests", "benches", "examples", "dkvs-sim", "dkvs-testkit", "dkvs-fake-disk"];
+
 /// Returns the path of a binary of the workspace. Builds it if it is missing or older than a source. `cargo
 /// test --workspace` has just built it, and another build would replace it by one with other features.
 ///
@@ -61,7 +65,8 @@ fn modified(path: &Path) -> Option<SystemTime> {
 fn newest_source(directory: &Path) -> Option<SystemTime> {
     let entries = fs::read_dir(directory).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     let newest = |path: PathBuf| if path.is_dir() { newest_source(&path) } else { modified(&path) };
-    entries.map(newest).max().flatten()
+    let is_in_programs = |path: &PathBuf| !NOT_IN_PROGRAMS.iter().any(|name| path.ends_with(name));
+    entries.filter(is_in_programs).map(newest).max().flatten()
 }
 
 /// A server process, which is killed when dropped.
