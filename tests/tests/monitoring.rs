@@ -210,3 +210,16 @@ fn each_alert_fires_for_its_problem() {
     let output = Command::new("promtool").args(["test", "rules", test]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
+
+#[test]
+fn each_alert_has_a_cure_and_each_cure_an_alert() {
+    let rules = include_str!("../../configs/alerts.yml").lines();
+    let mut alerts: Vec<&str> = rules.filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    let rows = include_str!("../../docs/production.md").lines().filter(|line| line.starts_with("| `Dkvs"));
+    let mut cured: Vec<&str> =
+        rows.flat_map(|row| row.split('`')).filter(|code| code.starts_with("Dkvs")).collect();
+    alerts.sort_unstable();
+    cured.sort_unstable();
+    assert!(!alerts.is_empty());
+    assert_eq!(alerts, cured);
+}

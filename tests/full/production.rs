@@ -1,4 +1,4 @@
-//! docs/production.md leads to a working cluster, and cures each alert.
+//! docs/production.md leads to a working cluster.
 
 use std::process::Command;
 
@@ -36,17 +36,4 @@ fn the_commands_of_the_page_set_up_three_machines() {
     let output = follow.arg(binary("dkvs-server").parent().unwrap()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
-}
-
-#[test]
-fn each_alert_has_a_cure_and_each_cure_an_alert() {
-    let rules = include_str!("../../configs/alerts.yml").lines();
-    let mut alerts: Vec<&str> = rules.filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    let rows = include_str!("../../docs/production.md").lines().filter(|line| line.starts_with("| `Dkvs"));
-    let mut cured: Vec<&str> =
-        rows.flat_map(|row| row.split('`')).filter(|code| code.starts_with("Dkvs")).collect();
-    alerts.sort_unstable();
-    cured.sort_unstable();
-    assert!(!alerts.is_empty());
-    assert_eq!(alerts, cured);
 }

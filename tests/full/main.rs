@@ -1,0 +1,17 @@
+//! The second tier: tests that run for long, or need other programs or privileges.
+//!
+//! `cargo test --workspace --test full` runs them. A test that lacks something prints `SKIPPED` and the reason.
+
+#![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+mod chaos;
+mod crash;
+mod disk_full;
+mod examples;
+mod live_page;
+mod networks;
+mod production;
+mod redis_applications;
+mod redis_clients;
+mod redis_failover;
+mod redis_queues;
