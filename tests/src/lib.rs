@@ -7,6 +7,7 @@ pub mod many;
 pub mod processes;
 pub mod redis;
 pub mod sandbox;
+pub mod tls;
 pub mod tools;
 
 pub use dkvs_testkit::*;

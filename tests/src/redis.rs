@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dkvs::{ClientConfig, ServerIndex};
+use dkvs_auth::Keys;
 use dkvs_redis::{Config, Inbox};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::keys::secrets;
 use crate::{Cluster, PATIENCE, SILENCE_MAX, TestClient, WALL_MS};
 
 /// A Redis front end. It closes when dropped.
@@ -34,6 +36,13 @@ impl RedisFrontEnd {
     /// When there is no free port.
     pub async fn open_with(cluster: &Cluster, client: ClientConfig, config: Config) -> Self {
         Self::start(cluster, cluster.client_with(client).await, config).await
+    }
+
+    /// Starts a front end that accepts all [credentials](crate::keys) but those of `eve`.
+    pub async fn with_credentials(cluster: &Cluster) -> Self {
+        let client = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
+        let credentials = Keys::server(secrets(), ["eve".into()].into());
+        Self::open_with(cluster, client, Config { credentials, flush: true, ..Config::default() }).await
     }
 
     /// Starts the front end of one server, which the front ends of the others reach for pub/sub.

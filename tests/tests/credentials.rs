@@ -1,6 +1,5 @@
 //! In a cluster with a key, the front ends ask for credentials, and each role may do its part.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,29 +11,20 @@ use std::time::{Duration, Instant};
 
 use dkvs::{Bytes, Client, EndpointConfig};
 use dkvs_auth::{Keys, Role, Secrets};
-use dkvs_redis::Config;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::tls::{ask_encrypted, write_certificate};
 use dkvs_tests::tools::{has_tool, skip};
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, free_ports};
 use redis::{AsyncCommands, Value};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tokio_util::sync::CancellationToken;
 
 // ----------------------------------------------------------------------------------------------------- Redis
-
-/// A Redis front end that accepts all credentials but those of `eve`.
-async fn redis_front_end(cluster: &Cluster) -> RedisFrontEnd {
-    let client = dkvs::ClientConfig { timeout: PATIENCE, ..dkvs::ClientConfig::default() };
-    let credentials = Keys::server(secrets(), BTreeSet::from(["eve".into()]));
-    RedisFrontEnd::open_with(cluster, client, Config { credentials, flush: true, ..Config::default() }).await
-}
 
 /// Commands that need more than the role `read`.
 const WRITES: &str = "\
@@ -90,7 +80,7 @@ fn commands(described: &Value, found: &mut Vec<(String, usize)>) {
 #[tokio::test]
 async fn each_role_may_run_its_redis_commands() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let front_end = redis_front_end(&cluster).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
     let url = format!("redis://:{}@{}", credential(Role::Read), front_end.address());
     let client = redis::Client::open(url).unwrap();
     let mut client = client.get_multiplexed_async_connection().await.unwrap();
@@ -129,7 +119,7 @@ async fn each_role_may_run_its_redis_commands() {
 #[tokio::test]
 async fn a_script_has_the_role_of_its_caller() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let front_end = redis_front_end(&cluster).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
     let mut client = front_end.connect().await;
     let [set, publish, get] = ["'set', KEYS[1], 1", "'publish', 'a', 1", "'get', KEYS[1]"]
         .map(|words| format!("EVAL \"return redis.call({words})\" 1 a"));
@@ -145,7 +135,7 @@ async fn a_script_has_the_role_of_its_caller() {
 #[tokio::test]
 async fn a_redis_client_shows_its_credential_in_any_of_the_usual_ways() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let front_end = redis_front_end(&cluster).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
     let (line, revoked) = (credential(Role::Write), secrets().credential(Role::Write, "eve"));
     for command in ["AUTH", "AUTH default", "AUTH write", "HELLO 2 AUTH write", "HELLO 2 AUTH default"] {
         let mut client = front_end.connect().await;
@@ -193,7 +183,7 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
     assert_eq!(operator.ask("CONFIG SET requirepass secret").await, "OK");
 
     let cluster = Cluster::start(Plan::of(1)).await;
-    let front_end = redis_front_end(&cluster).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
     let shown = format!("AUTH read {line}");
     let requests = [
         "PING",
@@ -250,7 +240,7 @@ async fn refusals_are_those_of_redis_byte_for_byte() {
 #[tokio::test]
 async fn redis_clients_send_their_credential_by_themselves() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let front_end = redis_front_end(&cluster).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
     let (line, address) = (credential(Role::Write), front_end.address());
     for url in
         [format!("redis://:{line}@{address}"), format!("redis://write:{line}@{address}?protocol=resp3")]
@@ -325,34 +315,6 @@ fn each_role_may_use_its_part_of_the_http_front_end() {
 }
 
 // ------------------------------------------------------------------------------------------------ encryption
-
-/// Makes `tls.crt` and `tls.key` for this machine. Returns the certificate, which clients have to trust.
-fn write_certificate(directory: &Path) -> CertificateDer<'static> {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
-    fs::write(directory.join("tls.crt"), made.cert.pem()).unwrap();
-    fs::write(directory.join("tls.key"), made.signing_key.serialize_pem()).unwrap();
-    made.cert.der().clone()
-}
-
-/// Sends bytes over TLS, and returns everything that comes until the connection is closed.
-fn ask_encrypted(
-    to: SocketAddr,
-    trusted: &CertificateDer<'static>,
-    request: &str,
-) -> std::io::Result<String> {
-    let mut roots = RootCertStore::empty();
-    roots.add(trusted.clone()).unwrap();
-    #[expect(deprecated, reason = "as in dkvs-tls")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let config = config.with_root_certificates(roots).with_no_client_auth();
-    let client = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-    let mut stream = StreamOwned::new(client, TcpStream::connect(to)?);
-    stream.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
-}
 
 #[test]
 fn front_ends_with_a_certificate_encrypt_everything() {
