@@ -6,12 +6,14 @@
 
 mod chaos;
 mod crash;
+mod credentials;
 mod disk_full;
 mod examples;
 mod live_page;
 mod manual;
 mod monitoring;
 mod networks;
+mod openapi;
 mod production;
 mod redis_applications;
 mod redis_clients;

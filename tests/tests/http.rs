@@ -1,10 +1,8 @@
 //! The HTTP front end of real servers: keys, probes, and its own description.
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use dkvs_tests::http::{HttpAnswer, fleet_with_front_ends, http};
-use dkvs_tests::tools::has_tool;
 
 fn get(front_end: SocketAddr, path: &str) -> HttpAnswer {
     http(front_end, &format!("GET {path}"), &[], b"")
@@ -204,16 +202,4 @@ fn the_description_fits_the_running_front_end() {
             assert_eq!(is_known, methods.get(method).is_some(), "{request}");
         }
     }
-    if !has_tool("schemathesis", &["--version"]) {
-        return;
-    }
-    // A schema cannot say that w must not exceed n, so the last check would fail.
-    let tested = Command::new("schemathesis")
-        .args(["run", &format!("http://{}/openapi.json", front_ends[0])])
-        .args(["--max-examples", "20", "--generation-deterministic", "--continue-on-failure"])
-        .args(["--exclude-checks", "positive_data_acceptance"])
-        .current_dir(directory.path())
-        .output()
-        .unwrap();
-    assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));
 }

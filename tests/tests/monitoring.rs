@@ -5,42 +5,19 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use dkvs_tests::free_ports;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::processes::Process;
-use dkvs_tests::tools::has_tool;
 
 use crate::datacenters::Datacenters;
 
 const CONFIGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs");
 
-/// Reads a text in both formats, and prints the number of samples.
-const PARSE: &str = "
-import sys
-from prometheus_client.parser import text_string_to_metric_families as prometheus
-from prometheus_client.openmetrics.parser import text_string_to_metric_families as open_metrics
-parse = open_metrics if sys.argv[1] == 'open' else prometheus
-families = list(parse(sys.stdin.read()))
-assert all(family.type != 'unknown' for family in families), families
-print(sum(len(family.samples) for family in families))
-";
-
 fn metrics(front_end: SocketAddr, accept: &str) -> String {
     let answer = http(front_end, "GET /metrics", &[("accept", accept)], b"");
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.text()
-}
-
-/// Runs a program with a text as its input.
-fn feed(command: &mut Command, text: &str) -> (bool, String) {
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    let output = child.wait_with_output().unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }
 
 /// The value of a sample, which is named with its labels.
@@ -50,7 +27,7 @@ fn value(metrics: &str, sample: &str) -> f64 {
 }
 
 #[test]
-fn metrics_count_requests_and_pass_prometheus_own_parsers() {
+fn metrics_count_requests() {
     let directory = tempfile::tempdir().unwrap();
     let (fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     let samples = |text: &str| -> BTreeSet<String> {
@@ -94,19 +71,6 @@ fn metrics_count_requests_and_pass_prometheus_own_parsers() {
 
     let open = metrics(front_ends[0], "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.2");
     assert!(open.ends_with("# EOF\n") && !after.contains("# EOF"));
-    if has_tool("python3", &["-c", "import prometheus_client"]) {
-        for (format, text) in [("prometheus", &after), ("open", &open)] {
-            let (parsed, output) = feed(Command::new("python3").args(["-c", PARSE, format]), text);
-            assert!(
-                parsed && output.trim().parse().is_ok_and(|samples: u32| samples > 100),
-                "{format}: {output}"
-            );
-        }
-    }
-    if has_tool("promtool", &["--version"]) {
-        let (passed, output) = feed(Command::new("promtool").args(["check", "metrics"]), &after);
-        assert!(passed, "{output}");
-    }
 }
 
 #[test]

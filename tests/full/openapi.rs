@@ -1,0 +1,24 @@
+//! Schemathesis makes requests from the description of the HTTP front end, and checks the answers against it.
+
+use std::process::Command;
+
+use dkvs_tests::http::fleet_with_front_ends;
+use dkvs_tests::tools::has_tool;
+
+#[test]
+fn generated_requests_get_the_answers_of_the_description() {
+    if !has_tool("schemathesis", &["--version"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    // A schema cannot say that w must not exceed n, so the last check would fail.
+    let tested = Command::new("schemathesis")
+        .args(["run", &format!("http://{}/openapi.json", front_ends[0])])
+        .args(["--max-examples", "20", "--generation-deterministic", "--continue-on-failure"])
+        .args(["--exclude-checks", "positive_data_acceptance"])
+        .current_dir(directory.path())
+        .output()
+        .unwrap();
+    assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));
+}
