@@ -5,8 +5,10 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 /// Makes `tls.crt` and `tls.key` for this machine. Returns the certificate, which clients have to trust.
@@ -19,7 +21,8 @@ pub fn write_certificate(directory: &Path) -> CertificateDer<'static> {
     made.cert.der().clone()
 }
 
-/// Sends bytes over TLS, and returns everything that comes until the connection is closed.
+/// Sends bytes over TLS, and returns everything that comes until the connection is closed. The certificate may have
+/// expired.
 pub fn ask_encrypted(
     to: SocketAddr,
     trusted: &CertificateDer<'static>,
@@ -32,7 +35,8 @@ pub fn ask_encrypted(
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("a protocol");
-    let config = config.with_root_certificates(roots).with_no_client_auth();
+    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    config.time_provider = Arc::new(LongAgo);
     let client =
         ClientConnection::new(Arc::new(config), "localhost".try_into().expect("a name")).expect("a client");
     let mut stream = StreamOwned::new(client, TcpStream::connect(to)?);
@@ -40,4 +44,14 @@ pub fn ask_encrypted(
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
+}
+
+/// A clock in the year 2001, when all certificates of tests are valid.
+#[derive(Debug)]
+struct LongAgo;
+
+impl TimeProvider for LongAgo {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(1_000_000_000)))
+    }
 }

@@ -12,9 +12,10 @@ use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;
-use dkvs_tests::tools::has_tool;
+use dkvs_tests::tls::ask_encrypted;
 use dkvs_tests::{PATIENCE, eventually, free_ports};
 use serde_json::Value;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 /// Runs `dkvs-client` through the first server.
 fn client(fleet: &Fleet, credential: &str, arguments: &str) -> Output {
@@ -115,15 +116,17 @@ async fn a_server_that_has_left_gets_no_traffic_and_no_restart() {
     front_end_shows(front_ends[2], fleet.address(2), "left", "has left the cluster");
 }
 
-/// Writes a certificate that has so many days left.
-fn write_certificate(directory: &Path, days_left: i32) {
+/// Writes a certificate that has so many days left, and returns it.
+fn write_certificate(directory: &Path, days_left: i32) -> CertificateDer<'static> {
     let day = Duration::from_secs(86_400);
     let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     let (now, time) = (SystemTime::now(), day * days_left.unsigned_abs());
     params.not_after = if days_left < 0 { now - time } else { now + time }.into();
     let key = rcgen::KeyPair::generate().unwrap();
-    fs::write(directory.join("tls.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+    let certificate = params.self_signed(&key).unwrap();
+    fs::write(directory.join("tls.crt"), certificate.pem()).unwrap();
     fs::write(directory.join("tls.key"), key.serialize_pem()).unwrap();
+    certificate.der().clone()
 }
 
 #[tokio::test]
@@ -132,20 +135,22 @@ async fn the_state_follows_the_certificate_and_a_reload_logs_its_end() {
     let front_end = free_ports(1)[0];
     let settings = format!("tls_cert = \"tls.crt\"\ntls_key = \"tls.key\"\nhttp = \"127.0.0.1:{front_end}\"");
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, &settings);
-    let has_curl = has_tool("curl", &["--version"]);
-    let passes = |path: &str| {
-        let url = format!("https://127.0.0.1:{front_end}{path}");
-        Command::new("curl").args(["--insecure", "--fail", &url]).output().unwrap().status.success()
+    let probes = |trusted: &CertificateDer<'static>| {
+        ["/health", "/ready"].map(|path| {
+            let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
+            let answer = ask_encrypted(([127, 0, 0, 1], front_end).into(), trusted, &request).unwrap();
+            answer.starts_with("HTTP/1.1 200 ")
+        })
     };
-    write_certificate(directory.path(), -1);
+    let expired = write_certificate(directory.path(), -1);
     fleet.start(&[0]);
     status_shows(&fleet, 0, "cert_expired", 3).await;
-    assert!(!has_curl || passes("/health") && !passes("/ready"));
+    assert_eq!(probes(&expired), [true, false]);
     for (days_left, state) in [(13, "cert_expiring"), (15, "ok")] {
-        write_certificate(directory.path(), days_left);
+        let valid = write_certificate(directory.path(), days_left);
         fleet.signal(0, "HUP");
         status_shows(&fleet, 0, state, 0).await;
-        assert!(!has_curl || passes("/health") && passes("/ready"));
+        assert_eq!(probes(&valid), [true, true]);
     }
     let is_reload = |line: &&str| line.contains("was read again") && line.contains("tls.crt expires=\"2");
     let reloads = || fleet.log_since(0, 0).lines().filter(is_reload).count();
