@@ -28,9 +28,4 @@ mod collections;
 
 mod waiting;
 
-mod redis;
-
-mod redis_check;
-
-#[cfg(target_os = "linux")]
-mod terminal;
+mod help;

@@ -1,8 +1,5 @@
 //! Operations on keys, and their exact output.
 
-#[cfg(target_os = "linux")]
-use std::process::{Command, Stdio};
-
 use crate::cluster::Cluster;
 
 const LEN_5_MIB: usize = 5 << 20;
@@ -61,30 +58,6 @@ fn raw_output_is_the_value_and_nothing_else() {
     cluster.run("get --raw color").is(0, "green", "");
     cluster.run("find --raw color color").is(0, "0", "");
     cluster.run("get --raw nothing").is(1, "", "not found\n");
-}
-
-/// `script`, from util-linux, runs the client on a terminal and copies its output.
-#[cfg(target_os = "linux")]
-#[test]
-fn control_characters_are_escaped_on_a_terminal_and_nowhere_else() {
-    if !dkvs_tests::tools::has_tool("script", &["--version"]) {
-        return;
-    }
-    let cluster = Cluster::start();
-    let value = "gr\u{fc}n \\ \x1b[31m\tred\nline\r\x07";
-    cluster.run_args(["put", "k", value]).is(0, "OK\n", "");
-    cluster.run("get k").is(0, &format!("OK {value}\n"), "");
-    let on_terminal = |operation: &str| {
-        let client = env!("CARGO_BIN_EXE_dkvs-client");
-        let command = format!("'{client}' --servers servers.txt --timeout 30s {operation}");
-        let mut script = Command::new("script");
-        script.current_dir(cluster.directory.path()).stdin(Stdio::null());
-        let shown = script.args(["-qec", &command, "/dev/null"]).output().expect("script can be started");
-        String::from_utf8(shown.stdout).expect("text")
-    };
-    // The terminal turns each line feed into two characters.
-    assert_eq!(on_terminal("get k"), "OK gr\u{fc}n \\ \\x1b[31m\tred\r\nline\\x0d\\x07\r\n");
-    assert_eq!(on_terminal("get --raw k"), value.replace('\n', "\r\n"), "asked for as it is");
 }
 
 #[test]

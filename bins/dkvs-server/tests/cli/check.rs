@@ -1,6 +1,5 @@
 //! `dkvs-server check` on the data of a stopped server.
 
-use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Command;
 
@@ -130,25 +129,4 @@ fn what_is_no_data_directory_is_named() {
     let ended = check(directory.path());
     assert_eq!(ended.status, Some(1));
     assert_eq!(ended.stderr, "error: data is not a DKVS data directory: it has no file FORMAT\n");
-}
-
-#[test]
-fn root_leaves_only_files_that_the_owner_of_the_directory_can_use() {
-    const SERVICE: u32 = 4_242;
-    let directory = tempfile::tempdir().unwrap();
-    let (directory, data) = (directory.path(), directory.path().join("data"));
-    // A server that is refilled has its old data there.
-    std::fs::create_dir_all(data.join("dkvs-old")).unwrap();
-    if chown(&data, Some(SERVICE), Some(SERVICE)).is_err() {
-        return dkvs_tests::tools::skip("only root can give a directory away");
-    }
-    let (process, _) = up_on_free_port(directory, |port| {
-        ["127.0.0.1", &port.to_string(), "--data-dir", "data"].map(str::to_owned).to_vec()
-    });
-    assert_eq!(process.end_with("TERM").status, Some(0));
-    assert_eq!(check(directory).status, Some(0));
-    let foreign =
-        Command::new("find").arg(&data).args(["!", "-uid", "4242", "!", "-name", "dkvs-old"]).output();
-    assert_eq!(String::from_utf8_lossy(&foreign.unwrap().stdout), "");
-    assert_eq!(data.join("FORMAT").metadata().unwrap().gid(), SERVICE);
 }

@@ -5,7 +5,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, client, ran};
+use crate::cluster::Cluster;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -185,26 +185,23 @@ fn the_live_view_shows_a_server_that_stops_and_goes_on() {
 }
 
 #[test]
-fn without_a_terminal_there_is_help_and_no_prompt() {
-    let cluster = Cluster::start_with(1, 1, Vec::new());
-    let alone = ran(&mut client(cluster.directory.path()));
-    assert_eq!((alone.code, alone.text()), (2, ""), "{alone:?}");
-    assert!(alone.stderr.contains("Usage: dkvs-client [OPTIONS] OP"), "{alone:?}");
-    cluster.run("top").is_usage_error("it needs a terminal");
-}
-
-#[test]
-fn completions_and_man_pages_name_every_operation() {
-    let cluster = Cluster::start_with(1, 1, Vec::new());
-    for shell in ["bash", "zsh", "fish", "powershell", "elvish"] {
-        let script = cluster.run(&format!("completions {shell}"));
-        assert_eq!((script.code, &*script.stderr), (0, ""), "{shell}");
-        assert!(["put", "dump-ring", "import"].iter().all(|op| script.text().contains(op)), "{shell}");
+fn control_characters_are_escaped_on_a_terminal_and_nowhere_else() {
+    if !dkvs_tests::tools::has_tool("script", &["--version"]) {
+        return;
     }
-    cluster.run("man pages").is(0, "", "");
-    for page in ["dkvs-client.1", "dkvs-client-put.1", "dkvs-client-export.1"] {
-        let page = std::fs::read_to_string(cluster.directory.path().join("pages").join(page)).expect(page);
-        assert!(page.contains(".TH "), "{page}");
-    }
-    assert!(cluster.run("man").text().contains("dkvs\\-client\\-put"));
+    let cluster = Cluster::start();
+    let value = "gr\u{fc}n \\ \x1b[31m\tred\nline\r\x07";
+    cluster.run_args(["put", "k", value]).is(0, "OK\n", "");
+    cluster.run("get k").is(0, &format!("OK {value}\n"), "");
+    let on_terminal = |operation: &str| {
+        let client = env!("CARGO_BIN_EXE_dkvs-client");
+        let command = format!("'{client}' --servers servers.txt --timeout 30s {operation}");
+        let mut script = Command::new("script");
+        script.current_dir(cluster.directory.path()).stdin(Stdio::null());
+        let shown = script.args(["-qec", &command, "/dev/null"]).output().expect("script can be started");
+        String::from_utf8(shown.stdout).expect("text")
+    };
+    // The terminal turns each line feed into two characters.
+    assert_eq!(on_terminal("get k"), "OK gr\u{fc}n \\ \\x1b[31m\tred\r\nline\\x0d\\x07\r\n");
+    assert_eq!(on_terminal("get --raw k"), value.replace('\n', "\r\n"), "asked for as it is");
 }
