@@ -17,8 +17,8 @@ use crate::process::Process;
 use crate::redis::Redis;
 use crate::report::Name;
 use crate::rounds::{Contender, Phases, Schedule};
-use dkvs_peers::digits::{exact, numbers};
-use dkvs_peers::plot::{Line, Plot};
+use dkvs_plot::digits::{exact, numbers};
+use dkvs_plot::plot::{Line, Plot};
 
 /// Sizes in a group take turns, and the groups run one after the other to save memory. 900 and 1,300 bytes lie on
 /// either side of the longest datagram.

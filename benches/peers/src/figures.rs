@@ -3,7 +3,7 @@
 use std::fmt::{self, Write};
 
 use crate::rounds::Measured;
-use dkvs_peers::digits::number;
+use dkvs_plot::digits::number;
 
 /// The quotients of two systems' figures, each taken within one round.
 #[derive(Clone, Copy, Debug, PartialEq)]

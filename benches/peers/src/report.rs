@@ -6,7 +6,7 @@ use crate::SERVERS;
 use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median};
 use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::rounds::{Measured, Phases};
-use dkvs_peers::digits::numbers;
+use dkvs_plot::digits::numbers;
 
 const P50_US: Figure = |measured| measured.sample.p50_us;
 const P99_US: Figure = |measured| measured.sample.p99_us;

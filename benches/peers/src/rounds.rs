@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use crate::load::{Load, Sample};
 use crate::process::{CLOCK_TICK, Process, cpu_times};
 use crate::signals;
-use dkvs_peers::digits::{number, numbers};
+use dkvs_plot::digits::{number, numbers};
 
 const WARM_UP_MAX: Duration = Duration::from_millis(300);
 

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use dkvs_peers::plot::{Line, Plot};
+use dkvs_plot::plot::{Line, Plot};
 use dkvs_sim::fleet::{self, traffic::Traffic};
 
 #[global_allocator]
