@@ -1,5 +1,4 @@
-//! Counts how often a sweep reaches each limit: `cargo run --release -p dkvs-sim --example limits -- FIRST
-//! COUNT`.
+//! Counts how often a sweep reaches each limit: `cargo bench -p dkvs-sim --bench limits -- FIRST COUNT`.
 //!
 //! Prints for each gauge the highest peak, the number of seeds that reached the limit, the number of seeds in
 //! which something found no room, and the limits that occurred. Prints violations too.
@@ -27,7 +26,9 @@ struct Seen {
 }
 
 fn main() -> io::Result<()> {
-    let mut arguments = std::env::args().skip(1).map(|text| text.parse::<u64>().unwrap_or(1));
+    // Cargo adds `--bench`.
+    let arguments = std::env::args().skip(1).filter(|argument| argument != "--bench");
+    let mut arguments = arguments.map(|text| text.parse::<u64>().unwrap_or(1));
     let (first, count) = (arguments.next().unwrap_or(1), arguments.next().unwrap_or(100));
     let next = AtomicU64::new(first);
     let gauges: Mutex<BTreeMap<Name, Seen>> = Mutex::default();

@@ -1,7 +1,7 @@
 //! Measures the store alone, with the phases of RocksDB's `db_bench`: CPU time and written bytes for each operation.
 //!
 //! ```sh
-//! cargo run --release -p dkvs-storage --example engine_bench -- 2000000
+//! cargo bench -p dkvs-storage --bench engine_bench -- 2000000
 //! ```
 //! Keys and values have the lengths that `redis-benchmark -d 100` gives them in a server. It needs Linux.
 
@@ -29,7 +29,9 @@ type Outcome<A> = Result<A, Box<dyn Error>>;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome<()> {
-    let keys: u32 = env::args().nth(1).ok_or("give the number of keys")?.parse()?;
+    // Cargo adds `--bench`.
+    let keys: u32 =
+        env::args().skip(1).find(|word| word != "--bench").ok_or("give the number of keys")?.parse()?;
     let dir = tempfile::tempdir()?;
     let store = DiskStore::open(dir.path(), &DiskConfig::default())?;
     let any = |salt: u32| move |step: u32| hash(step ^ salt) % u64::from(keys);

@@ -1,9 +1,9 @@
 //! Plots the traffic of clusters from 3 to 500 servers into a directory, and prints it as a table:
-//! `cargo run --release -p dkvs-sim --example traffic -- DIRECTORY [SERVERS]...`
+//! `cargo bench -p dkvs-sim --bench traffic -- DIRECTORY [SERVERS]...`. A relative path starts at the workspace.
 
 #![expect(clippy::print_stdout, reason = "it prints a table")]
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use dkvs_plot::plot::{Line, Plot};
@@ -17,8 +17,10 @@ const LINES: [(&str, &str); 4] =
     [("idle", "dimgray"), ("get", "seagreen"), ("put", "royalblue"), ("delete", "chocolate")];
 
 fn main() -> Result<()> {
-    let directory = PathBuf::from(std::env::args().nth(1).context("name a directory for the plots")?);
-    let sizes: Vec<u16> = std::env::args().skip(2).map(|size| size.parse()).collect::<Result<_, _>>()?;
+    // Cargo adds `--bench`, and runs this in the package's directory.
+    let mut arguments = std::env::args().skip(1).filter(|argument| argument != "--bench");
+    let directory = Path::new("../..").join(arguments.next().context("name a directory for the plots")?);
+    let sizes: Vec<u16> = arguments.map(|size| size.parse()).collect::<Result<_, _>>()?;
     let sizes = if sizes.is_empty() { SIZES.to_vec() } else { sizes };
     println!("| servers | idle | get | put | delete |\n|---|---|---|---|---|");
     let mut rows = Vec::new();
