@@ -35,19 +35,3 @@ fn mix(value: u64) -> u64 {
     z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     z ^ (z >> 31)
 }
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn parts_of_one_run_and_runs_of_one_part_differ() {
-        let seeds: BTreeSet<u64> = (0..100)
-            .flat_map(|seed| ["disk", "clock"].map(|name| (seed, name)))
-            .flat_map(|(seed, name)| (0..10).map(move |number| derive(seed, name, number)))
-            .collect();
-        assert_eq!(seeds.len(), 2_000);
-    }
-}

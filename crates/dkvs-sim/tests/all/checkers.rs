@@ -18,6 +18,7 @@ mod replaced_values_never_return;
 mod single_writers_are_linearizable;
 mod sloppy_answers_are_what_they_say;
 
+mod clocks;
 mod linearizability;
 mod redis;
 mod register_invariants;

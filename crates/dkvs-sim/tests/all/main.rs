@@ -6,6 +6,8 @@ mod datacenters;
 mod determinism;
 mod distance;
 mod fleet;
+mod network_faults;
 mod round_trips;
+mod seed;
 mod stops;
 mod watches;
