@@ -42,3 +42,26 @@ async fn commands_on_keys_know_collections_and_refusals_tell_the_reason() {
     }
     assert_eq!(drawn.len(), 2, "each command has a seed of its own");
 }
+
+#[tokio::test]
+async fn a_collection_of_each_kind_is_read_through_another_front_end() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let [near, far] = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
+    let changes = [
+        ("HSET hash a 1 b 2; HDEL hash a; HINCRBY hash b 3", "5"),
+        ("RPUSH list a b c; LPOP list", "a"),
+        ("SADD set a b; SREM set a", "1"),
+        ("ZADD zset 1 a 2 b; ZINCRBY zset 1.5 a", "2.5"),
+        ("SETBIT bits 1 1; SETBIT bits 7 1", "0"),
+        ("LPOP hash", "WRONGTYPE…"),
+    ];
+    near.select(1).await.check(&changes).await;
+    let reads = [
+        ("HGETALL hash", "[b, 5]"),
+        ("LRANGE list 0 -1", "[b, c]"),
+        ("SMEMBERS set", "[b]"),
+        ("ZRANGE zset 0 -1 WITHSCORES", "[b, 2, a, 2.5]"),
+        ("GET bits", "A"),
+    ];
+    far.select(1).await.check(&reads).await;
+}

@@ -18,6 +18,8 @@ mod bench;
 
 mod bulk;
 
+mod redis_import;
+
 mod backup;
 
 mod restore;
