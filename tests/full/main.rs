@@ -4,17 +4,30 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+#[path = "../shared/mod.rs"]
+mod shared;
+
+mod anti_entropy;
+mod changes;
 mod chaos;
+mod corruption;
 mod crash;
 mod credentials;
+mod datacenters;
 mod disk_full;
 mod examples;
+mod hints;
 mod live_page;
+mod long_values;
+mod lossy;
 mod manual;
 mod monitoring;
 mod networks;
 mod openapi;
 mod production;
+mod real_disks;
+mod reaping;
+mod redis;
 mod redis_applications;
 mod redis_clients;
 mod redis_collections;
@@ -23,3 +36,4 @@ mod redis_failover;
 mod redis_pubsub;
 mod redis_queues;
 mod redis_replies;
+mod strangers;

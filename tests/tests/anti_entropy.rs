@@ -4,59 +4,10 @@
 use std::time::Duration;
 
 use dkvs_storage::Keyspace;
-use dkvs_tests::many::{client, delete_all, key, put_all};
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, eventually_within};
+use dkvs_tests::many::{client, key, put_all};
+use dkvs_tests::{Cluster, Plan, eventually};
 
-/// Servers that compare all the time.
-fn comparing(servers: u16) -> Plan {
-    Plan { repair_interval: Some(Duration::from_millis(50)), ..Plan::of(servers) }
-}
-
-/// Waits until three servers, which own all keys, hold the same records of this number of keys.
-async fn converged(cluster: &Cluster, keys: usize) {
-    // With many records, each one may wait longer, in particular on a busy machine.
-    let patience = 4 * PATIENCE + Duration::from_millis(20) * u32::try_from(keys).unwrap();
-    eventually_within(patience, "all servers to hold the same", async || {
-        cluster.is_converged(keys).then_some(())
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_missed_many_puts_and_deletes_gets_them_though_nobody_has_kept_hints() {
-    let mut cluster = Cluster::start(Plan { hint_bytes_max: 0, ..comparing(3) }).await;
-    let client = client(&cluster).await;
-    let down = cluster.servers()[2];
-    put_all(&client, 0..1_000, "before").await;
-    cluster.kill(down);
-    put_all(&client, 500..2_000, "while it is down").await;
-    delete_all(&client, 1_500..1_700).await;
-    // After their restart, the other servers have forgotten that this one missed writes.
-    for holder in [cluster.servers()[0], cluster.servers()[1]] {
-        cluster.kill(holder);
-        cluster.clear(holder, Keyspace::Hints).await;
-        cluster.restart(holder).await;
-    }
-    cluster.restart(down).await;
-    converged(&cluster, 2_000).await;
-    let shown = cluster.stored(down, &key(1_600)).await;
-    assert!(shown.values(0)[0].write.body.value().is_none(), "deleted: {shown:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_lost_all_it_had_is_filled_again() {
-    let mut cluster = Cluster::start(comparing(3)).await;
-    let client = client(&cluster).await;
-    put_all(&client, 0..1_000, "v").await;
-    client.put("long", vec![7; 1 << 20]).w(3).await.unwrap();
-    converged(&cluster, 1_001).await;
-    for lost in cluster.servers() {
-        cluster.kill(lost);
-        cluster.restart_wiped(lost).await;
-        cluster.settle().await;
-        converged(&cluster, 1_001).await;
-    }
-}
+use crate::shared::anti_entropy::{comparing, converged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_comes_back_is_compared_at_once_where_no_hints_were_kept_for_it() {

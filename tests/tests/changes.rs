@@ -2,116 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dkvs::cluster::{Layout, ServerEntry};
-use dkvs::{Bytes, Client, ClientConfig, Error, ServerList, ServerName};
+use dkvs::{Client, Error, ServerList, ServerName};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
-use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually_within, free_ports};
+use dkvs_tests::{eventually_within, free_ports};
 
-/// Longer than any change of these small clusters.
-const CHANGE_MAX: Duration = Duration::from_secs(120);
-
-/// Keys that a worker writes and reads.
-const KEYS: usize = 20;
-
-fn config() -> ClientConfig {
-    ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() }
-}
-
-/// A server that is alone, in a directory of its own.
-fn alone(directory: &Path, name: &str) -> Fleet {
-    let directory = directory.join(name);
-    std::fs::create_dir_all(&directory).expect("a directory");
-    let mut server = Fleet::new(&binary("dkvs-server"), &directory, 1, "durability = \"memory\"");
-    server.start(&[0]);
-    server
-}
-
-fn name(fleet: &Fleet, server: usize) -> ServerName {
-    fleet.address(server).to_string().parse().expect("an address is a name")
-}
-
-/// Changes the servers to these, and waits for the end of the change.
-async fn change_to(client: &Client, servers: &[ServerName], lost: &[ServerName]) {
-    let view = client.cluster().await.expect("the servers answer").view;
-    let entries = servers.iter().map(|name| ServerEntry::new(name.clone(), 16));
-    let goal = Layout { copies: 3, servers: ServerList::new(entries.collect()).expect("a list") };
-    let lost: BTreeSet<ServerName> = lost.iter().cloned().collect();
-    let epoch = client.change(view.epoch, Some(goal), &lost).await.expect("a possible change");
-    assert!(epoch > view.epoch);
-    eventually_within(CHANGE_MAX, "the change to end", || async {
-        let status = client.cluster().await.ok()?;
-        (status.view.epoch > epoch && status.view.new.is_none()).then_some(())
-    })
-    .await;
-}
-
-/// Writes and reads keys of its own until it must stop. Each get must find the value that was acknowledged last.
-async fn work(client: Client, number: usize, is_over: Arc<AtomicBool>, done: Arc<AtomicUsize>) {
-    let key = |place: usize| format!("{number}/{place}");
-    let mut turn = 0;
-    while !is_over.load(Ordering::Relaxed) {
-        turn += 1;
-        for place in 0..KEYS {
-            let value = Bytes::from(format!("{turn} of {}", key(place)));
-            let context = client.get(key(place)).await.expect("a get").context().clone();
-            client.put(key(place), value.clone()).context(&context).await.expect("a put");
-            for _ in 0..4 {
-                let got = client.get(key(place)).await.expect("a get");
-                assert_eq!(got.value().expect("one writer"), Some(&value), "{}", key(place));
-            }
-            done.fetch_add(1, Ordering::Relaxed);
-            // The change yields to clients, so a saturating load would only make the test long.
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn servers_come_and_go_while_clients_read_and_write() {
-    let directory = tempfile::tempdir().unwrap();
-    let old_directory = directory.path().join("old");
-    std::fs::create_dir_all(&old_directory).unwrap();
-    let mut old = Fleet::new(&binary("dkvs-server"), &old_directory, 3, "durability = \"memory\"");
-    old.start(&old.all());
-    let client = old.client(config()).await;
-    for number in 0..400 {
-        client.put(format!("still {number}"), number.to_string()).await.unwrap();
-    }
-
-    let (is_over, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-    let mut workers = Vec::new();
-    for number in 0..4 {
-        let client = old.client(config()).await;
-        workers.push(tokio::spawn(work(client, number, is_over.clone(), done.clone())));
-    }
-
-    let [mut fourth, fifth, sixth] = ["4", "5", "6"].map(|name| alone(directory.path(), name));
-    let all = [name(&old, 0), name(&old, 1), name(&old, 2), name(&fourth, 0), name(&fifth, 0)];
-    change_to(&client, &all, &[]).await;
-    change_to(&client, &all[1..], &[]).await;
-    // A disk dies, and another server takes its place.
-    fourth.kill(&[0]);
-    let replaced = [all[1].clone(), all[2].clone(), all[4].clone(), name(&sixth, 0)];
-    change_to(&client, &replaced, &[all[3].clone()]).await;
-
-    is_over.store(true, Ordering::Relaxed);
-    for worker in workers {
-        worker.await.expect("no acknowledged write is lost");
-    }
-    assert!(done.load(Ordering::Relaxed) > 100);
-    for number in 0..400 {
-        let got = client.get(format!("still {number}")).r(3).await.unwrap();
-        assert_eq!(got.value().unwrap(), Some(&Bytes::from(number.to_string())), "{number}");
-    }
-}
+use crate::shared::changes::{CHANGE_MAX, alone, change_to, config, name};
 
 #[tokio::test]
 async fn the_front_ends_follow_a_change_of_servers() {
@@ -195,87 +96,6 @@ async fn a_restarted_server_goes_on_with_the_servers_in_its_data() {
     let client = Client::connect(&names[1].to_string()).await.unwrap();
     assert_eq!(settled(&client).await, view);
     assert_eq!(client.get("k").n(2).r(2).await.unwrap().value().unwrap().unwrap(), "v");
-}
-
-/// The work of an operator between the commands of docs/operations.md.
-fn before(command: &str, old: &mut Fleet, new: &mut [Fleet; 3]) {
-    match command {
-        "cluster replace --lost 10.0.0.3 4000 10.0.0.3 4000" => {
-            old.kill(&[2]);
-            std::fs::remove_dir_all(old.data(2)).unwrap();
-            old.start(&[2]);
-        }
-        "cluster replace --lost 10.0.0.3 4000 10.0.0.5 4000" => old.kill(&[2]),
-        "cluster remove --lost 10.0.0.2 4000" => old.kill(&[1]),
-        recover if recover.contains("cluster recover --lost 10.0.0.4 4000 --lost 10.0.0.5 4000") => {
-            new[..2].iter_mut().for_each(|lost| lost.kill(&[0]));
-        }
-        _ => {}
-    }
-}
-
-/// The words of a text without its numbers.
-fn words(line: &str) -> Vec<&str> {
-    let is_number = |word: &&str| word.starts_with(|first: char| first.is_ascii_digit() || first == '(');
-    line.split_whitespace().filter(|word| !is_number(word) && !word.ends_with("B)")).collect()
-}
-
-#[tokio::test]
-async fn the_commands_of_the_operations_page_work_in_their_order() {
-    let page = include_str!("../../docs/operations.md");
-    let directory = tempfile::tempdir().unwrap();
-    let mut old = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
-    old.start(&old.all());
-    let mut new = ["4", "5", "6"].map(|name| alone(directory.path(), name));
-    let mut addresses: Vec<_> = old.all().into_iter().map(|server| old.address(server)).collect();
-    addresses.extend(new.iter().map(|server| server.address(0)));
-    let on_machine = |number: usize| format!("10.0.0.{number} 4000");
-    let run = |command: &str| {
-        let mut line = command.to_owned();
-        for (number, address) in (1..).zip(&addresses) {
-            line = line.replace(&on_machine(number), &format!("{} {}", address.ip(), address.port()));
-            line = line.replace(&on_machine(number).replace(' ', ":"), &address.to_string());
-        }
-        let mut client = std::process::Command::new(binary("dkvs-client"));
-        client.args(line.split_whitespace()).current_dir(directory.path());
-        let output = client.output().unwrap();
-        assert!(output.status.success(), "{command}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let client = old.client(config()).await;
-    for number in 0..100 {
-        client.put(format!("{number}"), "v").w(3).await.unwrap();
-    }
-
-    let blocks = page.split("```console\n").skip(1).map(|block| block.split("```").next().unwrap());
-    let mut commands = 0;
-    for session in blocks.flat_map(|block| block.split("$ ").skip(1)) {
-        let (line, expected) = session.split_once('\n').unwrap();
-        for command in line.split(" && ") {
-            let command = command.strip_prefix("dkvs-client ").unwrap();
-            if command.contains("remove --lost") {
-                // Three copies need three servers.
-                run("cluster add 10.0.0.6 4000");
-                run("cluster status --wait");
-            }
-            before(command, &mut old, &mut new);
-            let shown = run(command);
-            if let Some(expected) = expected.lines().next() {
-                assert_eq!(words(shown.lines().next().unwrap()), words(expected), "{command}: {shown}");
-            }
-            if command.contains("replace") || command.contains("remove --lost") {
-                run("cluster status --wait");
-            }
-            commands += 1;
-        }
-    }
-    assert!(commands >= 8, "{commands} commands");
-    run("--connect 10.0.0.6:4000 cluster status --wait");
-    let client = Client::connect(&new[2].address(0).to_string()).await.unwrap();
-    for number in 0..100 {
-        let got = client.get(format!("{number}")).await.unwrap();
-        assert_eq!(got.value().unwrap().unwrap(), "v");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

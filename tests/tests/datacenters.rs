@@ -4,12 +4,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use dkvs_tests::PATIENCE;
-use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::{Process, binary};
+
+use crate::shared::datacenters::{client, until};
 
 /// `dkvs-server --datacenters`.
 pub(crate) struct Datacenters {
@@ -26,29 +25,6 @@ impl Datacenters {
         let addresses =
             process.banner.split_whitespace().filter_map(|word| word.strip_prefix("http://")?.parse().ok());
         Self { http: addresses.collect(), process }
-    }
-}
-
-/// Runs the client in a directory, and returns its exit status, then all that it prints.
-fn client(directory: &Path, server: SocketAddr, line: &str) -> String {
-    let mut command = Command::new(binary("dkvs-client"));
-    command.args(["--timeout", "10s", "--connect", &server.to_string()]).args(line.split(' '));
-    let output = command.current_dir(directory).output().unwrap();
-    format!(
-        "{}: {}",
-        output.status.code().unwrap(),
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    )
-}
-
-#[track_caller]
-fn until(expected: &str, look: impl Fn() -> String) {
-    let start = Instant::now();
-    while let seen = look()
-        && !seen.contains(expected)
-    {
-        assert!(start.elapsed() < 2 * PATIENCE, "no {expected:?} in {seen}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -79,51 +55,6 @@ fn a_user_cuts_the_link_writes_on_both_sides_and_sees_the_siblings_meet() {
     }
     until("Some(0)", || format!("{:?}", lag()));
     assert!(client("--datacenter asia get color").contains("choose one of eu, us"));
-}
-
-#[test]
-fn an_operator_names_a_datacenter_adds_one_and_goes_on_without_the_first() {
-    let directory = tempfile::tempdir().unwrap();
-    let start = |name: &str, count| {
-        let home = directory.path().join(name);
-        fs::create_dir(&home).unwrap();
-        let mut fleet = Fleet::new(&binary("dkvs-server"), &home, count, "");
-        fleet.start(&fleet.all());
-        fleet
-    };
-    let (mut eu, us) = (start("eu", 3), [start("us-1", 1), start("us-2", 1)].map(|it| (it.address(0), it)));
-    let (first, servers) = (eu.address(0), format!("{} {}", us[0].0, us[1].0));
-    let [in_eu, in_us] = [first, us[0].0].map(|server| {
-        let directory = directory.path();
-        move |line: &str| client(directory, server, line)
-    });
-    let change = |client: &dyn Fn(&str) -> String, command: &str| {
-        until("0: OK epoch", || client(&format!("cluster {command}")));
-        assert!(client("cluster status --wait").starts_with("0: "));
-    };
-    assert_eq!(in_eu("put before v"), "0: OK\n");
-    assert!(in_eu(&format!("cluster add-datacenter us {servers}")).contains("cluster name-datacenter NAME"));
-    change(&in_eu, "name-datacenter eu");
-    assert!(in_eu(&format!("cluster add-datacenter us {servers}")).contains("add --copies 2"));
-    change(&in_eu, &format!("add-datacenter us {servers} --copies 2"));
-    assert!(in_eu("cluster copies us=3").contains("allowed are 1 to 2"));
-    assert!(in_us("status").contains("registers wait for 3 of 5 owners, which eu has alone"));
-    assert_eq!(in_us("put after v"), "0: OK\n");
-    assert!(in_eu("backup all.gz").starts_with("0: OK 2 keys"));
-
-    assert!(in_us("cluster remove-datacenter eu --lost --yes").contains("still answers"));
-    eu.kill(&eu.all());
-    assert!(in_us("--scope each get before").ends_with("read from one datacenter: --scope local\n"));
-    assert!(in_us("cluster remove-datacenter eu --lost").contains("--yes"));
-    change(&in_us, "remove-datacenter eu --lost --yes");
-    assert_eq!(in_us("--scope each get before"), "0: OK v\n");
-
-    assert_eq!(in_us("delete before"), "0: OK\n");
-    eu.start(&eu.all());
-    until("1: FAIL\nnot found", || in_eu("get before"));
-    assert!(in_us(&format!("export --from {first} late.jsonl")).starts_with("0: OK"));
-    assert!(in_us("import late.jsonl").starts_with("0: OK"));
-    assert_eq!(in_us("get before"), "0: OK v\n");
 }
 
 #[test]

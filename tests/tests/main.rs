@@ -6,6 +6,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+#[path = "../shared/mod.rs"]
+mod shared;
+
 mod anti_entropy;
 mod basics;
 mod causality;
@@ -35,7 +38,6 @@ mod repair;
 mod sloppy;
 mod storage;
 
-mod corruption;
 mod credentials;
 mod datacenters;
 mod deprecated;

@@ -2,48 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, ClientConfig};
 use dkvs_core::ring::position::Partition;
-use dkvs_tests::fleet::{Fleet, RunDirectory};
-use dkvs_tests::processes::binary;
-use dkvs_tests::{PATIENCE, SILENCE_MAX, eventually, eventually_within};
+use dkvs_tests::eventually;
 
-const MIB: u64 = 1 << 20;
-
-async fn server(test: &str, settings: &str) -> (RunDirectory, Fleet, Client) {
-    let directory = RunDirectory::new(test, 0);
-    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, settings);
-    fleet.start(&[0]);
-    let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
-    let client = fleet.client(config).await;
-    (directory, fleet, client)
-}
-
-/// A directory and everything below it.
-fn tree(path: &Path) -> Vec<fs::Metadata> {
-    let below = fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| tree(&entry.path()));
-    below.chain(path.metadata()).collect()
-}
-
-#[tokio::test]
-async fn the_space_of_expired_values_returns_without_a_scrub() {
-    let (_directory, fleet, client) =
-        server("expired-space", "clock_skew_max_ms = 0\nscrub_bytes_per_s = 0").await;
-    let value = Bytes::from(vec![b'v'; 500_000]);
-    for number in 0..200 {
-        let put = client.put(format!("key {number}"), value.clone());
-        if number % 20 == 0 { put } else { put.ttl(Duration::from_secs(5)) }.await.unwrap();
-    }
-    let bytes = || tree(&fleet.data(0)).iter().map(fs::Metadata::len).sum::<u64>();
-    eventually_within(4 * PATIENCE, "the space to return", async || (bytes() < 24 * MIB).then_some(())).await;
-    for number in (0..200).step_by(20) {
-        assert_eq!(client.get(format!("key {number}")).await.unwrap().siblings(), [Some(value.clone())]);
-    }
-}
+use crate::shared::real_disks::{MIB, server, tree};
 
 #[tokio::test]
 async fn keys_are_listed_without_their_long_values() {

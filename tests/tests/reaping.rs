@@ -2,43 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use dkvs::ServerIndex;
 use dkvs_storage::Keyspace;
 use dkvs_tests::many::{client, delete_all, key, put_all};
-use dkvs_tests::{Cluster, PATIENCE, Plan, TestClient, eventually};
+use dkvs_tests::{Cluster, Plan, TestClient, eventually};
 use tokio::time::Instant;
 
-/// Longer than the lifetime of messages in these tests.
-const ROUND: Duration = Duration::from_secs(6);
-
-/// Servers that remove deleted keys as soon as they may, and compare all the time.
-fn reaping(servers: u16) -> Plan {
-    Plan {
-        repair_interval: Some(Duration::from_millis(50)),
-        reap_interval: Some(Duration::from_millis(50)),
-        timeout_max: Duration::from_secs(5),
-        ..Plan::of(servers)
-    }
-}
-
-fn count(cluster: &Cluster, keyspace: Keyspace) -> usize {
-    cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).sum()
-}
-
-/// Waits until this number of keys is on the disks of all three owners, and no deleted key is left.
-async fn reaped(cluster: &Cluster, keys: usize) {
-    eventually("tombstones to be forgotten", async || {
-        let is_done =
-            count(cluster, Keyspace::Records) == 3 * keys && count(cluster, Keyspace::Tombstones) == 0;
-        is_done.then_some(())
-    })
-    .await;
-}
-
-async fn value(client: &TestClient, key: &str) -> Option<Bytes> {
-    client.get(key.to_owned()).r(2).await.unwrap().value().unwrap().cloned()
-}
+use crate::shared::reaping::{ROUND, count, reaped, reaping, value};
 
 async fn forgotten(cluster: &Cluster, client: &TestClient) -> u64 {
     let mut sum = 0;
@@ -68,78 +37,6 @@ async fn deleted_keys_go_from_all_disks_and_stay_gone() {
     assert_eq!(value(&client, &key(99)).await.unwrap(), "v 99");
     put_all(&client, 150..160, "anew").await;
     assert_eq!(value(&client, &key(155)).await.unwrap(), "anew 155");
-}
-
-/// One server was down during the deletes, and gets them later.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_forgotten_while_a_server_is_down_and_all_is_when_it_is_back() {
-    let mut cluster = Cluster::start(reaping(3)).await;
-    let client = client(&cluster).await;
-    let down = cluster.servers()[2];
-    put_all(&client, 0..100, "v").await;
-    cluster.kill(down);
-    delete_all(&client, 0..50).await;
-    let until = Instant::now() + ROUND + ROUND / 2;
-    while Instant::now() < until {
-        for up in [cluster.servers()[0], cluster.servers()[1]] {
-            assert!(!cluster.stored(up, &key(0)).await.vv().is_empty(), "the tombstone is needed");
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    cluster.restart(down).await;
-    reaped(&cluster, 50).await;
-    assert_eq!(value(&client, &key(0)).await, None);
-}
-
-/// The hints are older than the deletes. They are delivered again after the deletes, while their holder is
-/// killed again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_hint_that_is_delivered_again_brings_nothing_back() {
-    const KEYS: usize = 400;
-    let mut cluster = Cluster::start(reaping(3)).await;
-    let client = client(&cluster).await;
-    let [holder, other, down] = cluster.servers()[..] else { panic!("three servers") };
-    cluster.kill(down);
-    put_all(&client, 0..KEYS, "v").await;
-    let hints = eventually("hints", async || {
-        let hints =
-            [cluster.entries(holder, Keyspace::Hints), cluster.entries(other, Keyspace::Hints)].concat();
-        (hints.len() >= KEYS).then_some(hints)
-    })
-    .await;
-    cluster.restart(down).await;
-    eventually("the hints to be delivered", async || (count(&cluster, Keyspace::Hints) == 0).then_some(()))
-        .await;
-    cluster.kill(holder);
-    delete_all(&client, 0..KEYS).await;
-    kill_while_it_delivers(&mut cluster, holder, down, hints).await;
-    cluster.restart(holder).await;
-    reaped(&cluster, 0).await;
-    for number in 0..KEYS {
-        assert_eq!(value(&client, &key(number)).await, None);
-    }
-}
-
-/// Starts a killed server with these hints, and kills it when it has delivered some of them. On a busy
-/// machine it may deliver all. Then the test tries again.
-async fn kill_while_it_delivers(
-    cluster: &mut Cluster,
-    holder: ServerIndex,
-    target: ServerIndex,
-    hints: Vec<(Bytes, Bytes)>,
-) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        cluster.put_back(holder, Keyspace::Hints, hints.clone()).await;
-        let all = cluster.hints(holder, target).len();
-        cluster.restart(holder).await;
-        eventually("a delivery", async || (cluster.hints(holder, target).len() < all).then_some(())).await;
-        cluster.kill(holder);
-        if !cluster.hints(holder, target).is_empty() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "all {all} hints were delivered before the holder was killed");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,38 @@
+//! A cluster with frequent tombstone GC.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_storage::Keyspace;
+use dkvs_tests::{Cluster, Plan, TestClient, eventually};
+
+/// Longer than the lifetime of messages in these tests.
+pub(crate) const ROUND: Duration = Duration::from_secs(6);
+
+/// Servers that remove deleted keys as soon as they may, and compare all the time.
+pub(crate) fn reaping(servers: u16) -> Plan {
+    Plan {
+        repair_interval: Some(Duration::from_millis(50)),
+        reap_interval: Some(Duration::from_millis(50)),
+        timeout_max: Duration::from_secs(5),
+        ..Plan::of(servers)
+    }
+}
+
+pub(crate) fn count(cluster: &Cluster, keyspace: Keyspace) -> usize {
+    cluster.servers().into_iter().map(|server| cluster.entries(server, keyspace).len()).sum()
+}
+
+/// Waits until this number of keys is on the disks of all three owners, and no deleted key is left.
+pub(crate) async fn reaped(cluster: &Cluster, keys: usize) {
+    eventually("tombstones to be forgotten", async || {
+        let is_done =
+            count(cluster, Keyspace::Records) == 3 * keys && count(cluster, Keyspace::Tombstones) == 0;
+        is_done.then_some(())
+    })
+    .await;
+}
+
+pub(crate) async fn value(client: &TestClient, key: &str) -> Option<Bytes> {
+    client.get(key.to_owned()).r(2).await.unwrap().value().unwrap().cloned()
+}
