@@ -1,13 +1,10 @@
-//! Tests of the simulator: seeds repeat their runs, and checkers find violations. Servers survive a stop at
-//! any moment.
+//! Seeds repeat their runs, checkers find violations, and stories of whole clusters in simulated time.
 
 mod checkers;
 mod datacenters;
-mod determinism;
 mod distance;
 mod fleet;
 mod network_faults;
 mod round_trips;
 mod seed;
-mod stops;
 mod watches;

@@ -9,7 +9,7 @@ use dkvs::{Client, ClientConfig, EndpointConfig, Error, Scope};
 use dkvs_sim::fleet::{Fleet, name, run_in};
 use dkvs_testkit::network::{Link, Port};
 
-use super::{EU, FAR, SECOND, US, is_near, load, timed};
+use super::sites::{EU, FAR, SECOND, US, is_near, load, timed};
 
 /// `us` has more servers than one request can try.
 const SITES: [&str; 8] = ["eu", "eu", "eu", "us", "us", "us", "us", "us"];

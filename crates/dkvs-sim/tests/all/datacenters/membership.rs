@@ -10,8 +10,9 @@ use dkvs_sim::fleet::{Fleet, ROUND_TRIP, name, run_in};
 use dkvs_testkit::network::{Link, Port};
 use tokio::time::{Instant, sleep};
 
-use super::replication::crossings;
-use super::{EU, FAR, KEYS, SECOND, SITES, US, is_near, load, run, timed, until_keys, value};
+use super::sites::{
+    EU, FAR, KEYS, SECOND, SITES, US, crossings, is_near, load, run, timed, until_keys, value,
+};
 
 async fn until_settled(client: &Client<Port>) -> Result<()> {
     let start = Instant::now();

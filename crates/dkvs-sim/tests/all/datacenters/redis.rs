@@ -6,7 +6,7 @@ use dkvs_testkit::network::Link;
 use tokio::io::AsyncReadExt;
 use tokio::time::sleep;
 
-use super::{EU, FAR, SECOND, US, VALUE_LEN, is_near, run, timed};
+use super::sites::{EU, FAR, SECOND, US, VALUE_LEN, is_near, run, timed};
 use crate::fleet::ask;
 
 #[test]

@@ -8,7 +8,7 @@ use dkvs_sim::fleet::{ROUND_TRIP, name};
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
-use super::{EU, FAR, SECOND, US, is_near, load, restart, run, timed, until_keys, value};
+use super::sites::{EU, FAR, SECOND, US, is_near, load, restart, run, timed, until_keys, value};
 
 #[test]
 fn a_local_request_stays_at_home_and_the_others_take_one_round_trip() -> Result<()> {

@@ -1,0 +1,10 @@
+//! The second tier: simulations that compute for long.
+
+#[path = "../all/datacenters/sites.rs"]
+#[allow(dead_code, reason = "the first tier uses the rest")]
+mod sites;
+
+mod determinism;
+mod fleet;
+mod replication;
+mod stops;
