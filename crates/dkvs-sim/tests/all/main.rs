@@ -5,6 +5,7 @@ mod datacenters;
 mod distance;
 mod fleet;
 mod network_faults;
+mod program;
 mod round_trips;
 mod seed;
 mod watches;
