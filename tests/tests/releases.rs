@@ -13,6 +13,7 @@ use dkvs_proto::PROTOCOL;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
+use futures::future::join_all;
 use tempfile::TempDir;
 
 /// Data directories of each format. README.md there says what they hold.
@@ -101,7 +102,7 @@ async fn data_of_every_format_opens_whole() {
     let layouts = ["store-1-first", "store-1", "store-2", "store-3", "store-4"];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
-    for golden in goldens.chain(["store-1-both/stopped".into()]) {
+    let opens = async |golden: String| {
         let (_directory, mut fleet) = server_on(&golden);
         let before = format_of(&fleet);
         let had_trees = fleet.data(0).join("store/trees").exists();
@@ -116,7 +117,8 @@ async fn data_of_every_format_opens_whole() {
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }
-    }
+    };
+    join_all(goldens.chain(["store-1-both/stopped".into()]).map(opens)).await;
 }
 
 #[test]
@@ -131,7 +133,7 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
     const GOLDEN: &str = "store-1-both/stopped";
     let (_directory, mut migrated) = server_on(GOLDEN);
     has_all(&mut migrated, GOLDEN).await;
-    for step in 0..5 {
+    let opens = async |step: u8| {
         let (_directory, mut fleet) = server_on(GOLDEN);
         let data = fleet.data(0);
         copy(&migrated.data(0).join("store"), &data.join("store.new"), 0);
@@ -149,7 +151,8 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
         }
         has_all(&mut fleet, GOLDEN).await;
         assert!(!data.join("store.new").exists() && !data.join("store/keyspaces").exists(), "step {step}");
-    }
+    };
+    join_all((0..5).map(opens)).await;
 }
 
 #[tokio::test]
@@ -158,7 +161,7 @@ async fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
     let (_directory, migrated) = server_on(GOLDEN);
     drop(dkvs_storage::DataDir::open(&migrated.data(0), &migrated.owner(0)).unwrap());
     let migrated = migrated.data(0).join("store");
-    for step in 0..3 {
+    let opens = async |step: u8| {
         let (_directory, mut fleet) = server_on(GOLDEN);
         let store = fleet.data(0).join("store");
         copy(&migrated.join("tables"), &store.join("tables"), 0);
@@ -170,7 +173,8 @@ async fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
         }
         has_all(&mut fleet, GOLDEN).await;
         assert!(!store.join("trees").exists() && format_of(&fleet) == "4\n", "step {step}");
-    }
+    };
+    join_all((0..3).map(opens)).await;
 }
 
 #[tokio::test]
