@@ -41,7 +41,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::file_identity::{identity, inode_and_ctime, origin};
-use crate::files::{self, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
+use crate::file_system::OsFileSystem;
+use crate::files::{self, Dir, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
 use crate::legacy::trees::{self, OldStore};
 use crate::{LegacyStore, StoreError, disk_store};
 
@@ -219,10 +220,10 @@ impl DataDir {
             start
         } else {
             dir.write(OWNER, &format!("{owner}\n"))?;
-            disk_store::create(&dir.begin_staging()?)?;
+            disk_store::create(&Dir::os(&dir.begin_staging()?))?;
             dir.commit_staging()?;
             // An earlier, interrupted creation may have skipped this step.
-            sync_parent(path).map_err(io_error("flush the directory above", path))?;
+            sync_parent(&OsFileSystem, path).map_err(io_error("flush the directory above", path))?;
             Start::New
         };
         Ok((dir, start))
@@ -312,7 +313,7 @@ impl DataDir {
     /// Makes this directory the original. Call it once the server has stored whether it was a copy.
     pub fn mark_running(&self) -> Result<(), DataDirError> {
         let path = self.store_path().join(RUN);
-        let made = files::replace(&path, b"").and_then(|()| fs::symlink_metadata(&path));
+        let made = files::replace(&OsFileSystem, &path, b"").and_then(|()| fs::symlink_metadata(&path));
         self.write(RUN, &format!("{}\n", origin(&made.map_err(io_error("write", &path))?)))
     }
 
@@ -329,7 +330,7 @@ impl DataDir {
         // A store of format 1 is read-only, and keeps its marker for another attempt at migration.
         if !self.is_legacy {
             self.finish_swap()?;
-            if files::names(&self.store_path())?.is_empty() {
+            if Dir::os(&self.store_path()).names()?.is_empty() {
                 return Err(StoreError::corrupt("opening", self.store_path(), "its files are gone").into());
             }
             self.remove_clean_marker()?;
@@ -439,7 +440,7 @@ impl DataDir {
 
     fn write(&self, name: &str, text: &str) -> Result<(), DataDirError> {
         let path = self.path.join(name);
-        files::replace(&path, text.as_bytes()).map_err(io_error("write", &path))
+        files::replace(&OsFileSystem, &path, text.as_bytes()).map_err(io_error("write", &path))
     }
 }
 

@@ -17,9 +17,9 @@
 //! Callers touch the engine only in `get_now`, which never waits for the disk. If it lags behind, commits are slowed by
 //! [backpressure](crate::backpressure).
 
-use std::fs::{File, TryLockError};
+use std::fs::TryLockError;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
@@ -34,6 +34,8 @@ use crate::engine::blob_gc::BlobGc;
 use crate::engine::budget::Planner;
 use crate::engine::manifest::{self, Manifest};
 use crate::engine::{Engine, compaction};
+use crate::file_system::{Access, File};
+use crate::files::Dir;
 use crate::flush::Flusher;
 use crate::follower::{self, Reading};
 use crate::memtable::LayeredMemtable;
@@ -46,7 +48,7 @@ use crate::wal::sync::Syncer;
 use crate::wal::{self};
 use crate::watchdog::{Watchdog, measure};
 use crate::writer::{SharedWriter, Writer};
-use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, files, legacy};
+use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, legacy};
 
 const FIRST_COMMIT: u64 = 1;
 
@@ -81,7 +83,7 @@ impl Default for DiskConfig {
 
 /// An ordered map of bytes in a directory; see [`Store`].
 pub struct DiskStore {
-    dir: PathBuf,
+    dir: Dir,
     writer: Arc<SharedWriter>,
     condition: Arc<Condition>,
     /// Weak, so that a closed store holds no files.
@@ -111,22 +113,23 @@ impl DiskStore {
     /// # Errors
     /// [`StoreError::InUse`], [`StoreError::Corrupt`] or [`StoreError::Io`].
     pub fn open(dir: &Path, config: &DiskConfig) -> Result<Self, StoreError> {
-        files::create_dir(dir).map_err(|e| StoreError::io("create", dir, e))?;
+        let dir = &Dir::os(dir);
+        dir.create()?;
         let lock = lock(dir)?;
-        if files::names(dir)?.is_empty() {
+        if dir.names()?.is_empty() {
             create(dir)?;
         }
-        legacy::trees::migrate(dir)?;
+        legacy::trees::migrate(&dir.path)?;
         let manifest = Manifest::read(dir)?;
         // Recovery deletes files based on this manifest, so a power cut must not bring back an older one.
-        lock.sync_all().map_err(|e| StoreError::io("sync", dir, e))?;
-        let mark = SyncMark::open(&dir.join(wal::DIR))?;
-        let wal = recover(&dir.join(wal::DIR), manifest.next_commit, &mark)?;
+        lock.sync_all().map_err(|e| StoreError::io("sync", &dir.path, e))?;
+        let mark = SyncMark::open(&dir.subdir(wal::DIR))?;
+        let wal = recover(&dir.subdir(wal::DIR), manifest.next_commit, &mark)?;
         let engine = Arc::new(Engine::open(dir, manifest, config.cache_bytes_max)?);
 
         let (ended, end) = watch::channel(None);
         let mut store = Self {
-            dir: dir.into(),
+            dir: dir.clone(),
             writer: Arc::default(),
             condition: Arc::default(),
             engine: Arc::downgrade(&engine),
@@ -136,12 +139,12 @@ impl DiskStore {
         let background = Background {
             engine,
             // A store that flushes only because its segments get old is quiet.
-            planner: Planner::new(dir.into(), config.free_bytes_min, config.log_age_max * 2 / 3),
+            planner: Planner::new(dir.clone(), config.free_bytes_min, config.log_age_max * 2 / 3),
             mark: Arc::new(mark),
             writer: Arc::clone(&store.writer),
             condition: Arc::clone(&store.condition),
         };
-        let failed = |e| StoreError::io("start the threads of", dir, e);
+        let failed = |e| StoreError::io("start the threads of", &dir.path, e);
         let threads = Arc::new(background).start(wal, config).map_err(failed)?;
         let condition = Arc::clone(&store.condition);
         let wait = move || {
@@ -177,10 +180,10 @@ impl DiskStore {
 }
 
 /// Creates an empty store in an empty directory.
-pub(crate) fn create(dir: &Path) -> Result<(), StoreError> {
-    let wal_dir = dir.join(wal::DIR);
-    let created = files::create_dir(&wal_dir).and_then(|()| SyncMark::create(&wal_dir, FIRST_COMMIT));
-    created.map_err(|e| StoreError::io("create", &wal_dir, e))?;
+pub(crate) fn create(dir: &Dir) -> Result<(), StoreError> {
+    let wal_dir = dir.subdir(wal::DIR);
+    wal_dir.create()?;
+    SyncMark::create(&wal_dir, FIRST_COMMIT).map_err(|e| StoreError::io("create", &wal_dir.path, e))?;
     Engine::create(dir, FIRST_COMMIT)
 }
 
@@ -189,12 +192,13 @@ pub(crate) fn has_manifest(dir: &Path) -> io::Result<bool> {
     dir.join(manifest::NAME).try_exists()
 }
 
-fn lock(dir: &Path) -> Result<File, StoreError> {
-    let file = File::open(dir).map_err(|e| StoreError::io("open", dir, e))?;
+fn lock(dir: &Dir) -> Result<Box<dyn File>, StoreError> {
+    let Dir { fs, path } = dir;
+    let file = fs.open(path, Access::Read).map_err(|e| StoreError::io("open", path, e))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(StoreError::InUse { path: dir.into() }),
-        Err(TryLockError::Error(e)) => Err(StoreError::io("lock", dir, e)),
+        Err(TryLockError::WouldBlock) => Err(StoreError::InUse { path: path.clone() }),
+        Err(TryLockError::Error(e)) => Err(StoreError::io("lock", path, e)),
     }
 }
 
@@ -225,9 +229,9 @@ impl Background {
         }
         measure(engine, condition);
 
-        let (wal_dir, (syncs, requests)) = (engine.dir.join(wal::DIR), mpsc::channel());
+        let (wal_dir, (syncs, requests)) = (engine.dir.subdir(wal::DIR), mpsc::channel());
         let (throttle, hold) = Throttle::new(Arc::clone(condition));
-        let (segment, opened) = (Arc::clone(&active), File::open(&wal_dir)?);
+        let (segment, opened) = (Arc::clone(&active), wal_dir.fs.open(&wal_dir.path, Access::Read)?);
         let syncer = Syncer::new(
             segment,
             opened,
@@ -284,7 +288,7 @@ fn thread_is_gone() -> StoreError {
 
 impl std::fmt::Debug for DiskStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DiskStore").field("dir", &self.dir).finish_non_exhaustive()
+        f.debug_struct("DiskStore").field("dir", &self.dir.path).finish_non_exhaustive()
     }
 }
 
@@ -326,7 +330,7 @@ impl Store for DiskStore {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        files::free_bytes(&self.dir)
+        self.dir.free_bytes()
     }
 
     fn gets_per_disk_read(&self) -> usize {
@@ -383,8 +387,8 @@ mod tests {
         let writer = writer.as_mut().unwrap();
         // Nobody can write to the reading end of a pipe, and no pipe can be synced.
         let (pipe, _) = io::pipe().unwrap();
-        let (pipe, active) = (File::from(std::os::fd::OwnedFd::from(pipe)), &writer.segment);
-        let broken = Segment::new(pipe, active.path.clone(), active.next(), active.len());
+        let (pipe, active) = (std::fs::File::from(std::os::fd::OwnedFd::from(pipe)), &writer.segment);
+        let broken = Segment::new(Box::new(pipe), active.path.clone(), active.next(), active.len());
         if with_syncs {
             writer.syncs.send(Sync::Next(broken)).unwrap();
         } else {
@@ -422,8 +426,8 @@ mod tests {
                 model[usize::from(key)] = value;
             }
         }
-        let manifest = File::open(dir.path().join(manifest::NAME)).unwrap();
-        let has_support = crate::page_cache::read_exact_at(&manifest, &mut [0], 0).is_ok();
+        let manifest = std::fs::File::open(dir.path().join(manifest::NAME)).unwrap();
+        let has_support = manifest.read_cached_at(&mut [0], 0).is_ok();
         assert!(answered[0] > 0 && (answered[1] > 0) == has_support, "{answered:?}");
     }
 

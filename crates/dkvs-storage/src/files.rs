@@ -1,12 +1,13 @@
 //! Small steps on files and directories, done so that they survive a power cut.
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::StoreError;
+use crate::file_system::{Access, FileSystem, OsFileSystem};
 
 /// A file is written under its name with this ending, and then renamed.
 pub(crate) const TEMPORARY: &str = ".tmp";
@@ -14,79 +15,115 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 /// The directory that `mkfs` leaves in the root of a file system.
 pub const LOST_AND_FOUND: &str = "lost+found";
 
+/// A directory, and the file system that it is in.
+#[derive(Clone, Debug)]
+pub(crate) struct Dir {
+    pub(crate) fs: Arc<dyn FileSystem>,
+    pub(crate) path: PathBuf,
+}
+
 /// Creates the directory `path`, with all missing parents. They are durable when this returns.
 pub fn create_dir(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    match fs::create_dir(path) {
-        Ok(()) => {}
-        Err(e) if e.kind() == ErrorKind::NotFound => {
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or(e)?;
-            create_dir(parent)?;
-            fs::create_dir(path)?;
-        }
-        Err(_) if path.is_dir() => {}
-        Err(e) => return Err(e),
-    }
-    sync_parent(path)
-}
-
-/// Removes a directory with everything in it, if it exists.
-pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
-    fs::remove_dir_all(path).or_else(|e| if e.kind() == ErrorKind::NotFound { Ok(()) } else { Err(e) })
-}
-
-/// Replaces a file. A crash leaves the old or the new one. The new one is durable when this returns.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(TEMPORARY);
-    let write = || {
-        let mut file = File::create(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    sync_parent(path)
-}
-
-/// Makes the entry of `path` in the directory above it durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => sync_dir(Path::new(".")),
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
+    create_dir_in(&OsFileSystem, path)
 }
 
 /// Makes the entries of a directory durable, so that created, renamed and removed files survive a power cut.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    sync_dir_in(&OsFileSystem, path)
 }
 
-/// The bytes that a process without privileges may still write to the file system of `dir`.
-pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
-    let stat = rustix::fs::statvfs(dir).ok()?;
-    Some(stat.f_bavail.saturating_mul(stat.f_frsize))
+impl Dir {
+    /// A directory of the real file system.
+    pub(crate) fn os(path: &Path) -> Self {
+        Self { fs: Arc::new(OsFileSystem), path: path.into() }
+    }
+
+    pub(crate) fn subdir(&self, name: &str) -> Self {
+        Self { fs: Arc::clone(&self.fs), path: self.join(name) }
+    }
+
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// See [`create_dir`].
+    pub(crate) fn create(&self) -> Result<(), StoreError> {
+        create_dir_in(&*self.fs, &self.path).map_err(|e| StoreError::io("create", &self.path, e))
+    }
+
+    /// See [`sync_dir`].
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        sync_dir_in(&*self.fs, &self.path)
+    }
+
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.fs.free_bytes(&self.path).ok()
+    }
+
+    /// The names in it, in order. It must exist.
+    pub(crate) fn names(&self) -> Result<Vec<String>, StoreError> {
+        let mut names = self.fs.names(&self.path).map_err(unreadable(&self.path))?;
+        names.sort();
+        Ok(names)
+    }
+
+    /// The entries whose names are a number and this ending, in the order of their numbers.
+    pub(crate) fn numbered(&self, ending: &str) -> Result<Vec<(u64, PathBuf)>, StoreError> {
+        let number = |name: &String| Some((name.strip_suffix(ending)?.parse().ok()?, self.join(name)));
+        let mut found: Vec<_> = self.names()?.iter().filter_map(number).collect();
+        found.sort();
+        Ok(found)
+    }
 }
 
-/// The names in a directory that must exist, in order.
-pub(crate) fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
-    let entries =
-        fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(unreadable(dir))?;
-    let mut names: Vec<String> =
-        entries.iter().map(|entry| entry.file_name().to_string_lossy().into()).collect();
-    names.sort();
-    Ok(names)
+fn create_dir_in(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+    let is_dir = || fs.metadata(path).is_ok_and(|found| found.is_dir);
+    if is_dir() {
+        return Ok(());
+    }
+    match fs.create_dir(path) {
+        Ok(()) => {}
+        Err(e) if e.kind() == ErrorKind::NotFound => {
+            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or(e)?;
+            create_dir_in(fs, parent)?;
+            fs.create_dir(path)?;
+        }
+        Err(_) if is_dir() => {}
+        Err(e) => return Err(e),
+    }
+    sync_parent(fs, path)
 }
 
-/// The entries of a directory whose names are a number and this ending, in the order of their numbers.
-pub(crate) fn numbered(dir: &Path, ending: &str) -> Result<Vec<(u64, PathBuf)>, StoreError> {
-    let number = |name: &String| Some((name.strip_suffix(ending)?.parse().ok()?, dir.join(name)));
-    let mut found: Vec<_> = names(dir)?.iter().filter_map(number).collect();
-    found.sort();
-    Ok(found)
+fn sync_dir_in(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+    fs.open(path, Access::Read)?.sync_all()
+}
+
+/// Removes a directory of the real file system with everything in it, if it exists.
+pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(path).or_else(|e| if e.kind() == ErrorKind::NotFound { Ok(()) } else { Err(e) })
+}
+
+/// Replaces a file. A crash leaves the old or the new one. The new one is durable when this returns.
+pub(crate) fn replace(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut temporary = path.to_owned();
+    temporary.as_mut_os_string().push(TEMPORARY);
+    let write = || {
+        let mut file = fs.open(&temporary, Access::Overwrite)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs.rename(&temporary, path)
+    };
+    write().inspect_err(|_| drop(fs.remove_file(&temporary)))?;
+    sync_parent(fs, path)
+}
+
+/// Makes the entry of `path` in the directory above it durable.
+pub(crate) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+    match path.parent() {
+        Some(parent) if parent.as_os_str().is_empty() => sync_dir_in(fs, Path::new(".")),
+        Some(parent) => sync_dir_in(fs, parent),
+        None => Ok(()),
+    }
 }
 
 /// Translates the error of opening a file that the store needs. If the file is gone, that is corruption.
@@ -100,8 +137,8 @@ pub(crate) fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
 }
 
 /// Checks that a file is there, with the length that it was written with.
-pub(crate) fn check_len(path: &Path, written: u64) -> Result<(), StoreError> {
-    let len = fs::metadata(path).map_err(unreadable(path))?.len();
+pub(crate) fn check_len(fs: &dyn FileSystem, path: &Path, written: u64) -> Result<(), StoreError> {
+    let len = fs.metadata(path).map_err(unreadable(path))?.len;
     if len != written {
         let detail = format!("it has {len} bytes, and was written with {written}");
         return Err(StoreError::corrupt("opening", path, detail));

@@ -5,8 +5,8 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 use rustix::io::Errno;
 
@@ -92,7 +92,7 @@ impl Flusher<'_> {
             }
             engine.flush(memtable, segment.next())?;
             // If a power cut brings it back, the manifest says that it is flushed.
-            fs::remove_file(&segment.path).map_err(|e| StoreError::io("delete", &segment.path, e))
+            engine.dir.fs.remove_file(&segment.path).map_err(|e| StoreError::io("delete", &segment.path, e))
         })
     }
 

@@ -69,8 +69,6 @@ mod engine;
 
 mod table;
 
-mod page_cache;
-
 mod watchdog;
 
 mod condition;
@@ -78,6 +76,8 @@ mod condition;
 mod threads;
 
 mod files;
+
+mod file_system;
 
 mod file_identity;
 

@@ -7,9 +7,7 @@
 //! - It forgets the [unflushed](crate::unflushed) keys that the engine has by now.
 //! - It measures the [`Usage`](crate::Usage).
 
-use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,6 +16,7 @@ use std::time::Duration;
 use crate::StoreError;
 use crate::condition::Condition;
 use crate::engine::{Engine, manifest};
+use crate::file_system::{File, FileSystem};
 use crate::wal::mark::SyncMark;
 use crate::writer::SharedWriter;
 
@@ -50,11 +49,12 @@ impl Watchdog<'_> {
     }
 
     fn check_files(&self) -> Result<(), StoreError> {
-        check_name(&self.engine.dir.join(manifest::NAME), None)?;
-        check_name(&self.mark.path, Some(&self.mark.file))?;
+        let fs = &*self.engine.dir.fs;
+        check_name(fs, &self.engine.dir.join(manifest::NAME), None)?;
+        check_name(fs, &self.mark.path, Some(&*self.mark.file))?;
         let active = || self.writer.lock().as_ref().map(|writer| Arc::clone(&writer.segment));
         let Some(segment) = active() else { return Ok(()) };
-        let checked = check_name(&segment.path, Some(&segment.file));
+        let checked = check_name(fs, &segment.path, Some(&*segment.file));
         // Meanwhile it may have been flushed and deleted.
         if active().is_some_and(|active| Arc::ptr_eq(&active, &segment)) { checked } else { Ok(()) }
     }
@@ -70,11 +70,10 @@ pub(crate) fn measure(engine: &Engine, condition: &Condition) -> u64 {
 }
 
 /// Checks that there is a file at `path`, and that it is the `open` one.
-fn check_name(path: &Path, open: Option<&File>) -> Result<(), StoreError> {
-    let identity = |file: fs::Metadata| (file.dev(), file.ino());
-    let is_same = fs::metadata(path)
-        .map(identity)
-        .and_then(|named| open.map_or(Ok(true), |open| Ok(identity(open.metadata()?) == named)));
+fn check_name(fs: &dyn FileSystem, path: &Path, open: Option<&dyn File>) -> Result<(), StoreError> {
+    let is_same = fs
+        .metadata(path)
+        .and_then(|named| open.map_or(Ok(true), |open| Ok(open.metadata()?.identity == named.identity)));
     let detail = match is_same {
         Ok(true) => return Ok(()),
         Ok(false) => "another file has taken its place while the server was running",

@@ -1,7 +1,6 @@
 //! The callers' side of the store on disk: appends commits to the WAL, and tells the threads of them.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
@@ -10,6 +9,7 @@ use dkvs_metrics::Budget;
 use tokio::sync::oneshot;
 
 use crate::condition::Condition;
+use crate::files::Dir;
 use crate::follower::{Reading, Step};
 use crate::throttle::{CommitNotice, Throttle};
 use crate::unflushed::UnflushedKeys;
@@ -50,7 +50,7 @@ pub(crate) struct Writer {
     pub(crate) unflushed: UnflushedKeys,
     /// When the segment got its first commit, or was recovered with some.
     first_commit: Option<Instant>,
-    dir: PathBuf,
+    dir: Dir,
     segment_len_max: u64,
     /// The frame being written. It is kept for its memory.
     frame: Vec<u8>,
@@ -85,7 +85,7 @@ pub(crate) type Begun = (u64, Option<oneshot::Receiver<Result<(), StoreError>>>)
 impl Writer {
     /// A writer that goes on in `segment`, which is in `dir`.
     pub(crate) fn new(
-        (dir, segment): (PathBuf, Arc<Segment>),
+        (dir, segment): (Dir, Arc<Segment>),
         segment_len_max: u64,
         unflushed: UnflushedKeys,
         condition: Arc<Condition>,
@@ -191,7 +191,8 @@ impl Writer {
             return;
         }
         let (dir, first) = (&self.dir, self.segment.next());
-        let create = || Segment::create(dir, first).map_err(|e| StoreError::io("create a file in", dir, e));
+        let create =
+            || Segment::create(dir, first).map_err(|e| StoreError::io("create a file in", &dir.path, e));
         let Some(segment) = self.condition.attempt("a new log file", &mut self.is_told, create) else {
             return;
         };

@@ -8,10 +8,8 @@
 //! the directory, which names the key to look up to see whether a value is live.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
@@ -19,7 +17,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::manifest::BlobFile;
 use super::value::Pointer;
-use crate::{StoreError, files};
+use crate::StoreError;
+use crate::file_system::{Access, File};
+use crate::files::{self, Dir};
 
 /// A file takes no more values beyond this length. Garbage collection works on whole files, so this bounds its steps.
 const FILE_LEN_MAX: u64 = 32 << 20;
@@ -44,29 +44,32 @@ pub(crate) struct Listed {
 /// The blob files of a store. A read opens its file, so that they take no descriptors in between.
 #[derive(Debug)]
 pub(crate) struct Blobs {
-    dir: PathBuf,
+    dir: Dir,
     next_id: AtomicU64,
 }
 
 impl Blobs {
     /// Checks that all `listed` files are there, and have their lengths.
-    pub(crate) fn open(dir: PathBuf, listed: &BTreeMap<u64, BlobFile>) -> Result<Self, StoreError> {
+    pub(crate) fn open(dir: Dir, listed: &BTreeMap<u64, BlobFile>) -> Result<Self, StoreError> {
         let next_id = listed.last_key_value().map_or(1, |(id, _)| id + 1);
         let blobs = Self { dir, next_id: next_id.into() };
-        listed.iter().try_for_each(|(&id, file)| files::check_len(&blobs.path(id), file.len))?;
+        listed
+            .iter()
+            .try_for_each(|(&id, file)| files::check_len(&*blobs.dir.fs, &blobs.path(id), file.len))?;
         Ok(blobs)
     }
 
     /// Removes the files that an interrupted flush or collection has left.
     pub(crate) fn remove_unlisted(&self, listed: &BTreeMap<u64, BlobFile>) -> Result<(), StoreError> {
         // Some tools for copies leave out empty directories.
-        files::create_dir(&self.dir).map_err(|e| StoreError::io("create", &self.dir, e))?;
-        let found = files::numbered(&self.dir, ENDING)?;
+        self.dir.create()?;
+        let found = self.dir.numbered(ENDING)?;
         found.into_iter().filter(|(id, _)| !listed.contains_key(id)).try_for_each(|(id, _)| self.remove(id))
     }
 
     pub(crate) fn remove(&self, id: u64) -> Result<(), StoreError> {
-        fs::remove_file(self.path(id)).map_err(|e| StoreError::io("delete", self.path(id), e))
+        let path = self.path(id);
+        self.dir.fs.remove_file(&path).map_err(|e| StoreError::io("delete", path, e))
     }
 
     /// The whole value: its head, and the rest from a file.
@@ -92,7 +95,7 @@ impl Blobs {
         id: u64,
     ) -> Result<impl Fn(u64, &mut [u8]) -> Result<(), StoreError> + use<>, StoreError> {
         let path = self.path(id);
-        let file = File::open(&path).map_err(|e| StoreError::of_read(&path, e))?;
+        let file = self.dir.fs.open(&path, Access::Read).map_err(|e| StoreError::of_read(&path, e))?;
         Ok(move |offset, into: &mut [u8]| {
             file.read_exact_at(into, offset).map_err(|e| StoreError::of_read(&path, e))
         })
@@ -112,7 +115,7 @@ impl Blobs {
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.dir.join(format!("{id}{ENDING}"))
+        self.dir.join(&format!("{id}{ENDING}"))
     }
 }
 
@@ -135,7 +138,7 @@ pub(crate) struct BlobWriter<'a> {
 
 struct OpenFile {
     id: u64,
-    file: BufWriter<File>,
+    file: BufWriter<Box<dyn File>>,
     directory: Vec<u8>,
 }
 
@@ -179,14 +182,14 @@ impl<'a> BlobWriter<'a> {
         let dir = &self.blobs.dir;
         self.open.take().map_or(Ok(()), |open| self.end_file(open)).map_err(write_error(dir))?;
         if !self.files.is_empty() {
-            files::sync_dir(dir).map_err(write_error(dir))?;
+            dir.sync().map_err(write_error(dir))?;
         }
         Ok(std::mem::take(&mut self.files))
     }
 
     fn begin_file(&self) -> io::Result<OpenFile> {
         let id = self.blobs.next_id.fetch_add(1, Ordering::Relaxed);
-        let file = File::create_new(self.blobs.path(id))?;
+        let file = self.blobs.dir.fs.open(&self.blobs.path(id), Access::CreateNew)?;
         Ok(OpenFile { id, file: BufWriter::with_capacity(BUFFER_LEN, file), directory: Vec::new() })
     }
 
@@ -208,6 +211,6 @@ impl Drop for BlobWriter<'_> {
     }
 }
 
-fn write_error(dir: &Path) -> impl FnOnce(io::Error) -> StoreError {
-    move |error| StoreError::io("write a file in", dir, error)
+fn write_error(dir: &Dir) -> impl FnOnce(io::Error) -> StoreError {
+    move |error| StoreError::io("write a file in", &dir.path, error)
 }

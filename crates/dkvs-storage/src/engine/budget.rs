@@ -9,11 +9,10 @@
 //! | is quiet | a fifth of them |
 //! | nears the end of its disk | half of the space that is left for new data |
 
-use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::files;
+use crate::files::Dir;
 
 const BUSY_SHARE: u64 = 2;
 const QUIET_SHARE: u64 = 5;
@@ -27,7 +26,7 @@ const FREE_BYTES_KEPT: u64 = 4 << 20;
 /// Makes the [`GarbageBudget`] of the moment.
 #[derive(Debug)]
 pub(crate) struct Planner {
-    dir: PathBuf,
+    dir: Dir,
     /// The server takes no new data with less free space than this and the reserve.
     free_bytes_min: u64,
     quiet_after: Duration,
@@ -44,7 +43,7 @@ pub(crate) struct GarbageBudget {
 }
 
 impl Planner {
-    pub(crate) fn new(dir: PathBuf, free_bytes_min: u64, quiet_after: Duration) -> Self {
+    pub(crate) fn new(dir: Dir, free_bytes_min: u64, quiet_after: Duration) -> Self {
         Self { dir, free_bytes_min, quiet_after, last_flush: Mutex::new(Instant::now()) }
     }
 
@@ -53,7 +52,7 @@ impl Planner {
     }
 
     pub(crate) fn budget(&self, reserved_bytes: u64) -> GarbageBudget {
-        let free = files::free_bytes(&self.dir).unwrap_or(u64::MAX);
+        let free = self.dir.free_bytes().unwrap_or(u64::MAX);
         let last_flush = *self.last_flush.lock().unwrap_or_else(PoisonError::into_inner);
         GarbageBudget {
             is_quiet: last_flush.elapsed() >= self.quiet_after,

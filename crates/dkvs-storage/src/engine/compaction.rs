@@ -160,7 +160,7 @@ impl Compactor<'_> {
                 return Ok(false);
             }
             if self.budget().free_bytes == 0 && output.len() > 0 {
-                return Err(StoreError::io("merge tables in", &self.engine.dir, Errno::NOSPC.into()));
+                return Err(StoreError::io("merge tables in", &self.engine.dir.path, Errno::NOSPC.into()));
             }
             self.round(len / SHORTER);
         }

@@ -9,14 +9,13 @@
 //! Live weights and bytes only steer garbage collection. They never cause data to be removed.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::Path;
 
 use bytes::Buf;
 
 use super::tree::{TREES, TreeVersion};
+use crate::StoreError;
+use crate::files::{self, Dir};
 use crate::table::Table;
-use crate::{StoreError, files};
 
 pub(crate) const NAME: &str = "MANIFEST";
 
@@ -69,11 +68,11 @@ impl Manifest {
         Self { next_commit, trees: Default::default(), blobs: BTreeMap::new() }
     }
 
-    pub(crate) fn read(dir: &Path) -> Result<Self, StoreError> {
+    pub(crate) fn read(dir: &Dir) -> Result<Self, StoreError> {
         read_with(dir, Self::decode)
     }
 
-    pub(crate) fn write(&self, dir: &Path) -> Result<(), StoreError> {
+    pub(crate) fn write(&self, dir: &Dir) -> Result<(), StoreError> {
         let mut numbers = vec![self.next_commit];
         for ListedTree { live, tables } in &self.trees {
             numbers.extend([*live, tables.len() as u64]);
@@ -82,7 +81,8 @@ impl Manifest {
         numbers.extend(self.blobs.iter().flat_map(|(&id, file)| [id, file.len, file.live]));
         let bytes = MAGIC.iter().copied().chain(numbers.into_iter().flat_map(u64::to_le_bytes)).collect();
         let path = dir.join(NAME);
-        files::replace(&path, &files::with_checksum(bytes)).map_err(|e| StoreError::io("write", path, e))
+        files::replace(&*dir.fs, &path, &files::with_checksum(bytes))
+            .map_err(|e| StoreError::io("write", path, e))
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -100,9 +100,9 @@ impl Manifest {
 }
 
 /// Reads and verifies the manifest of any format.
-pub(crate) fn read_with<A>(dir: &Path, decode: impl FnOnce(&[u8]) -> Option<A>) -> Result<A, StoreError> {
+pub(crate) fn read_with<A>(dir: &Dir, decode: impl FnOnce(&[u8]) -> Option<A>) -> Result<A, StoreError> {
     let path = dir.join(NAME);
-    let bytes = fs::read(&path).map_err(files::unreadable(&path))?;
+    let bytes = dir.fs.read(&path).map_err(files::unreadable(&path))?;
     let manifest = files::checked(&bytes).and_then(decode);
     manifest.ok_or_else(|| StoreError::corrupt("opening", path, "it is not what was written"))
 }

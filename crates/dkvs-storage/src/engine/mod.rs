@@ -37,7 +37,6 @@ pub(crate) mod hit_rate;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::mem::take;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
@@ -50,14 +49,15 @@ use self::manifest::{BlobFile, Manifest};
 use self::tables::Tables;
 use self::tree::{Tree, TreeVersion, tree_of, trees_of};
 use self::value::Value;
+use crate::files::Dir;
 use crate::table::Table;
 use crate::table::file::Wait;
-use crate::{Keyspace, StoreError, files};
+use crate::{Keyspace, StoreError};
 
 pub(crate) const BLOBS_DIR: &str = "blobs";
 
 pub(crate) struct Engine {
-    pub(crate) dir: PathBuf,
+    pub(crate) dir: Dir,
     trees: Vec<Tree>,
     tables: Tables,
     blobs: Blobs,
@@ -87,16 +87,16 @@ struct Catalog {
 
 impl Engine {
     /// Creates an empty engine. Its manifest comes last.
-    pub(crate) fn create(dir: &Path, next_commit: u64) -> Result<(), StoreError> {
+    pub(crate) fn create(dir: &Dir, next_commit: u64) -> Result<(), StoreError> {
         for name in [tables::DIR, BLOBS_DIR] {
-            files::create_dir(&dir.join(name)).map_err(|e| StoreError::io("create", dir.join(name), e))?;
+            dir.subdir(name).create()?;
         }
         Manifest::new(next_commit).write(dir)
     }
 
     /// Opens everything that the manifest lists.
-    pub(crate) fn open(dir: &Path, manifest: Manifest, cache_bytes_max: u64) -> Result<Self, StoreError> {
-        let blobs = Blobs::open(dir.join(BLOBS_DIR), &manifest.blobs)?;
+    pub(crate) fn open(dir: &Dir, manifest: Manifest, cache_bytes_max: u64) -> Result<Self, StoreError> {
+        let blobs = Blobs::open(dir.subdir(BLOBS_DIR), &manifest.blobs)?;
         let tables = Tables::new(dir, cache_bytes_max);
         let mut trees = Vec::new();
         for (tree, listed) in manifest.trees.iter().enumerate() {
@@ -107,7 +107,7 @@ impl Engine {
         blobs.remove_unlisted(&manifest.blobs)?;
         tables.remove_unlisted(&manifest)?;
         Ok(Self {
-            dir: dir.into(),
+            dir: dir.clone(),
             trees,
             tables,
             blobs,

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{MAGIC, hole};
 use crate::StoreError;
-use crate::files::{self, unreadable};
+use crate::files::{Dir, unreadable};
 
 pub(super) const ENDING: &str = ".jnl";
 
@@ -25,7 +25,7 @@ const END: u8 = 3;
 
 /// Checks all journals in `dir`, and cuts off the beginning of a batch that a kill has left in the last one.
 pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
-    let journals = files::numbered(dir, ENDING)?;
+    let journals = Dir::os(dir).numbered(ENDING)?;
     let Some(&(last, _)) = journals.last() else {
         return Err(StoreError::corrupt("opening", dir, "its journal is gone"));
     };

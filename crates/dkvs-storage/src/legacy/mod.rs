@@ -25,7 +25,7 @@ use bytes::Bytes;
 use fjall::{Database, KeyspaceCreateOptions};
 
 use self::check::{check_tree, read_error};
-use crate::files::{self, unreadable};
+use crate::files::{Dir, unreadable};
 use crate::memtable::Memtable;
 use crate::merge::{Layer, merge};
 use crate::{Keyspace, StoreError};
@@ -57,7 +57,7 @@ pub struct LegacyLayout {
 impl LegacyStore {
     /// After a clean stop, nothing counts as torn.
     pub(crate) fn open(dir: &Path, is_stopped: bool) -> Result<Self, StoreError> {
-        let names = files::names(dir)?;
+        let names = Dir::os(dir).names()?;
         let is_first = |name: &&String| DATABASE.contains(&name.as_str()) || name.ends_with(journal::ENDING);
         if let Some(name) =
             names.iter().find(|name| !is_first(name) && !SECOND_LAYOUT.contains(&name.as_str()))
@@ -75,7 +75,7 @@ impl LegacyStore {
         };
         let open_second = || {
             let memtable = wal::read(&log, is_stopped)?;
-            if files::numbered(&engine, journal::ENDING)?.is_empty() {
+            if Dir::os(&engine).numbered(journal::ENDING)?.is_empty() {
                 // It was always empty, but without it fjall shows no entry.
                 let journal = engine.join("0.jnl");
                 File::create_new(&journal).map_err(|e| StoreError::io("create", journal, e))?;
@@ -98,7 +98,7 @@ impl LegacyLayout {
             return Err(StoreError::corrupt("opening", version, "it names another format than the engine's"));
         }
         File::options().append(true).create(true).open(&lock).map_err(unreadable(&lock))?;
-        files::numbered(&dir.join("keyspaces"), "")?.iter().try_for_each(|(_, tree)| check_tree(tree))?;
+        Dir::os(&dir.join("keyspaces")).numbered("")?.iter().try_for_each(|(_, tree)| check_tree(tree))?;
         let builder = Database::builder(dir).worker_threads(1).max_cached_files(Some(64));
         let database = builder.open().map_err(|error| fjall_error(dir, error))?;
         let has = |keyspace: &&Keyspace| {

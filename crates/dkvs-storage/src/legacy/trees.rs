@@ -21,10 +21,11 @@ use crate::engine::BLOBS_DIR;
 use crate::engine::manifest::{self, ListedTable, ListedTree, Manifest};
 use crate::engine::tables::Tables;
 use crate::engine::tree::{TREES, TREES_BEFORE_REGISTERS, keyspace_of, trees_of};
+use crate::files::{self, Dir};
 use crate::table::Table;
 use crate::table::block::{Entry, Kind};
 use crate::table::writer::TableWriter;
-use crate::{StoreError, files, wal};
+use crate::{StoreError, wal};
 
 const DIR: &str = "trees";
 
@@ -50,7 +51,7 @@ pub(crate) fn migrate(dir: &Path) -> Result<(), StoreError> {
     }
     let trees = dir.join(DIR);
     if trees.exists() {
-        Manifest::read(dir)?;
+        Manifest::read(&Dir::os(dir))?;
         let removed = files::sync_dir(dir).and_then(|()| files::remove_dir(&trees));
         removed.map_err(|e| StoreError::io("remove", trees, e))?;
     }
@@ -60,7 +61,7 @@ pub(crate) fn migrate(dir: &Path) -> Result<(), StoreError> {
 impl<'a> OldStore<'a> {
     /// `None` if the store has another format.
     pub(crate) fn find(dir: &'a Path) -> Result<Option<Self>, StoreError> {
-        manifest::read_with(dir, |bytes| {
+        manifest::read_with(&Dir::os(dir), |bytes| {
             let format =
                 FORMATS.into_iter().find_map(|(magic, trees)| Some((bytes.strip_prefix(magic)?, trees)));
             let Some((mut bytes, count)) = format else { return Some(None) };
@@ -76,7 +77,7 @@ impl<'a> OldStore<'a> {
     pub(crate) fn copy_into(self, to: &Path) -> Result<(), StoreError> {
         for folder in [wal::DIR, BLOBS_DIR].into_iter().filter(|folder| self.dir.join(folder).exists()) {
             files::create_dir(&to.join(folder)).map_err(|e| StoreError::io("create", to.join(folder), e))?;
-            for name in files::names(&self.dir.join(folder))? {
+            for name in Dir::os(&self.dir.join(folder)).names()? {
                 let [original, copy] = [self.dir, to].map(|dir| dir.join(folder).join(&name));
                 if folder != BLOBS_DIR || fs::hard_link(&original, &copy).is_err() {
                     fs::copy(&original, copy).map_err(|e| StoreError::io("copy", original, e))?;
@@ -87,7 +88,8 @@ impl<'a> OldStore<'a> {
     }
 
     fn convert_into(mut self, to: &Path) -> Result<(), StoreError> {
-        let tables = Tables::new(to, 0);
+        let to = Dir::os(to);
+        let tables = Tables::new(&to, 0);
         tables.remove_unlisted(&self.manifest)?;
         let mut written = Vec::new();
         for &tree in &self.trees {
@@ -102,7 +104,7 @@ impl<'a> OldStore<'a> {
         }
         tables.sync()?;
         written.iter().for_each(|table| table.file.keep(true));
-        self.manifest.write(to)
+        self.manifest.write(&to)
     }
 }
 

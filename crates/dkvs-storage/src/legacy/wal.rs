@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::hole;
 use crate::StoreError;
-use crate::files::unreadable;
+use crate::files::{Dir, unreadable};
 use crate::memtable::Memtable;
 use crate::wal::{frame, segments};
 
@@ -21,12 +21,12 @@ pub(super) fn has_commits(dir: &Path) -> Result<bool, StoreError> {
     let is_new = |(first, path): &(u64, _)| {
         *first == 1 && fs::metadata(path).is_ok_and(|file| file.len() <= HEADER.len() as u64)
     };
-    Ok(dir.exists() && !segments(dir)?.iter().all(is_new))
+    Ok(dir.exists() && !segments(&Dir::os(dir))?.iter().all(is_new))
 }
 
 /// The writes of all segments.
 pub(super) fn read(dir: &Path, is_stopped: bool) -> Result<Memtable, StoreError> {
-    let segments = segments(dir)?;
+    let segments = segments(&Dir::os(dir))?;
     let Some(&(last, _)) = segments.last() else {
         return Err(StoreError::corrupt("opening", dir, "it has no logs"));
     };

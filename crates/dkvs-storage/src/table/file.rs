@@ -3,9 +3,7 @@
 //! A part ends with its XXH3 hash, mixed with the table's number and the part's offset. So whole parts in a wrong
 //! place count as corrupt too.
 
-use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,15 +14,17 @@ use rustc_hash::FxBuildHasher;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_cache::IndexCache;
-use crate::{StoreError, page_cache};
+use crate::StoreError;
+use crate::file_system::{Access, File, FileSystem};
 
 /// Table files that stay open.
 const OPEN_TABLES_MAX: u64 = 128;
 
 /// What all tables of a store share.
 pub(crate) struct Caches {
+    fs: Arc<dyn FileSystem>,
     pub(super) indexes: IndexCache,
-    descriptors: Cache<u64, Arc<File>, UnitWeighter, FxBuildHasher>,
+    descriptors: Cache<u64, Arc<dyn File>, UnitWeighter, FxBuildHasher>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,9 @@ pub(crate) struct TableFile {
 }
 
 impl Caches {
-    pub(crate) fn new(index_bytes_max: u64) -> Arc<Self> {
+    pub(crate) fn new(fs: Arc<dyn FileSystem>, index_bytes_max: u64) -> Arc<Self> {
         Arc::new(Self {
+            fs,
             indexes: IndexCache::new(index_bytes_max),
             // For one expected entry the cache has one shard, so no table is closed before all descriptors are in use.
             descriptors: Cache::with(
@@ -72,6 +73,10 @@ impl TableFile {
     /// A file is kept for as long as the manifest on disk may list it.
     pub(crate) fn keep(&self, is_kept: bool) {
         self.is_kept.store(is_kept, Ordering::Relaxed);
+    }
+
+    pub(super) fn fs(&self) -> &dyn FileSystem {
+        &*self.caches.fs
     }
 
     pub(super) fn checksum(&self, offset: u64, part: &[u8]) -> [u8; 8] {
@@ -116,8 +121,9 @@ impl TableFile {
         let descriptors = &self.caches.descriptors;
         let read = match (descriptors.get(&self.id), wait) {
             (Some(file), Wait::ForDisk) => file.read_exact_at(into, offset),
-            (Some(file), Wait::Never) => page_cache::read_exact_at(&file, into, offset),
-            (None, Wait::ForDisk) => page_cache::open(&self.path).map(Arc::new).and_then(|file| {
+            (Some(file), Wait::Never) => file.read_cached_at(into, offset),
+            (None, Wait::ForDisk) => self.fs().open(&self.path, Access::ReadCached).and_then(|file| {
+                let file: Arc<dyn File> = file.into();
                 descriptors.insert(self.id, Arc::clone(&file));
                 file.read_exact_at(into, offset)
             }),
@@ -136,7 +142,7 @@ impl Drop for TableFile {
         self.caches.descriptors.remove(&self.id);
         if !*self.is_kept.get_mut() {
             // The next start removes what stays.
-            let _ = fs::remove_file(&self.path);
+            let _ = self.fs().remove_file(&self.path);
         }
     }
 }

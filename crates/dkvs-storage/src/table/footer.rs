@@ -39,7 +39,7 @@ impl Section {
 impl Footer {
     /// Reads the footer of a file that was written with `len` bytes.
     pub(super) fn read(file: &TableFile, len: u64) -> Result<Self, StoreError> {
-        files::check_len(&file.path, len)?;
+        files::check_len(file.fs(), &file.path, len)?;
         let end = len.saturating_sub(8);
         let mut offset = [0; 8];
         file.read_at(end, &mut offset, Wait::ForDisk)?;

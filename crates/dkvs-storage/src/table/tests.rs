@@ -9,12 +9,13 @@ use super::cursor::MergeCursor;
 use super::file::Caches;
 use super::writer::{SECTOR_LEN, TableWriter};
 use super::*;
+use crate::file_system::OsFileSystem;
 
 type Held = (Kind, Vec<u8>);
 type Model = BTreeMap<Vec<u8>, Held>;
 
 fn file(dir: &Path, id: u64) -> TableFile {
-    TableFile::new(id, dir.join(id.to_string()), Caches::new(1 << 20))
+    TableFile::new(id, dir.join(id.to_string()), Caches::new(Arc::new(OsFileSystem), 1 << 20))
 }
 
 fn write(dir: &Path, id: u64, model: &Model) -> Arc<Table> {

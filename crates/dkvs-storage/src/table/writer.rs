@@ -1,6 +1,5 @@
 //! Writes a table.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::mem::take;
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use super::index::{IndexBuilder, separator};
 use super::key_list::KeyListBuilder;
 use super::{Table, common_prefix_len};
 use crate::StoreError;
+use crate::file_system::{Access, File};
 
 /// A block ends at this many bytes or entries. A get reads and searches all of it.
 const BLOCK_LEN: usize = 3_840;
@@ -44,7 +44,7 @@ pub(crate) struct TableWriter {
 
 /// Appends parts to the file.
 struct Output {
-    descriptor: File,
+    descriptor: Box<dyn File>,
     file: TableFile,
     buffer: Vec<u8>,
     /// Where the unfinished part begins in the buffer.
@@ -55,7 +55,8 @@ struct Output {
 
 impl TableWriter {
     pub(crate) fn create(file: TableFile) -> Result<Self, StoreError> {
-        let descriptor = File::create_new(&file.path).map_err(|e| StoreError::io("create", &file.path, e))?;
+        let created = file.fs().open(&file.path, Access::CreateNew);
+        let descriptor = created.map_err(|e| StoreError::io("create", &file.path, e))?;
         Ok(Self {
             output: Output { descriptor, file, buffer: Vec::new(), part_start: 0, written: 0, synced: 0 },
             footer: Footer::default(),

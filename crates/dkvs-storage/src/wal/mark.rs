@@ -9,20 +9,19 @@
 //! Commits do not wait for a sync of the mark itself, which would double their latency. It is synced once a
 //! second. So after a power cut it may be that much behind, but it is never ahead.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::StoreError;
-use crate::files::{self, unreadable};
+use crate::file_system::{Access, File};
+use crate::files::{self, Dir, unreadable};
 
 const NAME: &str = "SYNCED";
 
 #[derive(Debug)]
 pub(crate) struct SyncMark {
-    pub(crate) file: File,
+    pub(crate) file: Box<dyn File>,
     pub(crate) path: PathBuf,
     next: AtomicU64,
     /// The number that the file had at its last sync.
@@ -31,13 +30,13 @@ pub(crate) struct SyncMark {
 
 impl SyncMark {
     /// Creates the mark of a WAL that begins with commit `first`.
-    pub(crate) fn create(dir: &Path, first: u64) -> io::Result<()> {
-        files::replace(&dir.join(NAME), &encode(first))
+    pub(crate) fn create(dir: &Dir, first: u64) -> io::Result<()> {
+        files::replace(&*dir.fs, &dir.join(NAME), &encode(first))
     }
 
-    pub(crate) fn open(dir: &Path) -> Result<Self, StoreError> {
+    pub(crate) fn open(dir: &Dir) -> Result<Self, StoreError> {
         let path = dir.join(NAME);
-        let mut file = OpenOptions::new().read(true).write(true).open(&path).map_err(unreadable(&path))?;
+        let mut file = dir.fs.open(&path, Access::ReadWrite).map_err(unreadable(&path))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(unreadable(&path))?;
         let next = files::checked(&bytes).and_then(|number| number.try_into().ok()).map(u64::from_le_bytes);

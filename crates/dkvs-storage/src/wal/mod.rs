@@ -21,15 +21,15 @@ pub(crate) mod mark;
 
 pub(crate) mod recovery;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSlice, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use crate::file_system::{Access, File};
+use crate::files::Dir;
 use crate::{Batch, StoreError};
 
 /// The WAL's directory within the store's.
@@ -47,7 +47,7 @@ pub(crate) const PREALLOCATED_LEN: u64 = 256 << 10;
 /// One file of the WAL. All threads share its descriptor, so none of them has to open it.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    pub(crate) file: File,
+    pub(crate) file: Box<dyn File>,
     pub(crate) path: PathBuf,
     /// The number of the commit after its last whole one.
     next: AtomicU64,
@@ -56,14 +56,14 @@ pub(crate) struct Segment {
 
 impl Segment {
     /// Creates an empty segment. After an error there is none.
-    pub(crate) fn create(dir: &Path, first: u64) -> io::Result<Arc<Self>> {
-        let path = dir.join(format!("{first}.log"));
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
-        file.write_all_at(HEADER, 0).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    pub(crate) fn create(dir: &Dir, first: u64) -> io::Result<Arc<Self>> {
+        let path = dir.join(&format!("{first}.log"));
+        let file = dir.fs.open(&path, Access::CreateNew)?;
+        file.write_all_at(HEADER, 0).inspect_err(|_| drop(dir.fs.remove_file(&path)))?;
         Ok(Self::new(file, path, first, EMPTY_LEN))
     }
 
-    pub(crate) fn new(file: File, path: PathBuf, next: u64, len: u64) -> Arc<Self> {
+    pub(crate) fn new(file: Box<dyn File>, path: PathBuf, next: u64, len: u64) -> Arc<Self> {
         Arc::new(Self { file, path, next: next.into(), len: len.into() })
     }
 
@@ -77,20 +77,12 @@ impl Segment {
 
     /// Hands the pieces of one frame to the kernel. After an error, part of it may be in the file. Only one thread
     /// appends.
-    pub(crate) fn append(&self, mut pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
+    pub(crate) fn append(&self, pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
         let len = pieces.iter().map(|piece| piece.len() as u64).sum();
         if let [whole] = pieces {
             self.file.write_all_at(whole, self.len())?;
         } else {
-            (&self.file).seek(SeekFrom::Start(self.len()))?;
-            while !pieces.is_empty() {
-                match (&self.file).write_vectored(pieces) {
-                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                    Ok(written) => IoSlice::advance_slices(&mut pieces, written),
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
-                }
-            }
+            self.file.write_pieces_at(pieces, self.len())?;
         }
         self.len.fetch_add(len, Ordering::Release);
         self.next.fetch_add(1, Ordering::Release);
@@ -122,6 +114,6 @@ impl Segment {
 }
 
 /// The segments in `dir` with the numbers of their first commits, oldest first.
-pub(crate) fn segments(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StoreError> {
-    crate::files::numbered(dir, ".log")
+pub(crate) fn segments(dir: &Dir) -> Result<Vec<(u64, PathBuf)>, StoreError> {
+    dir.numbered(".log")
 }

@@ -11,9 +11,8 @@
 //! clean: they read well until they leave the page cache, and another sync succeeds without writing them. So a
 //! segment with such commits is written again, to a new file.
 
-use std::fs::{self, OpenOptions};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +20,8 @@ use bytes::Bytes;
 use super::mark::SyncMark;
 use super::{HEADER, Segment, frame, segments};
 use crate::StoreError;
-use crate::files::{self, sync_dir, unreadable};
+use crate::file_system::{Access, FileSystem};
+use crate::files::{self, Dir, unreadable};
 use crate::memtable::Memtable;
 
 /// A segment that an earlier run has left.
@@ -49,11 +49,11 @@ struct Prefix {
 }
 
 /// Recovers the commits from number `first` on. The engine has the earlier ones.
-pub(crate) fn recover(dir: &Path, first: u64, mark: &SyncMark) -> Result<Wal, StoreError> {
+pub(crate) fn recover(dir: &Dir, first: u64, mark: &SyncMark) -> Result<Wal, StoreError> {
     let (mut kept, mut dropped, mut next) = (Vec::<Prefix>::new(), Vec::new(), first);
     for (number, path) in segments(dir)? {
         if number == next {
-            let prefix = Prefix::read(path, number)?;
+            let prefix = Prefix::read(&*dir.fs, path, number)?;
             next = prefix.next;
             kept.push(prefix);
         } else {
@@ -68,25 +68,25 @@ pub(crate) fn recover(dir: &Path, first: u64, mark: &SyncMark) -> Result<Wal, St
             if number > first {
                 tracing::warn!(log = %path.display(), "writes that were not synced before a power cut are lost");
             }
-            fs::remove_file(path)?;
+            dir.fs.remove_file(&path)?;
         }
-        let reopened = kept.into_iter().map(|prefix| prefix.reopen(mark.get()));
+        let reopened = kept.into_iter().map(|prefix| prefix.reopen(&*dir.fs, mark.get()));
         let mut full = reopened.collect::<io::Result<Vec<_>>>()?;
         let active = full.pop().map_or_else(|| begin(dir, next), Ok)?;
-        sync_dir(dir)?;
+        dir.sync()?;
         Ok(Wal { full, active })
     };
-    let wal = rewrite().map_err(|e| StoreError::io("recover the log in", dir, e))?;
+    let wal = rewrite().map_err(|e| StoreError::io("recover the log in", &dir.path, e))?;
     mark.set(next)?;
     Ok(wal)
 }
 
-fn begin(dir: &Path, first: u64) -> io::Result<Recovered> {
+fn begin(dir: &Dir, first: u64) -> io::Result<Recovered> {
     Ok(Recovered { segment: Segment::create(dir, first)?, memtable: Memtable::default() })
 }
 
 /// The error for synced commits from `next` on that cannot be read.
-fn lost(dir: &Path, last: Option<&Prefix>, next: u64, synced: u64) -> StoreError {
+fn lost(dir: &Dir, last: Option<&Prefix>, next: u64, synced: u64) -> StoreError {
     let lost = format!("commits {next} to {} were synced and cannot be read", synced - 1);
     match last {
         Some(Prefix { path, bytes, torn_len: 0, .. }) => {
@@ -99,14 +99,14 @@ fn lost(dir: &Path, last: Option<&Prefix>, next: u64, synced: u64) -> StoreError
             StoreError::corrupt("opening", path, detail)
         }
         None => {
-            StoreError::corrupt("opening", dir.join(format!("{next}.log")), format!("it is gone; {lost}"))
+            StoreError::corrupt("opening", dir.join(&format!("{next}.log")), format!("it is gone; {lost}"))
         }
     }
 }
 
 impl Prefix {
-    fn read(path: PathBuf, first: u64) -> Result<Self, StoreError> {
-        let bytes = Bytes::from(fs::read(&path).map_err(unreadable(&path))?);
+    fn read(fs: &dyn FileSystem, path: PathBuf, first: u64) -> Result<Self, StoreError> {
+        let bytes = Bytes::from(fs.read(&path).map_err(unreadable(&path))?);
         let has_header = bytes.starts_with(HEADER);
         let (batches, end) =
             if has_header { frame::decode_all(&bytes, HEADER.len()) } else { (Vec::new(), 0) };
@@ -115,7 +115,7 @@ impl Prefix {
         Ok(Self { path, bytes: bytes.slice(..end), memtable, next, torn_len })
     }
 
-    fn reopen(self, synced: u64) -> io::Result<Recovered> {
+    fn reopen(self, fs: &dyn FileSystem, synced: u64) -> io::Result<Recovered> {
         let Self { path, bytes, memtable, next, torn_len } = self;
         if torn_len > 0 {
             let message = "a crash interrupted writes that were not synced; their remains are removed";
@@ -124,9 +124,9 @@ impl Prefix {
         let bytes = if bytes.is_empty() { HEADER } else { &bytes[..] };
         // Without a commit, the mark does not tell whether the header is on the disk.
         if torn_len > 0 || next > synced || bytes == HEADER {
-            files::replace(&path, bytes)?;
+            files::replace(fs, &path, bytes)?;
         }
-        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let file = fs.open(&path, Access::ReadWrite)?;
         Ok(Recovered { segment: Segment::new(file, path, next, bytes.len() as u64), memtable })
     }
 }

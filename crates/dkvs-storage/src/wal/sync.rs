@@ -1,6 +1,5 @@
 //! The thread that waits for the disk: it syncs the WAL, once for all commits that wait (group commit).
 
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -10,6 +9,7 @@ use super::Segment;
 use super::mark::SyncMark;
 use crate::StoreError;
 use crate::condition::Condition;
+use crate::file_system::File;
 use crate::throttle::{CommitNotice, Throttle};
 
 /// A message for the sync thread.
@@ -25,7 +25,7 @@ pub(crate) enum Sync {
 pub(crate) struct Syncer {
     segment: Arc<Segment>,
     /// The WAL's directory. It stays open, so that a sync needs no free descriptor.
-    dir: File,
+    dir: Box<dyn File>,
     mark: Arc<SyncMark>,
     condition: Arc<Condition>,
     flush_interval: Duration,
@@ -37,7 +37,7 @@ pub(crate) struct Syncer {
 impl Syncer {
     pub(crate) fn new(
         segment: Arc<Segment>,
-        dir: File,
+        dir: Box<dyn File>,
         mark: Arc<SyncMark>,
         condition: Arc<Condition>,
         throttle: Throttle,
@@ -111,15 +111,19 @@ impl Syncer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::file_system::Access;
+    use crate::files::Dir;
 
     /// Commits may be in the new segment already, and their request for a sync came before it.
     #[test]
     fn a_new_segment_is_synced_in_time_without_any_further_commit() {
-        let dir = tempfile::tempdir().unwrap();
-        let segment = |first| Segment::create(dir.path(), first).unwrap();
-        SyncMark::create(dir.path(), 1).unwrap();
-        let mark = Arc::new(SyncMark::open(dir.path()).unwrap());
-        let (hour, opened) = (Duration::from_secs(3_600), File::open(dir.path()).unwrap());
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = Dir::os(temporary.path());
+        let segment = |first| Segment::create(&dir, first).unwrap();
+        SyncMark::create(&dir, 1).unwrap();
+        let mark = Arc::new(SyncMark::open(&dir).unwrap());
+        let hour = Duration::from_secs(3_600);
+        let opened = dir.fs.open(&dir.path, Access::Read).unwrap();
         let mut syncer =
             Syncer::new(segment(1), opened, mark, Arc::default(), Throttle::new(Arc::default()).0, hour);
         syncer.serve(vec![Sync::Soon]);

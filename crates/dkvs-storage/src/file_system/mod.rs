@@ -1,0 +1,91 @@
+//! The file operations of the store on disk, as traits, so that tests can fail them and cut the power between them.
+//!
+//! The store relies on no more than this:
+//!
+//! - A write is durable after a sync of its file. Until then a power cut may keep any of its sectors.
+//! - A new, renamed or removed name is durable after a sync of its directory. Until then a power cut may undo it,
+//!   whatever becomes of other names.
+//! - A rename is atomic, and so is a write within a sector.
+//!
+//! [`DataDir`](crate::DataDir) and the readers of [older formats](crate::legacy) always use the real file system.
+
+mod os;
+
+mod page_cache;
+
+use std::fmt::Debug;
+use std::fs::TryLockError;
+use std::io::{self, IoSlice, Read, Write};
+use std::path::Path;
+
+pub(crate) use self::os::OsFileSystem;
+
+/// Operations on names. None of them syncs anything.
+pub(crate) trait FileSystem: Debug + Send + Sync {
+    fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>>;
+
+    /// All bytes of a file.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata>;
+
+    /// The names in a directory, in any order.
+    fn names(&self, dir: &Path) -> io::Result<Vec<String>>;
+
+    fn create_dir(&self, path: &Path) -> io::Result<()>;
+
+    /// Both paths are in one directory.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    fn remove_file(&self, path: &Path) -> io::Result<()>;
+
+    /// The bytes that a process without privileges may still write below `dir`.
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
+}
+
+/// An open file or directory. After a failed write, part of the bytes may be in the file.
+pub(crate) trait File: Read + Write + Debug + Send + Sync {
+    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
+
+    /// Fails rather than wait for the disk.
+    fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Writes the pieces in a row. It may move the file's position, so only one thread may call it.
+    fn write_pieces_at(&self, pieces: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
+
+    /// Makes the bytes and the length durable. After a failure, no later sync makes the same writes durable.
+    fn sync_data(&self) -> io::Result<()>;
+
+    /// As [`File::sync_data`], with all metadata. For a directory it makes the names durable.
+    fn sync_all(&self) -> io::Result<()>;
+
+    fn metadata(&self) -> io::Result<Metadata>;
+
+    fn try_lock(&self) -> Result<(), TryLockError>;
+
+    fn unlock(&self) -> io::Result<()>;
+}
+
+/// What a file is opened for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// It also opens a directory.
+    Read,
+    /// For [`File::read_cached_at`] too.
+    ReadCached,
+    ReadWrite,
+    /// Reading and writing a file that must not exist yet.
+    CreateNew,
+    /// Writing an empty file, in the place of any that exists.
+    Overwrite,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Metadata {
+    pub(crate) len: u64,
+    pub(crate) is_dir: bool,
+    /// The device and the inode.
+    pub(crate) identity: (u64, u64),
+}
