@@ -20,7 +20,6 @@
 use std::fs::TryLockError;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -30,25 +29,15 @@ use tokio::sync::{oneshot, watch};
 
 use crate::condition::Condition;
 use crate::contents::DiskContents;
-use crate::engine::blob_gc::BlobGc;
-use crate::engine::budget::Planner;
-use crate::engine::manifest::{self, Manifest};
-use crate::engine::{Engine, compaction};
+use crate::engine::{Engine, manifest};
 use crate::file_system::{Access, File};
 use crate::files::Dir;
-use crate::flush::Flusher;
-use crate::follower::{self, Reading};
-use crate::memtable::LayeredMemtable;
-use crate::threads::{give_way, spawn};
-use crate::throttle::Throttle;
-use crate::unflushed::UnflushedKeys;
+use crate::follower::Reading;
+use crate::threads::spawn;
 use crate::wal::mark::SyncMark;
-use crate::wal::recovery::{Recovered, Wal, recover};
-use crate::wal::sync::Syncer;
-use crate::wal::{self};
-use crate::watchdog::{Watchdog, measure};
-use crate::writer::{SharedWriter, Writer};
-use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, legacy};
+use crate::workers::Workers;
+use crate::writer::SharedWriter;
+use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, legacy, wal};
 
 const FIRST_COMMIT: u64 = 1;
 
@@ -94,15 +83,6 @@ pub struct DiskStore {
     last: Option<JoinHandle<()>>,
 }
 
-/// What the background threads share.
-struct Background {
-    engine: Arc<Engine>,
-    planner: Planner,
-    mark: Arc<SyncMark>,
-    writer: Arc<SharedWriter>,
-    condition: Arc<Condition>,
-}
-
 impl DiskStore {
     /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one. It
     /// migrates a store of format 2 or 3.
@@ -113,39 +93,26 @@ impl DiskStore {
     /// # Errors
     /// [`StoreError::InUse`], [`StoreError::Corrupt`] or [`StoreError::Io`].
     pub fn open(dir: &Path, config: &DiskConfig) -> Result<Self, StoreError> {
-        let dir = &Dir::os(dir);
-        dir.create()?;
-        let lock = lock(dir)?;
-        if dir.names()?.is_empty() {
-            create(dir)?;
-        }
+        let dir = Dir::os(dir);
+        let lock = claim(&dir)?;
         legacy::trees::migrate(&dir.path)?;
-        let manifest = Manifest::read(dir)?;
-        // Recovery deletes files based on this manifest, so a power cut must not bring back an older one.
-        lock.sync_all().map_err(|e| StoreError::io("sync", &dir.path, e))?;
-        let mark = SyncMark::open(&dir.subdir(wal::DIR))?;
-        let wal = recover(&dir.subdir(wal::DIR), manifest.next_commit, &mark)?;
-        let engine = Arc::new(Engine::open(dir, manifest, config.cache_bytes_max)?);
+        Self::start(&dir, lock, config)
+    }
 
+    /// Recovers a [claimed](claim) store of the present format, and starts its threads.
+    pub(crate) fn start(dir: &Dir, lock: Box<dyn File>, config: &DiskConfig) -> Result<Self, StoreError> {
+        let workers = Workers::recover(dir, &*lock, config)?;
         let (ended, end) = watch::channel(None);
         let mut store = Self {
             dir: dir.clone(),
-            writer: Arc::default(),
-            condition: Arc::default(),
-            engine: Arc::downgrade(&engine),
+            writer: Arc::clone(&workers.shared.writer),
+            condition: Arc::clone(&workers.shared.condition),
+            engine: Arc::downgrade(&workers.shared.engine),
             end,
             last: None,
         };
-        let background = Background {
-            engine,
-            // A store that flushes only because its segments get old is quiet.
-            planner: Planner::new(dir.clone(), config.free_bytes_min, config.log_age_max * 2 / 3),
-            mark: Arc::new(mark),
-            writer: Arc::clone(&store.writer),
-            condition: Arc::clone(&store.condition),
-        };
         let failed = |e| StoreError::io("start the threads of", &dir.path, e);
-        let threads = Arc::new(background).start(wal, config).map_err(failed)?;
+        let threads = workers.spawn().map_err(failed)?;
         let condition = Arc::clone(&store.condition);
         let wait = move || {
             threads.into_iter().for_each(|thread| drop(thread.join()));
@@ -179,6 +146,16 @@ impl DiskStore {
     }
 }
 
+/// Locks `dir`, and creates a store in it if there is none. Returns the directory, which holds the lock.
+pub(crate) fn claim(dir: &Dir) -> Result<Box<dyn File>, StoreError> {
+    dir.create()?;
+    let lock = lock(dir)?;
+    if dir.names()?.is_empty() {
+        create(dir)?;
+    }
+    Ok(lock)
+}
+
 /// Creates an empty store in an empty directory.
 pub(crate) fn create(dir: &Dir) -> Result<(), StoreError> {
     let wal_dir = dir.subdir(wal::DIR);
@@ -199,86 +176,6 @@ fn lock(dir: &Dir) -> Result<Box<dyn File>, StoreError> {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StoreError::InUse { path: path.clone() }),
         Err(TryLockError::Error(e)) => Err(StoreError::io("lock", path, e)),
-    }
-}
-
-impl Background {
-    /// Starts the threads, and opens the store for commits.
-    fn start(self: Arc<Self>, wal: Wal, config: &DiskConfig) -> io::Result<Vec<JoinHandle<()>>> {
-        let Self { engine, mark, condition, .. } = &*self;
-        let ((readings, steps), (flushes, segments)) = (mpsc::channel(), mpsc::channel());
-        let Wal { full, active: Recovered { segment: active, memtable } } = wal;
-        let mut unflushed = UnflushedKeys::new(config.log_bytes_max);
-        unflushed.add_all(&memtable);
-        let mut contents = DiskContents {
-            active: LayeredMemtable::new(memtable),
-            full: [].into(),
-            engine: Arc::clone(engine),
-            failure: None,
-        };
-        condition.wal_bytes.fetch_add(active.len(), Ordering::Relaxed);
-        for Recovered { segment, memtable } in full {
-            unflushed.add_all(&memtable);
-            let memtable = Arc::new(memtable);
-            contents.full.push_back(Arc::clone(&memtable));
-            condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
-            condition.backpressure.segment_is_full();
-            let (_, early_reads) = mpsc::channel();
-            let _ =
-                flushes.send(follower::Full { segment, memtable, early_reads, flushed: readings.clone() });
-        }
-        measure(engine, condition);
-
-        let (wal_dir, (syncs, requests)) = (engine.dir.subdir(wal::DIR), mpsc::channel());
-        let (throttle, hold) = Throttle::new(Arc::clone(condition));
-        let (segment, opened) = (Arc::clone(&active), wal_dir.fs.open(&wal_dir.path, Access::Read)?);
-        let syncer = Syncer::new(
-            segment,
-            opened,
-            Arc::clone(mark),
-            Arc::clone(condition),
-            throttle.clone(),
-            config.flush_interval,
-        );
-        let (followed, segment_age_max) = ((Arc::clone(&active), active.len()), config.log_age_max);
-        let writer = Writer::new(
-            (wal_dir, active),
-            config.log_bytes_max,
-            unflushed,
-            Arc::clone(condition),
-            readings,
-            syncs,
-            throttle,
-        );
-        *self.writer.lock() = Some(writer);
-        Ok(vec![
-            spawn("dkvs-sync", move || syncer.run(&requests))?,
-            spawn("dkvs-throttle", hold)?,
-            self.spawn("dkvs-follow", move |this| {
-                follower::run(steps, followed, contents, flushes, &this.condition);
-            })?,
-            self.spawn("dkvs-flush", move |Self { engine, planner, mark, condition, .. }| {
-                give_way();
-                let gc = BlobGc::default();
-                Flusher { engine, planner, mark, condition, gc, is_told: false }.run(&segments);
-            })?,
-            self.spawn("dkvs-compact", move |Self { engine, planner, condition, .. }| {
-                give_way();
-                compaction::run(engine, planner, condition);
-            })?,
-            self.spawn("dkvs-watchdog", move |Self { engine, writer, mark, condition, .. }| {
-                Watchdog { engine, writer, mark, condition, segment_age_max }.run();
-            })?,
-        ])
-    }
-
-    fn spawn(
-        self: &Arc<Self>,
-        name: &str,
-        work: impl FnOnce(&Self) + Send + 'static,
-    ) -> io::Result<JoinHandle<()>> {
-        let this = Arc::clone(self);
-        spawn(name, move || work(&this))
     }
 }
 
@@ -362,6 +259,7 @@ impl Drop for DiskStore {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
     use std::thread;
     use std::time::Instant;
 

@@ -57,8 +57,7 @@ impl Flusher<'_> {
     fn flush(&mut self, Full { segment, memtable, early_reads, flushed }: Full) -> bool {
         let (condition, len) = (self.condition, segment.len());
         condition.backpressure.flush_begins(len);
-        // A crash in the middle of a flush leaves parts of batches in the trees. The WAL must then have the rest.
-        while self.mark.get() < segment.next() && condition.check().is_ok() {
+        while !self.may_flush(&segment) && condition.check().is_ok() {
             thread::sleep(POLL);
         }
         let Err(mpsc::RecvError) = early_reads.recv();
@@ -83,7 +82,12 @@ impl Flusher<'_> {
         true
     }
 
-    fn try_flush(&mut self, segment: &Segment, memtable: &Memtable) -> Option<()> {
+    /// A crash in the middle of a flush leaves parts of batches in the trees. The WAL must then have the rest.
+    pub(crate) fn may_flush(&self, segment: &Segment) -> bool {
+        self.mark.get() >= segment.next()
+    }
+
+    pub(crate) fn try_flush(&mut self, segment: &Segment, memtable: &Memtable) -> Option<()> {
         let free_bytes = self.budget().free_bytes;
         let Self { engine, is_told, .. } = self;
         self.condition.attempt("a flush of the log", is_told, || {
@@ -97,7 +101,7 @@ impl Flusher<'_> {
     }
 
     /// Takes a step of garbage collection, if one is due and compactions keep up. Returns whether it did.
-    fn collect(&mut self) -> bool {
+    pub(crate) fn collect(&mut self) -> bool {
         if !self.condition.pause(Duration::ZERO) || self.engine.debt.is_too_high() {
             return false;
         }

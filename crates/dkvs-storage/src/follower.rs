@@ -5,6 +5,7 @@
 //! them.
 
 use std::convert::Infallible;
+use std::mem::{replace, take};
 use std::sync::{Arc, mpsc};
 
 use dkvs_metrics::Permit;
@@ -50,55 +51,81 @@ pub(crate) struct Full {
     pub(crate) flushed: mpsc::Sender<Vec<Step>>,
 }
 
-/// Takes steps until the store closes. `contents` have all of `segment` up to byte `at`.
-pub(crate) fn run(
-    steps: mpsc::Receiver<Vec<Step>>,
-    (mut segment, mut at): (Arc<Segment>, u64),
-    mut contents: DiskContents,
+pub(crate) struct Follower {
+    /// It is dropped first, which waits for all reads.
+    pool: ReadPool,
+    /// They have all of `segment` up to byte `at`.
+    pub(crate) contents: DiskContents,
+    segment: Arc<Segment>,
+    at: u64,
+    /// Each read holds a clone of it. See [`Full::early_reads`].
+    early_read: mpsc::Sender<Infallible>,
+    early_reads: mpsc::Receiver<Infallible>,
     flushes: mpsc::Sender<Full>,
-    condition: &Condition,
-) {
-    let mut pool = ReadPool::default();
-    let (mut early_read, mut early_reads) = mpsc::channel();
-    for step in steps.into_iter().flatten() {
+    condition: Arc<Condition>,
+}
+
+impl Follower {
+    /// `contents` have all that is in `segment` now.
+    pub(crate) fn new(
+        segment: Arc<Segment>,
+        contents: DiskContents,
+        flushes: mpsc::Sender<Full>,
+        condition: Arc<Condition>,
+    ) -> Self {
+        let (early_read, early_reads) = mpsc::channel();
+        let at = segment.len();
+        Self { pool: ReadPool::default(), contents, segment, at, early_read, early_reads, flushes, condition }
+    }
+
+    /// Takes steps until the store closes.
+    pub(crate) fn run(mut self, steps: mpsc::Receiver<Vec<Step>>) {
+        steps.into_iter().flatten().for_each(|step| self.take(step));
+    }
+
+    pub(crate) fn take(&mut self, step: Step) {
         match step {
             Step::Apply { batch, end, .. } => {
-                contents.active.apply(batch);
-                at = end;
+                self.contents.active.apply(batch);
+                self.at = end;
             }
-            Step::Follow(len) if len == at => {}
-            Step::Follow(len) => match segment.read(std::mem::replace(&mut at, len), len) {
-                Ok(batches) => batches.into_iter().for_each(|batch| contents.active.apply(batch)),
-                Err(error) => fail(&mut contents, condition, error),
+            Step::Follow(len) if len == self.at => {}
+            Step::Follow(len) => match self.segment.read(replace(&mut self.at, len), len) {
+                Ok(batches) => batches.into_iter().for_each(|batch| self.contents.active.apply(batch)),
+                Err(error) => self.fail(error),
             },
-            Step::Next { segment: next, flushed } => {
-                let full = std::mem::replace(&mut segment, next);
-                at = EMPTY_LEN;
-                // After a failure the segment stays for the next start.
-                if contents.failure.is_none() {
-                    let memtable = std::mem::take(&mut contents.active).into_memtable();
-                    let ended = early_reads;
-                    (early_read, early_reads) = mpsc::channel();
-                    contents.full.push_back(Arc::clone(&memtable));
-                    condition.backpressure.segment_is_full();
-                    let _ = flushes.send(Full { segment: full, memtable, early_reads: ended, flushed });
-                }
-            }
-            Step::Flushed => drop(contents.full.pop_front()),
+            Step::Next { segment, flushed } => self.end_segment(segment, flushed),
+            Step::Flushed => drop(self.contents.full.pop_front()),
             Step::Read(reading) => {
-                let snapshot = contents.clone();
-                let under_way = early_read.clone();
-                pool.run(move || {
+                let snapshot = self.contents.clone();
+                let under_way = self.early_read.clone();
+                self.pool.run(move || {
                     reading(&snapshot);
                     drop(under_way);
                 });
             }
         }
     }
-}
 
-/// The WAL cannot be followed. Readers would miss writes, so all reads fail from now on, and all commits.
-fn fail(contents: &mut DiskContents, condition: &Condition, error: StoreError) {
-    let _ = condition.guarded::<()>("reading the log", || Err(error.clone()));
-    contents.failure.get_or_insert(error);
+    fn end_segment(&mut self, next: Arc<Segment>, flushed: mpsc::Sender<Vec<Step>>) {
+        let segment = replace(&mut self.segment, next);
+        self.at = EMPTY_LEN;
+        // After a failure the segment stays for the next start.
+        if self.contents.failure.is_some() {
+            return;
+        }
+        let memtable = take(&mut self.contents.active).into_memtable();
+        let (early_read, early_reads) = mpsc::channel();
+        self.early_read = early_read;
+        let early_reads = replace(&mut self.early_reads, early_reads);
+        self.contents.full.push_back(Arc::clone(&memtable));
+        self.condition.backpressure.segment_is_full();
+        let _ = self.flushes.send(Full { segment, memtable, early_reads, flushed });
+    }
+
+    /// The WAL cannot be followed. Readers would miss writes, so all reads fail from now on, and all commits.
+    fn fail(&mut self, error: StoreError) {
+        let _ = self.condition.guarded::<()>("reading the log", || Err(error.clone()));
+        self.contents.failure.get_or_insert(error);
+    }
 }

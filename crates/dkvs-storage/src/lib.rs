@@ -43,6 +43,8 @@ mod data_dir;
 
 mod disk_store;
 
+mod workers;
+
 mod writer;
 
 mod unflushed;

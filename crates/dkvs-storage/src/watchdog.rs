@@ -35,16 +35,20 @@ pub(crate) struct Watchdog<'a> {
 
 impl Watchdog<'_> {
     pub(crate) fn run(&self) {
+        while self.condition.pause(TICK.min(self.segment_age_max)) {
+            self.tick();
+        }
+    }
+
+    pub(crate) fn tick(&self) {
         let Self { engine, writer, mark, condition, segment_age_max } = *self;
-        while condition.pause(TICK.min(segment_age_max)) {
-            let _ = condition.guarded("a look at the data directory", || self.check_files());
-            let _ = condition.guarded("a sync", || mark.sync());
-            let is_small = measure(engine, condition) <= SMALL_STORE_BYTES;
-            let Some(writer) = &mut *writer.lock() else { continue };
-            writer.unflushed.flushed(engine.next_commit.load(Ordering::Acquire));
-            if !is_small {
-                writer.roll_if_older(segment_age_max);
-            }
+        let _ = condition.guarded("a look at the data directory", || self.check_files());
+        let _ = condition.guarded("a sync", || mark.sync());
+        let is_small = measure(engine, condition) <= SMALL_STORE_BYTES;
+        let Some(writer) = &mut *writer.lock() else { return };
+        writer.unflushed.flushed(engine.next_commit.load(Ordering::Acquire));
+        if !is_small {
+            writer.roll_if_older(segment_age_max);
         }
     }
 

@@ -24,18 +24,29 @@ const FILE_COST: u64 = 64 << 10;
 /// This much garbage is never worth a step.
 const SLACK: u64 = 4 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct BlobGc {
+    slack: u64,
     /// Files whose live values cannot be determined because of corruption. They are kept.
     stuck: BTreeSet<u64>,
 }
 
+impl Default for BlobGc {
+    fn default() -> Self {
+        Self::with_slack(SLACK)
+    }
+}
+
 impl BlobGc {
+    pub(crate) fn with_slack(slack: u64) -> Self {
+        Self { slack, stuck: BTreeSet::new() }
+    }
+
     /// Takes a step if there is too much garbage. Returns whether it did.
     pub(crate) fn step(&mut self, engine: &Engine, budget: GarbageBudget) -> Result<bool, StoreError> {
         // A step whose save has failed has not freed its files yet.
         engine.save()?;
-        let chosen = choose(&engine.catalog().blobs, &self.stuck, budget);
+        let chosen = choose(&engine.catalog().blobs, self, budget);
         if chosen.is_empty() {
             return Ok(false);
         }
@@ -55,16 +66,12 @@ impl BlobGc {
 }
 
 /// The files of the next step; none while the garbage is within the budget.
-fn choose(
-    files: &BTreeMap<u64, BlobFile>,
-    stuck: &BTreeSet<u64>,
-    budget: GarbageBudget,
-) -> Vec<(u64, BlobFile)> {
+fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -> Vec<(u64, BlobFile)> {
     let garbage = |file: &BlobFile| (file.len + FILE_COST).saturating_sub(file.live);
-    let files = files.iter().filter(|(id, _)| !stuck.contains(id));
+    let files = files.iter().filter(|(id, _)| !gc.stuck.contains(id));
     let live: u64 = files.clone().map(|(_, file)| file.live).sum();
     let garbage_max = budget.garbage_max(live, 1);
-    if files.clone().map(|(_, file)| garbage(file)).sum::<u64>() <= garbage_max + SLACK {
+    if files.clone().map(|(_, file)| garbage(file)).sum::<u64>() <= garbage_max + gc.slack {
         return Vec::new();
     }
     // Files with less garbage than the budget's average are not the cause.
@@ -119,7 +126,7 @@ mod tests {
     fn chosen(live: &[u64], budget: GarbageBudget) -> Vec<u64> {
         let files =
             (0..).zip(live).map(|(id, live)| (id, BlobFile { len: 16 * MIB, live: live * MIB })).collect();
-        choose(&files, &BTreeSet::new(), budget).into_iter().map(|(id, _)| id).collect()
+        choose(&files, &BlobGc::default(), budget).into_iter().map(|(id, _)| id).collect()
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl Debt {
     }
 }
 
-struct Compactor<'a> {
+pub(crate) struct Compactor<'a> {
     engine: &'a Engine,
     planner: &'a Planner,
     condition: &'a Condition,
@@ -69,26 +69,35 @@ struct Compactor<'a> {
     taken: [usize; TREES],
     /// Whether a tree's shortage has been logged.
     is_told: [bool; TREES],
+    /// The same for the manifest.
+    is_save_told: bool,
 }
 
-/// Runs until the store closes or fails.
-pub(crate) fn run(engine: &Engine, planner: &Planner, condition: &Condition) {
-    let mut compactor = Compactor { engine, planner, condition, taken: [0; TREES], is_told: [false; TREES] };
-    let mut is_told = false;
-    let mut pause = Duration::ZERO;
-    while condition.pause(pause) {
-        pause = Duration::ZERO;
-        if !compactor.round(u64::MAX) {
-            engine.debt.pay(u64::MAX);
-            pause = RETRY_PAUSE;
-        }
-        condition.attempt("a compaction", &mut is_told, || engine.save());
+impl<'a> Compactor<'a> {
+    pub(crate) fn new(engine: &'a Engine, planner: &'a Planner, condition: &'a Condition) -> Self {
+        Self { engine, planner, condition, taken: [0; TREES], is_told: [false; TREES], is_save_told: false }
     }
-}
 
-impl Compactor<'_> {
+    /// Runs until the store closes or fails.
+    pub(crate) fn run(mut self) {
+        let mut pause = Duration::ZERO;
+        while self.condition.pause(pause) {
+            pause = Duration::ZERO;
+            if !self.round(u64::MAX) {
+                self.engine.debt.pay(u64::MAX);
+                pause = RETRY_PAUSE;
+            }
+            self.save();
+        }
+    }
+
+    /// Lists the merged tables in the manifest, which frees those that they replace.
+    pub(crate) fn save(&mut self) {
+        self.condition.attempt("a compaction", &mut self.is_save_told, || self.engine.save());
+    }
+
     /// Makes a merge of at most `bytes_max` in each tree that needs one. Returns whether it has finished any.
-    fn round(&mut self, bytes_max: u64) -> bool {
+    pub(crate) fn round(&mut self, bytes_max: u64) -> bool {
         let mut has_merged = false;
         let mut budget = self.budget();
         for tree in 0..TREES {

@@ -67,7 +67,7 @@ impl Syncer {
     }
 
     /// Serves all requests with a single sync.
-    fn serve(&mut self, requests: Vec<Sync>) {
+    pub(crate) fn serve(&mut self, requests: Vec<Sync>) {
         let (mut answers, mut must_sync, mut result) = (Vec::new(), false, Ok(()));
         for request in requests {
             match request {
@@ -90,7 +90,7 @@ impl Syncer {
         answers.into_iter().for_each(|answer| self.throttle.pass(answer, result.clone()));
     }
 
-    fn sync(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn sync(&mut self) -> Result<(), StoreError> {
         self.due = None;
         // A commit that comes from now on asks again.
         self.condition.is_unsynced.store(false, Ordering::SeqCst);
